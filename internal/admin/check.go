@@ -130,7 +130,7 @@ func Check(in proto.Message) error {
 // watch would start and stop at the end of the log, and return nothing.
 func checkOnce(once, begins bool) error {
 	if once && !begins {
-		return invalid("since_ms", "once stops at the current end of the log, so it requires a start time")
+		return invalid("since_ms", "a start time is required with the option once, which stops at the current end of the log")
 	}
 	return nil
 }

@@ -41,7 +41,7 @@ func mergeModes(modes []mode) *cobra.Command {
 			}
 			shared := *own
 			shared.Usage = with + own.Usage
-			if shared.DefValue == "[]" { // pflag recognizes an empty list by the type of the value
+			if shared.DefValue == "[]" && own.Value.Type() != "stringArray" { // pflag recognizes only its own types of empty lists
 				shared.DefValue = ""
 			}
 			cmd.Flags().AddFlag(&shared)

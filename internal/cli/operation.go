@@ -180,7 +180,9 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	if !asJSON {
 		width = terminalWidth(out)
 		if o.note != nil {
-			_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "%s", o.note(ctx, c))
+			if note := o.note(ctx, c); note != "" {
+				_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "%s\n", note)
+			}
 		}
 	}
 	if m.IsStreamingServer() {

@@ -360,19 +360,19 @@ func printPlatform(w io.Writer, v *rkcyv1.PlatformVersion) {
 	}
 }
 
-// printRecord writes a record as a line, and its content below it.
 // routingNote explains why a watch shows few visits, unless the platform routes them through the log.
 func routingNote(ctx context.Context, c caller) (note string) {
 	get := (&operation{method: "PlatformService.GetPlatform"}).descriptor()
 	_ = c(ctx, get, &adminv1.GetPlatformRequest{}, nil, func(out proto.Message) error { // the watch reports any error itself
 		if v, ok := out.(*rkcyv1.PlatformVersion); ok && !v.GetConfig().GetLogRouting() {
-			note = "most visits bypass the process topics; to see them all, set \"routing: log\" in the platform file and run \"platform update\"\n"
+			note = "most visits bypass the process topics; to see them all, set \"routing: log\" in the platform file and run \"platform update\""
 		}
 		return nil
 	})
 	return note
 }
 
+// printRecord writes a record as a line, and its content below it.
 func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 	place := fmt.Sprintf("%s[%d]@%d", firstOf(r.GetConcern(), "platform"), r.GetPartition(), r.GetOffset())
 	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", formatTimeMillis(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(), firstOf(r.GetTxnId(), "-"))
@@ -479,7 +479,11 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 		_, _ = terminal.Fprintf(w, "\n")
 	}
 	for _, r := range t.GetRecords() {
-		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %q %s", formatTimeMillis(r.GetTimeMs()), r.GetWhat(), r.GetKey(), r.GetText()))
+		what := r.GetWhat()
+		if r.GetKey() != "" {
+			what += fmt.Sprintf(" %q", r.GetKey())
+		}
+		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %s", formatTimeMillis(r.GetTimeMs()), what, r.GetText()))
 	}
 	if t.GetTruncated() {
 		_, _ = terminal.Fprintf(w, "some records may be omitted\n")

@@ -271,7 +271,7 @@ func (a *arena) checkMoves(ok, unknown int64) {
 		last := map[string]*rkcyv1.Change{}
 		if err := audit.ReadAll(t.Context(), a.stream(), names.StorageTopic(c), partitions, func(r record.Record) error {
 			change := &rkcyv1.Change{}
-			if err := proto.Unmarshal(r.Value, change); err != nil {
+			if err := proto.Unmarshal(r.Value, change); err != nil || change.GetOutcomes() != nil {
 				return err
 			}
 			if was := last[change.GetKey()].GetAfter().GetVersion(); change.GetAfter().GetVersion() != was+1 {

@@ -2101,13 +2101,13 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"partitions\x18\x02 \x01(\x05:\x014B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\n" +
 	"partitions\x125\n" +
-	"\tretention\x18\x03 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\tretention\"\xfb\x02\n" +
+	"\tretention\x18\x03 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\tretention\"\xe7\x02\n" +
 	"\x06Source\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,62}:>1 to 63 lower-case letters, digits and hyphens, a letter firstR\x04name\x12H\n" +
 	"\x05topic\x18\x02 \x01(\tB2\xf2\x86\x19.\b\x012\x15[a-zA-Z0-9._-]{1,249}:\x13the name of a topicR\x05topic\x12?\n" +
 	"\x06method\x18\x03 \x01(\tB'\xf2\x86\x19#\b\x01:\x1fthe form package.Service/MethodR\x06method\x122\n" +
-	"\x06format\x18\x04 \x01(\t:\x04jsonB\x14\xf2\x86\x19\x10*\x04json*\bprotobufR\x06format\x12@\n" +
-	"\x04from\x18\x05 \x01(\tB,\xf2\x86\x19(\b\x01*\bearliest*\x06latest:\x12earliest or latestR\x04from:K\n" +
+	"\x06format\x18\x04 \x01(\t:\x04jsonB\x14\xf2\x86\x19\x10*\x04json*\bprotobufR\x06format\x12,\n" +
+	"\x04from\x18\x05 \x01(\tB\x18\xf2\x86\x19\x14\b\x01*\bearliest*\x06latestR\x04from:K\n" +
 	"\x04rule\x12\x1d.google.protobuf.FieldOptions\x18\xee\x90\x03 \x01(\v2\x16.rkcy.platform.v1.RuleR\x04ruleBFZDgithub.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1;platformv1b\beditionsp\xe8\a"
 
 var (
