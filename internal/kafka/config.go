@@ -142,6 +142,7 @@ func (c Config) consumer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"fetch.queue.backoff.ms":     10,
 		"queued.max.messages.kbytes": 8 << 10,
 		"fetch.message.max.bytes":    4 << 20,
+		"fetch.max.bytes":            4 << 20, // before decompression, which can multiply it
 		"receive.message.max.bytes":  128 << 20,
 		"enable.partition.eof":       false,
 	}

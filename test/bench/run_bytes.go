@@ -2,7 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
+	"strings"
 	"time"
 )
 
@@ -47,26 +51,45 @@ func (r deployer) bytes(ctx context.Context) (err error) {
 
 // bytesOf runs a load, and records the bytes per acknowledged trade.
 func (d *deployment) bytesOf(ctx context.Context, name string, run func() error) error {
-	var log, tables, trades [2]int64
-	for i, step := range []func() error{func() error { return nil }, run} {
-		err := step()
-		if err == nil {
-			err = d.audit(ctx)
-		}
-		sleep(ctx, 2*time.Second) // for the last checkpoint
-		if err == nil {
-			log[i], _, err = d.written(ctx)
-		}
-		if err == nil {
-			err = d.db.QueryRow(ctx, outcomeBytes).Scan(&tables[i])
-		}
-		if err != nil {
-			return err
-		}
-		trades[i] = d.acknowledged.Load()
+	var before, after int64
+	if err := d.db.QueryRow(ctx, outcomeBytes).Scan(&before); err != nil {
+		return err
 	}
-	n := float64(trades[1] - trades[0])
-	d.record(ratio{Name: "trade, " + name + ": bytes in Kafka", Target: 1000, Less: true}, float64(log[1]-log[0])/n)
-	d.record(ratio{Name: "trade, " + name + ": bytes in the platform's tables", Target: 345, Less: true}, float64(tables[1]-tables[0])/n)
+	sizes, trades := map[string]int64{}, d.acknowledged.Load()
+	log := d.segmentBytes(sizes)
+	done := make(chan error, 1)
+	go func() {
+		err := errors.Join(run(), d.audit(ctx))
+		sleep(ctx, time.Second) // for the last checkpoint
+		done <- err
+	}()
+	for len(done) == 0 {
+		d.segmentBytes(sizes)
+		time.Sleep(200 * time.Millisecond)
+	}
+	if err := errors.Join(<-done, d.db.QueryRow(ctx, outcomeBytes).Scan(&after)); err != nil {
+		return err
+	}
+	n := float64(d.acknowledged.Load() - trades)
+	d.record(ratio{Name: "trade, " + name + ": bytes in Kafka", Target: 1000, Less: true}, float64(d.segmentBytes(sizes)-log)/n)
+	d.record(ratio{Name: "trade, " + name + ": bytes in the platform's tables", Target: 345, Less: true}, float64(after-before)/n)
 	return nil
+}
+
+// segmentBytes updates the largest size that each of the broker's log segments has had, and returns their sum.
+// Maintenance deletes journal segments within a minute, so the current size of the files would be too small.
+func (d *deployment) segmentBytes(sizes map[string]int64) (sum int64) {
+	_ = filepath.WalkDir(filepath.Join(d.dir, d.at.kind), func(path string, e fs.DirEntry, err error) error {
+		path = strings.TrimSuffix(path, ".deleted")
+		if err == nil && strings.HasSuffix(path, ".log") && strings.Contains(filepath.Base(filepath.Dir(path)), "-") {
+			if info, err := e.Info(); err == nil {
+				sizes[path] = max(sizes[path], info.Size())
+			}
+		}
+		return nil
+	})
+	for _, size := range sizes {
+		sum += size
+	}
+	return sum
 }

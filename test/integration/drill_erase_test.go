@@ -203,6 +203,12 @@ func (d *drill) erase(args ...string) (out erased) {
 func TestDrillErase(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
+	direct, err := os.ReadFile(d.file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.write(string(direct) + "\nrouting: log\n") // so that the data reaches the process topics too
+	d.command("platform", "update").want(t, 0)
 	admin, err := kafka.NewAdmin(d.stream())
 	if err != nil {
 		t.Fatal(err)

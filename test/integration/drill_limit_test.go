@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
 	"regexp"
@@ -48,9 +49,18 @@ func (s *system) setMessageLimit(size string) {
 // id selects the owner.
 func createLaden(ctx context.Context, c rpgv1.RpgServiceClient, id string, n int) error {
 	_, err := audit.Call(ctx, c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-		Id: id, PlayerId: "owner" + id[len(id)-1:], Fullname: id, Items: []*rpgv1.Item{{Id: "tome", Description: strings.Repeat("x", n)}},
+		Id: id, PlayerId: "owner" + id[len(id)-1:], Fullname: id, Items: []*rpgv1.Item{{Id: "tome", Description: incompressible(n)}},
 	}})
 	return err
+}
+
+// incompressible returns n bytes of text that LZ4 cannot shrink. The brokers apply their limit after compression.
+func incompressible(n int) string {
+	var text strings.Builder
+	for text.Len() < n {
+		text.WriteString(rand.Text())
+	}
+	return text.String()[:n]
 }
 
 // excess requires that err has the given code and names the limit. It returns by how many bytes the limit
@@ -100,7 +110,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	if err := producer.Send(t.Context(), s.names().JournalTopic(), 0, nil, make([]byte, 1<<20)); err == nil || !strings.Contains(err.Error(), "Broker: Message size too large") {
+	if err := producer.Send(t.Context(), s.names().JournalTopic(), 0, nil, []byte(incompressible(1<<20))); err == nil || !strings.Contains(err.Error(), "Broker: Message size too large") {
 		t.Fatalf("the broker does not enforce the limit: %v", err)
 	}
 	edge, victim := s.start(), s.start()

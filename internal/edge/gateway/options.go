@@ -245,5 +245,5 @@ func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 		}
 		h.Write(raw)
 	}
-	return h.Sum(nil), nil
+	return h.Sum(nil)[:txnctx.FingerprintBytes], nil
 }

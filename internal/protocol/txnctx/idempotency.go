@@ -176,7 +176,7 @@ func (r *Request) record(t *rkcyv1.Transaction, suffix string) (*rkcyv1.Idempote
 	}
 	if r.caller != "" {
 		sum := sha256.Sum256(append([]byte(r.caller+"\x00"), out.Fingerprint...))
-		out.Fingerprint = sum[:]
+		out.Fingerprint = sum[:FingerprintBytes]
 	}
 	return out, err
 }

@@ -96,10 +96,13 @@ func appendField[T string | []byte](to []byte, field T) []byte {
 	return append(binary.AppendVarint(to, int64(len(field))), field...)
 }
 
+// FingerprintBytes is the length to which the SHA-256 hash of a request is truncated. Every keyed transaction stores one.
+const FingerprintBytes = 16
+
 // fingerprintOf hashes the call of t. The result is the fingerprint that detects a reused
 // idempotency key if the request supplied none.
 func fingerprintOf(t *rkcyv1.Transaction) ([]byte, error) {
 	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(t.GetCall())
 	sum := sha256.Sum256(raw)
-	return sum[:], err
+	return sum[:FingerprintBytes], err
 }

@@ -32,7 +32,7 @@ type Row struct {
 // The codecs are safe for concurrent use. Their options are valid, so creating them cannot fail.
 var (
 	encoder = sync.OnceValue(func() *zstd.Encoder {
-		e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(2*rowBytes))
+		e, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(2*rowBytes))
 		return e
 	})
 	decoder = sync.OnceValue(func() *zstd.Decoder {
