@@ -46,7 +46,7 @@ func (l *CutLog) Add(offset int64, r *rkcyv1.CutReport) {
 // cutReports tracks the reports of an engine.
 type cutReports struct {
 	// log is the worker's knowledge of the cut topic, from Input.CutLog. Setting it permits the batch
-	// being built to end with an cut report. It is reset to nil when that batch is finished.
+	// being built to end with a cut report. It is reset to nil when that batch is finished.
 	log *CutLog
 	// wanted is the cut number after the one in which the engine last emitted a change.
 	wanted uint64
@@ -89,7 +89,7 @@ func (m *message) cutNumber() uint64 {
 func (o *output) observeCutNumber(n uint64) { o.cutNumber = max(o.cutNumber, n) }
 
 // beginAfter moves the engine to a cut number beyond the takeover report at the given offset. No
-// previous owner has committed anything in such an cut number, so cut numbers need not be persisted.
+// previous owner has committed anything in such a cut number, so cut numbers need not be persisted.
 func (o *output) beginAfter(offset int64) {
 	o.observeCutNumber(uint64(offset + 1)) //nolint:gosec // an offset is not negative
 }

@@ -43,7 +43,7 @@ type Input struct {
 	Stamps map[string]string
 
 	// CutLog is the worker's knowledge of the cut topic. If it is not nil, the batch being built may end with
-	// an cut report, which announces the cut numbers that the worker has closed. The caller limits the rate of
+	// a cut report, which announces the cut numbers that the worker has closed. The caller limits the rate of
 	// these reports by leaving the field nil.
 	CutLog *CutLog
 

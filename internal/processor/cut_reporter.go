@@ -90,7 +90,7 @@ func (r *cutReporter) run(ctx context.Context) {
 			continue
 		}
 		if _, err := r.write(ctx, report); err != nil && ctx.Err() == nil {
-			r.member.cfg.Logger.Warn("cannot write an cut report; retrying", "error", err)
+			r.member.cfg.Logger.Warn("cannot write a cut report; retrying", "error", err)
 			failed, retry = report, time.After(time.Second)
 		}
 	}
@@ -107,7 +107,7 @@ func (r *cutReporter) write(ctx context.Context, report *rkcyv1.CutReport) (int6
 	return offset, nil
 }
 
-// WriteReport appends a report to an cut topic, and returns its offset.
+// WriteReport appends a report to a cut topic, and returns its offset.
 func WriteReport(ctx context.Context, p *kafka.Producer, topic string, report *rkcyv1.CutReport) (int64, error) {
 	value, err := proto.Marshal(report)
 	if err != nil {

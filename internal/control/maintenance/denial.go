@@ -101,7 +101,7 @@ func (w *Worker) probe(ctx context.Context, topics []string) error {
 // the maintenance leader trims.
 func (w *Worker) trimmedTopics() (own, shared []string) {
 	names := w.cfg.Router.Names()
-	shared = []string{names.PlatformTopic(), names.JournalTopic(), names.CutTopic()}
+	shared = []string{names.PlatformTopic(), names.JournalTopic(), names.CutTopic(), names.ResponseTopic()}
 	for _, c := range w.cfg.Router.Config().GetConcerns() {
 		shared = append(shared, names.ProcessTopic(c.GetName()), names.StorageTopic(c.GetName()))
 		if w.cfg.Processor {

@@ -58,6 +58,8 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 		reports.Groups = append(reports.Groups, names.TargetGroup(target))
 	}
 	trim(reports, topology.CutRetentionMs(w.cfg.Router.Config()))
+	replies := kafka.Retention{Topic: names.ResponseTopic(), Partitions: w.cfg.Router.Config().GetResponsePartitions(), NoReaders: true}
+	trim(replies, topology.ResponseRetention.Milliseconds())
 }
 
 // readers returns the names of everything that reads the storage topic of c: the targets and its

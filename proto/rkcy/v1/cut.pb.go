@@ -110,7 +110,7 @@ func (x *CutReport) GetTimeMs() int64 {
 	return 0
 }
 
-// PartitionReport is the state of one partition in an CutReport.
+// PartitionReport is the state of one partition in a CutReport.
 type PartitionReport struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Concern    string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
