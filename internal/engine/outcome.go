@@ -60,7 +60,8 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	if !cfg.History || v.GetTxn().GetCall() == nil {
 		return raw
 	}
-	if all := serialized(wire.AppendTxn(raw, v.GetTxn())); len(all) <= cfg.limits.message() {
+	// A request that ends at its key, such as a retry, has made no calls through which an erasure could find its payload.
+	if all := serialized(wire.AppendTxn(raw, v.GetTxn(), !v.GetCheckIdempotency())); len(all) <= cfg.limits.message() {
 		raw = all
 	}
 	return serialized(o.appendCalls(raw, listedCalls(v), cfg.TraceCalls || r.GetError() != nil))

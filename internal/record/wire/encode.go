@@ -154,9 +154,10 @@ func AppendEnded(response []byte, endedMs int64) []byte {
 }
 
 // AppendTxn sets the field Response.txn in a serialized response. It keeps what describes the request, and omits
-// what only routes it, and the secret. The strings of t must be valid UTF-8.
-func AppendTxn(response []byte, t *rkcyv1.Transaction) ([]byte, error) {
-	w := Writer{Bytes: response}
+// what only routes it, and the secret. It omits the request's payload unless payload is true. The strings of t must be
+// valid UTF-8.
+func AppendTxn(response []byte, t *rkcyv1.Transaction, payload bool) ([]byte, error) {
+	w := Writer{Bytes: response, omitValues: !payload}
 	txn := w.Begin(15)
 	w.Data(1, t.GetId())
 	w.Number(2, uint64(t.GetSubmitTimeMs()))
