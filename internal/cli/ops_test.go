@@ -254,7 +254,7 @@ func TestInspectionCommands(t *testing.T) {
 	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
 		t.Fatalf("the third transaction is not the aborted one: %s", ended.out)
 	}
-	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked", "character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
+	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked", "character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", " error INTERNAL"}, "txn", "show", fields[2])
 	eventually(t, "the search finds ended transactions", func() error {
 		r := s.game(t.Context(), "txn", "list", "--ended", "--key", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {

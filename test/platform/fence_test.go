@@ -91,7 +91,7 @@ func TestFencedNodesStop(t *testing.T) {
 	fenced(t, "the admin", admin)
 	eventually(t, "every partition has an owner", func() bool {
 		s, ok := n.ProcessorStatus()
-		return ok && s.Partitions == 6 && s.Restoring == 0
+		return ok && s.Partitions == 8 && s.Restoring == 0
 	})
 	b.progress(t, 50)
 	w.launch(t, node.Roles{Storage: true})
@@ -175,7 +175,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	}
 	eventually(t, "every partition has an owner", func() bool {
 		s, ok := n.ProcessorStatus()
-		return ok && s.Partitions == 6 && s.Restoring == 0
+		return ok && s.Partitions == 8 && s.Restoring == 0
 	})
 	b.progress(t, 50)
 	stop()
