@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -79,13 +80,14 @@ func (db *memoryDatabase) insert(t *testing.T, keys ...string) {
 	}
 }
 
-// apply waits until the storage topic has the given number of changes, and applies them.
+// apply waits until the storage topic has the given number of changes and the outcomes of their transactions, and applies them.
 func (db *memoryDatabase) apply(r *rig, changes uint64) {
 	r.t.Helper()
 	position := &storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}}
 	rows := map[string]*rkcyv1.Instance{}
 	await(r.t, "the storage topic has all changes", func() bool {
 		var total uint64
+		wrote, ended := map[txn.ID]bool{}, map[txn.ID]bool{}
 		for _, tp := range r.partitionsOf("storage") {
 			var at storage.AppliedOffset
 			r.read(tp, func(rec record.Record) error {
@@ -95,14 +97,20 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 				c := &rkcyv1.Change{}
 				err := proto.Unmarshal(rec.Value, c)
 				at.Number = rec.Sequence
-				if c.GetKey() != "" {
-					rows[c.GetKey()], total = c.GetAfter(), total+1
+				if c.GetOutcomes() == nil {
+					rows[c.GetKey()], wrote[txn.ID(c.GetTxnId())], total = c.GetAfter(), true, total+1
+					return err
+				}
+				outcomes, err := idempotency.Records(c.GetOutcomes())
+				for _, o := range outcomes {
+					ended[txn.ID(o.GetTxnId())] = true
 				}
 				return err
 			})
 			position.Applied[storage.Partition{Concern: "list", Partition: tp.Partition}] = at
 		}
-		return total == changes
+		maps.DeleteFunc(wrote, func(id txn.ID, _ bool) bool { return ended[id] })
+		return total == changes && len(wrote) == 0
 	})
 	db.mu.Lock()
 	defer db.mu.Unlock()
