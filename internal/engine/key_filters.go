@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/engine/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"

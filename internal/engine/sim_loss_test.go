@@ -4,8 +4,8 @@ import (
 	"math"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"

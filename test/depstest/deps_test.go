@@ -29,6 +29,7 @@ var layers = [][]component{
 		{"internal/storage", "pkg/storage/postgres"},
 	},
 	{{"internal/control"}, {"internal/txnlog"}},
+	{{"internal/frontier"}, {"internal/rehearsal"}},
 	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
 	{{"internal/protocol/access"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.

@@ -1,6 +1,6 @@
 package cache
 
-import "github.com/rocketcycle/rocketcycle/internal/engine/bloom"
+import "github.com/rocketcycle/rocketcycle/internal/base/bloom"
 
 // minRescanKeys is the number of keys by which a filter must grow before it is rebuilt.
 const minRescanKeys = 100_000
