@@ -1,4 +1,4 @@
-// Package protowalk searches protobuf message types.
+// Package protowalk searches protobuf messages and their types.
 package protowalk
 
 import "google.golang.org/protobuf/reflect/protoreflect"

@@ -30,7 +30,7 @@ func Canonical(m proto.Message) proto.Message {
 }
 
 func repack(m protoreflect.Message, depth int) {
-	eachMessage(m, func(packed protoreflect.Message) bool {
+	protowalk.EachMessage(m, func(packed protoreflect.Message) bool {
 		if packed.Descriptor().FullName() != anyName || depth == 0 {
 			return true
 		}

@@ -1,0 +1,133 @@
+// Package codec encodes, decodes and copies protobuf messages. It uses the methods that vtprotobuf generates if a
+// message has them, and the protobuf runtime otherwise.
+//
+// The generated methods check neither UTF-8 nor nesting depth, write maps in random order, and read some unusual
+// encodings differently from the runtime. So this package scans the bytes in one pass, and leaves everything that is
+// not plainly regular to the runtime. Results and errors are therefore the runtime's, with two exceptions: generated
+// methods drop the unknown fields of well-known types, and the sign of a zero in a float field without presence.
+//
+// The package must not depend on any other part of the platform except internal/base.
+package codec
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// generated is a message with the methods of vtprotobuf.
+type generated interface {
+	SizeVT() int
+	MarshalToSizedBufferVT([]byte) (int, error)
+	UnmarshalVT([]byte) error
+}
+
+// Size returns the length of the encoding of m. It may count a byte too many for a oneof that holds a nil message.
+func Size(m proto.Message) int {
+	if g, ok := m.(generated); ok {
+		return g.SizeVT()
+	}
+	return proto.Size(m)
+}
+
+// Marshal is like Append with a new buffer. The result is nil only if m is nil or there is an error.
+func Marshal(m proto.Message) ([]byte, error) {
+	raw, err := Append(nil, m)
+	if raw == nil && err == nil && m != nil && m.ProtoReflect().IsValid() {
+		raw = []byte{}
+	}
+	return raw, err
+}
+
+// Append appends the deterministic encoding of m, which may be nil, to b. It fails if a string is not valid UTF-8.
+func Append(b []byte, m proto.Message) ([]byte, error) {
+	if _, ok := m.(generated); !ok {
+		return appendSlowly(b, m)
+	}
+	b, _, err := AppendReport(b, m)
+	return b, err
+}
+
+// AppendReport is like Append, and also reports what the encoding contains.
+func AppendReport(b []byte, m proto.Message) ([]byte, Report, error) {
+	if m == nil {
+		return b, Report{}, nil
+	}
+	start, md := len(b), m.ProtoReflect().Descriptor()
+	if g, ok := m.(generated); ok {
+		size := g.SizeVT()
+		b = slices.Grow(b, size)
+		if n, err := g.MarshalToSizedBufferVT(b[start : start+size]); err == nil && n == size {
+			if r := Scan(md, b[start:start+size]); r.flags&(irregular|unordered) == 0 {
+				return b[:start+size], r, nil
+			}
+		}
+	}
+	b, err := appendSlowly(b, m)
+	if err != nil {
+		return nil, Report{}, err
+	}
+	return b, Scan(md, b[start:]), nil
+}
+
+func appendSlowly(b []byte, m proto.Message) ([]byte, error) {
+	b, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(b, m)
+	if err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// Unmarshal replaces the contents of m with raw, which the platform itself must have encoded or sanitized. The result
+// does not alias raw.
+func Unmarshal(raw []byte, m proto.Message) error {
+	if g, ok := m.(generated); ok {
+		proto.Reset(m)
+		if g.UnmarshalVT(raw) == nil {
+			return nil
+		}
+		// The runtime accepts more: it keeps a field whose type has changed as an unknown field.
+	}
+	return proto.Unmarshal(raw, m)
+}
+
+// UnmarshalUntrusted is like Unmarshal for bytes from any source. It refuses malformed bytes, invalid UTF-8 and
+// excessive nesting, and keeps unknown fields.
+func UnmarshalUntrusted(raw []byte, m proto.Message) error {
+	if _, ok := m.(generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
+		return Unmarshal(raw, m)
+	}
+	return proto.Unmarshal(raw, m)
+}
+
+// Sanitize checks untrusted bytes as UnmarshalUntrusted does, and returns what AppendReport would return for their
+// value without its unknown fields. The result is thus the same for every encoding of a value, except within an Any;
+// see Canonical. Most encoders already produce it, in which case Sanitize returns raw and allocates nothing.
+func Sanitize(mt protoreflect.MessageType, raw []byte) ([]byte, Report, error) {
+	if r := Scan(mt.Descriptor(), raw); r.flags&(irregular|unordered) == 0 {
+		return raw, r, nil
+	}
+	m := mt.New().Interface()
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, m); err != nil {
+		return nil, Report{}, err
+	}
+	return AppendReport(nil, m)
+}
+
+// Clone returns a deep copy of m, which may be nil.
+func Clone[T proto.Message](m T) T {
+	if g, ok := any(m).(interface{ CloneMessageVT() proto.Message }); ok {
+		return g.CloneMessageVT().(T) //nolint:forcetypeassert // a copy has the type of its original
+	}
+	c, _ := proto.Clone(m).(T) // fails only for a nil interface
+	return c
+}
+
+// Equal is like proto.Equal.
+func Equal(a, b proto.Message) bool {
+	if g, ok := a.(interface{ EqualMessageVT(proto.Message) bool }); ok && g.EqualMessageVT(b) {
+		return true
+	}
+	return proto.Equal(a, b) // unlike the generated method, it considers NaN equal to itself
+}
