@@ -413,6 +413,7 @@ func TestSimulationFinds(t *testing.T) {
 		"missing idempotency records":               func(s *sim) { s.bugs.runningKeysOff = true },
 		"checkpoints in group offsets":              func(s *sim) { s.bugs.offsetsOnly = true },
 		"epochs without compare-and-set":            func(s *sim) { s.bugs.bidsOff = true },
+		"bids that skip undelivered batches":        func(s *sim) { s.bugs.lateBids = true },
 		"keys that are not looked up":               func(s *sim) { s.idempotency.lookupsOff = true },
 		"key bounds that are not saved":             func(s *sim) { s.idempotency.boundsOff = true },
 		"eviction of unflushed keys":                func(s *sim) { s.idempotency.evictUnflushed = true },

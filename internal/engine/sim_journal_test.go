@@ -5,6 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -167,6 +168,7 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 
 // arrived is called when all effects of a batch have been delivered.
 func (cl *simCluster) arrived(w *simWorker, item simItem) {
+	w.delivered = item.from
 	w.engine.recordStorageEnds(item.last)
 	for _, tp := range sortedPartitions(item.batch.Obsolete) {
 		cl.sim.brokers.truncations = append(cl.sim.brokers.truncations, truncation{tp, item.batch.Obsolete[tp]})
@@ -295,7 +297,11 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 		if cl.sim.lethal.counted && r.from.Writer != 0 {
 			r.from.Crashes++
 		}
-		b := &Bid{State: p.stateTP(), First: r.from.Successor(JournalPosition{w.writer, w.journal, w.next}), ReadOffset: r.restorer.StateOffset(), restorer: r.restorer}
+		at := JournalPosition{w.writer, w.journal, w.delivered}
+		if cl.sim.bugs.lateBids {
+			at.From = w.next
+		}
+		b := &Bid{State: p.stateTP(), First: r.from.Successor(at), ReadOffset: r.restorer.StateOffset(), restorer: r.restorer}
 		if !cl.placeBid(b, calm) {
 			*r = simRestore{tp: r.tp}
 			return false
@@ -346,6 +352,7 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 			return
 		}
 		c = c.Follow(r.tp, storage, t, cl.sim.brokers.append(records))
+		cl.sim.checker.checkResent(t.Messages)
 		readState()
 	}
 	if w.writer == 0 {
@@ -366,6 +373,22 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 	r.restorer, r.from = restorer, c
 }
 
+// checkResent fails if a takeover has resent a message whose predecessor is neither in the log nor committed by its
+// receiver. The receiver would drop it, and the responses of the takeover would overtake it.
+func (ch *simChecker) checkResent(messages []record.Record) {
+	for _, m := range messages {
+		precedes := func(r record.Record) bool {
+			return r.Writer == m.Writer && r.Sequence == m.Sequence-1 && r.Topic == m.Topic && r.Partition == m.Partition
+		}
+		if _, n := record.SplitSequenceNumber(m.Sequence); n <= 1 || writerid.SendsRequests(m.Writer) ||
+			slices.ContainsFunc(ch.sim.brokers.log[record.TopicPartition{Topic: m.Topic, Partition: m.Partition}], precedes) ||
+			slices.ContainsFunc(ch.sim.relays.sent, func(r *simRelay) bool { return r.confirmed && precedes(r.record) }) {
+			continue
+		}
+		ch.sim.fail("a takeover resends message %d of writer %x to %s[%d] after a gap", m.Sequence, m.Writer, m.Topic, m.Partition)
+	}
+}
+
 // acquireJournal starts a journal in the partition with the number of the worker's first partition. Workers whose first
 // partitions differ only in their Concern share it.
 func (cl *simCluster) acquireJournal(w *simWorker) {
@@ -374,6 +397,7 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
 	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: 'c', writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
+	w.delivered = w.next
 	cl.sim.say("%s[%d] has writer %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
 }
 

@@ -264,6 +264,8 @@ type simBugs struct {
 	tableScansOff bool
 	// bidsOff makes every bid for an epoch win.
 	bidsOff bool
+	// lateBids makes a bid refer to the end of the journal, past the undelivered batches.
+	lateBids bool
 }
 
 type truncation struct {
@@ -293,7 +295,9 @@ type simWorker struct {
 	journal record.TopicPartition
 	writer  uint64
 	next    int64
-	out     *simOutbox
+	// delivered is the journal offset after its last delivered batch.
+	delivered int64
+	out       *simOutbox
 	// cutTopic is its knowledge of the cut topic.
 	cutTopic CutLog
 	reads    simReads

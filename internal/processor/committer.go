@@ -89,8 +89,10 @@ type committer struct {
 	// flushLoop releases it.
 	capacity *semaphore.Weighted
 
-	// mu guards the next two fields.
+	// mu guards the next three fields.
 	mu sync.Mutex
+	// deliveredTo is the journal offset after the last delivered batch.
+	deliveredTo int64
 	// undelivered counts the committed batches whose effects are not all acknowledged.
 	undelivered int
 	// delivered lists the delivered batches that the worker has not taken yet.
@@ -135,6 +137,7 @@ func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kaf
 		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),
 		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
+	c.deliveredTo = journal.Next()
 	c.ctx, c.stop = context.WithCancelCause(ctx)
 	c.wg.Go(c.sendLoop)
 	c.wg.Go(c.respondLoop)
@@ -363,6 +366,7 @@ func (c *committer) flushLoop() {
 		}
 		c.mu.Lock()
 		c.undelivered -= len(batches)
+		c.deliveredTo = batches[len(batches)-1].from
 		c.delivered = append(c.delivered, batches...)
 		c.mu.Unlock()
 		c.notify()
@@ -463,8 +467,11 @@ func (c *committer) backlog() int {
 // failure returns the reason why the committer has stopped, or nil if it is running.
 func (c *committer) failure() error { return context.Cause(c.ctx) }
 
-// position returns the journal position of the next commit. It is exact only while no commit is in
-// flight.
+// position returns the journal position for a bid. Like that of any checkpoint, it precedes all undelivered batches,
+// even those of other partitions. A takeover that skipped one would resend later messages after a gap, which their
+// receivers drop, and then the responses that must follow those messages.
 func (c *committer) position() engine.JournalPosition {
-	return engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: c.journal.Next()}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: c.deliveredTo}
 }

@@ -206,7 +206,8 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 	run(txn.CommandCreate)
 	await(t, "the flush loop is blocked", func() bool { return !failpoint.Armed(failpoint.CommitSent) })
 	const appends = 5
-	for range appends {
+	// The response to the extra append precedes its batch's arrival in the flush queue, so its change may miss both flushes.
+	for range appends + 1 {
 		time.Sleep(checkpointInterval)
 		run("Append")
 	}
@@ -226,8 +227,27 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 			}
 			return nil
 		})
-		return err == nil && changes == 1+appends
+		return err == nil && (changes == 1+appends || changes == 2+appends)
 	})
+}
+
+// The takeover of a partition must resend the batches that were undelivered when its previous owner placed the bid.
+func TestBidPrecedesUndeliveredBatches(t *testing.T) {
+	_, c := newCommittingWorker(t)
+	defer c.close()
+	released := make(chan struct{})
+	failpoint.Set(failpoint.CommitSent, 1, func() { <-released })
+	defer failpoint.Reset()
+	before := c.journal.Next()
+	_, err := c.journal.Append(t.Context(), []byte("batch")) // commit does not append an empty batch
+	if err := errors.Join(err, c.commit(&engine.Batch{})); err != nil {
+		t.Error(err)
+	}
+	if got := c.position().From; got != before || c.journal.Next() == before {
+		t.Errorf("a bid starts at %d, although the batch at %d to %d is undelivered", got, before, c.journal.Next())
+	}
+	close(released)
+	await(t, "a bid starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
 }
 
 // Although batches share flushes, each partition receives its records in order, even when immediate

@@ -256,7 +256,7 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 	return bids
 }
 
-// retainedPosition returns the journal position of the worker's next commit, and ensures that
+// retainedPosition returns the journal position for the worker's bids, and ensures that
 // maintenance has not trimmed the journal past it. Only the checkpoints of the engine's partitions
 // protect that offset. If the engine has no partitions, other workers may have appended to the
 // journal and maintenance may have trimmed it, so the worker acquires it again.
