@@ -1,7 +1,7 @@
 // Command protoc-gen-rkcy is the protoc plugin that generates Go code and the default SQL schema
 // for Concerns. With the parameter against=DIR, it compares the input with the code previously
 // generated in DIR, and fails if a command or field was removed without being marked as retired or
-// reserved.
+// reserved. It also generates vtprotobuf's methods for all messages, unless it gets the parameter vtproto=false.
 package main
 
 import (
@@ -10,17 +10,22 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
 )
 
 func main() {
 	var flags flag.FlagSet
 	against := flags.String("against", "", "directory with the previously generated code; generation fails if a definition in it was removed without being reserved or retired")
+	methods := flags.Bool("vtproto", true, "generate the methods of vtprotobuf; turn this off if protoc-gen-go-vtproto runs too")
 	protogen.Options{ParamFunc: flags.Set}.Run(func(plugin *protogen.Plugin) error {
 		if *against != "" {
 			if err := codegen.CheckRemoved(plugin, *against); err != nil {
 				return err
 			}
 		}
-		return codegen.Generate(plugin)
+		if err := codegen.Generate(plugin); err != nil || !*methods {
+			return err
+		}
+		return vtproto.Generate(plugin)
 	})
 }

@@ -6,12 +6,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/types/pluginpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
 )
 
 // target is a directory of .proto files. Generated code is written next to them.
@@ -20,16 +23,27 @@ type target struct {
 	generators []string
 }
 
+// golden is the target of the generator's own tests. Its messages stay plain, without the methods of vtprotobuf.
+const golden = "internal/tool/codegen/testdata/golden"
+
+// isHot reports whether the messages of one of the platform's own files are worth the methods of vtprotobuf.
+func isHot(file string) bool {
+	return slices.Contains([]string{
+		"rkcy/v1/txn.proto", "rkcy/v1/change.proto", "rkcy/edge/v1/envelope.proto", "rkcy/edge/v1/tunnel.proto", "samplev1/sample.proto",
+	}, file)
+}
+
 // targets returns all directories with generated code, relative to the repository root.
 func targets() []target {
 	return []target{
-		{"proto", []string{"go", "go-grpc", "openapiv3"}},
+		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto"}},
+		{"internal/base/codec/testdata", []string{"go", "vtproto"}},
 		{"examples/rpg/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/shop/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"internal/tool/codegen/testdata/golden", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 	}
 }
 
@@ -104,7 +118,14 @@ func runGenerator(ctx context.Context, root, dir, name string, request *pluginpb
 		if err := buildOwn(ctx, root); err != nil {
 			return nil, err
 		}
-		return compile.Program(program, relative+",against="+dir)(ctx, request)
+		return compile.Program(program, fmt.Sprintf("%s,against=%s,vtproto=%t", relative, dir, !strings.HasSuffix(filepath.ToSlash(dir), golden)))(ctx, request)
+	case "vtproto":
+		return compile.Function(relative, func(plugin *protogen.Plugin) error {
+			for _, f := range plugin.Files {
+				f.Generate = f.Generate && isHot(f.Desc.Path())
+			}
+			return vtproto.Generate(plugin)
+		})(ctx, request)
 	case "go":
 		return compile.Program(program, relative)(ctx, request)
 	}

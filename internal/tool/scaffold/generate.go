@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/vtproto"
 )
 
 // relative is the plugin parameter that puts generated files next to their .proto files.
@@ -52,7 +53,10 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 		if err := codegen.CheckRemoved(plugin, protoDir); err != nil {
 			return err
 		}
-		return codegen.Generate(plugin)
+		if err := codegen.Generate(plugin); err != nil {
+			return err
+		}
+		return vtproto.Generate(plugin)
 	})(ctx, request)
 	if err != nil {
 		return nil, err
