@@ -7,6 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -14,7 +15,7 @@ import (
 // in memory.
 func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 	if v.GetCheckIdempotency() {
-		x.loads.checkKey(p, v)
+		x.checkKey(p, v)
 		return
 	}
 	// Release any locks left by an earlier attempt of this transaction. That attempt has aborted,
@@ -56,12 +57,71 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
 	case mayWrite && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && yieldsToOutcomeLimit(p, v):
 		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later", env.cfg.IdempotencyBytes>>20)
-	case x.loads.awaitInstances(p, v):
-	case !protocol.UsesInstance(v), env.cfg.locksOff:
-		x.visit(p, v)
 	default:
-		x.requestLock(p, v, key, write)
+		if fetches, needed := x.loads.request(p, v); len(fetches) > 0 {
+			x.awaitLoads(p, v, fetches, needed)
+		} else if !protocol.UsesInstance(v) || env.cfg.locksOff {
+			x.visit(p, v)
+		} else {
+			x.requestLock(p, v, key, write)
+		}
 	}
+}
+
+// checkKey checks the idempotency key of a transaction, after a lookup if necessary, and starts the transaction if
+// the key is new.
+func (x *executor) checkKey(p *partition, v *rkcyv1.Visit) {
+	if key := v.GetTxn().GetIdempotency().GetKey(); x.loader.needsLookup(p, key) {
+		x.awaitLoads(p, v, []*fetch{x.loader.requestLookup(p, key)}, nil)
+	} else if first := x.keys.check(p, v); first != nil {
+		x.start(p, first)
+	}
+}
+
+// awaitLoads makes a visit wait for fetches (see loadWaiters.add), or sheds it if too many are waiting.
+func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
+	const format = "more than %d MiB of transactions are waiting for the database, which is the limit of a partition; try again later"
+	for _, f := range fetches {
+		f.forVisit = true
+	}
+	switch limit := x.env.cfg.waitingBytes; {
+	case p.loads.bytes <= limit || !canShed(v):
+		x.loads.add(p, v, fetches, needed)
+	case v.GetCheckIdempotency():
+		x.env.stats.Shed++
+		x.keys.reject(p, v, txn.Errorf(errcode.ResourceExhausted, format, limit>>20).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+	default:
+		x.shed(p, v, format, limit>>20)
+	}
+}
+
+// resumeLoaded continues a visit that has waited for the database.
+func (x *executor) resumeLoaded(w *loadWaiter) {
+	if w.removed {
+		return
+	}
+	w.remove()
+	x.out.origin = w.origin
+	x.out.origin.Follow(w.visit)
+	switch {
+	case w.err != nil:
+		x.rejectInvalid(w.part, w.visit, w.err)
+	case w.visit.GetCheckIdempotency():
+		x.checkKey(w.part, w.visit)
+	default:
+		x.admit(w.part, w.visit)
+	}
+}
+
+// rejectOverdue fails a visit whose deadline has passed while it waited for the database.
+func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
+	if !v.GetCheckIdempotency() {
+		x.failTransient(p, v, errDeadline(v))
+		return
+	}
+	x.keys.respondError(p, v, txn.Errorf(errcode.Unavailable,
+		"the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
+		v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 }
 
 // canShed reports whether the transaction of v has neither locks nor effects, so that rejecting it
@@ -152,7 +212,7 @@ func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Entry {
 // wake resumes the waiters of an entry in order, and stops at the first waiter that is still blocked.
 func (x *executor) wake(p *partition, s *locktable.Entry) {
 	for p.locks.Contains(s) {
-		if x.out.mustPause() {
+		if x.out.mustPause() || x.env.halted {
 			x.scheduleWake(p, s)
 			return
 		}

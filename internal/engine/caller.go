@@ -143,7 +143,7 @@ func (c *caller) finish(r *CallResult) {
 	if c.env.partitions[p.tp] != p || !p.timers.Contains(t) || !t.Calling {
 		return
 	}
-	if c.out.mustPause() {
+	if c.out.mustPause() || c.env.halted {
 		c.deferred = append(c.deferred, r)
 		return
 	}
@@ -170,7 +170,7 @@ func (c *caller) finish(r *CallResult) {
 
 // resumeDeferred handles deferred results until the batch is full.
 func (c *caller) resumeDeferred() {
-	for len(c.deferred) > 0 && !c.out.isFull() {
+	for len(c.deferred) > 0 && c.out.canStart() {
 		c.finish(shift(&c.deferred))
 	}
 }

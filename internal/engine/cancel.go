@@ -71,7 +71,7 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		x.reject(p, w.Visit, errCancelled(w.Visit))
 		x.scheduleWake(p, s)
 	})
-	x.loads.cancel(p, id)
+	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, errCancelled(v)) })
 	for _, t := range p.timers.Of(id) {
 		switch {
 		case protocol.Undoing(t.Visit), protocol.IsHalted(t.Visit), t.Calling: // a call in progress is undone when it returns

@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
@@ -84,12 +83,6 @@ type Config struct {
 	// first replay that differs fails the transaction. Tests use it to find functions that are not deterministic.
 	StrictReplay bool
 
-	// SaveCheckpoint writes a checkpoint to the state partition and waits for it. The engine calls it
-	// to record the attempts of handlers after repeated crashes. If it is nil, they are not recorded.
-	SaveCheckpoint func(record.TopicPartition, Checkpoint)
-	// Exclusive is locked while a handler runs, if SaveCheckpoint has recorded that attempt. The
-	// engines of a process share this lock, so that a crash can be attributed to a single visit.
-	Exclusive sync.Locker
 	// Watchdog, if not nil, is notified around each call of a handler and each run of a function.
 	Watchdog Watchdog
 	// Observer, if not nil, is notified around each execution of a transaction step.
@@ -126,12 +119,6 @@ func (c Config) withDefaults() Config {
 	c.cutNumbersOff = c.cutNumbersOff || failpoint.Off(failpoint.CutNumbers)
 	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
-	}
-	if c.SaveCheckpoint == nil {
-		c.SaveCheckpoint = func(record.TopicPartition, Checkpoint) {}
-	}
-	if c.Exclusive == nil {
-		c.Exclusive = &sync.Mutex{}
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

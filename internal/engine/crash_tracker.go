@@ -3,7 +3,10 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -77,6 +80,8 @@ type suspectList struct {
 	stableMs int64
 	stable   bool
 	list     []suspect
+	// unsaved is set if list has changed since Engine.Suspects last returned a checkpoint of the partition.
+	unsaved bool
 }
 
 func (l *suspectList) find(v *rkcyv1.Visit) *suspect {
@@ -106,7 +111,8 @@ func (l *suspectList) dropDeadLettered(batch uint64) {
 
 // crashTracker finds the visits whose handler kills the process or never returns. After repeated
 // crashes it records each attempt in a checkpoint before the handler runs, so the next owner knows
-// which visit was running. See docs/design/handler-failures.md.
+// which visit was running. It halts the engine until the caller has written that checkpoint; see
+// Engine.Suspects and docs/design/handler-failures.md.
 type crashTracker struct {
 	env *environment
 	out *output
@@ -129,9 +135,11 @@ type crashTracker struct {
 type attempt struct {
 	part  *partition
 	visit *rkcyv1.Visit
-	// record is set if the attempt must be written to a checkpoint, and recorded once it has been. The engine
-	// then holds Config.Exclusive.
-	record, recorded bool
+	// recorded is set if a checkpoint names the attempt, or is about to.
+	recorded bool
+	// parked is set while the attempt waits for Engine.Resume. origin is then the origin of its visit.
+	parked bool
+	origin origin.Origin
 }
 
 func hasCrashedRepeatedly(p *partition) bool { return p.suspects.crashes >= recordAfterCrashes }
@@ -150,17 +158,37 @@ func (c *crashTracker) updateRecording() {
 	c.wary = c.wary && slices.ContainsFunc(c.env.sorted, hasCrashedRepeatedly)
 }
 
-// save writes a copy of the last checkpoint with the current suspects, and waits for it.
-func (c *crashTracker) save(p *partition) {
-	last := &p.checkpoints.last
-	last.Sequence++
-	last.Crashes, last.suspects = p.suspects.crashes, slices.Clone(p.suspects.list)
-	p.checkpoints.suspectsSequence = last.Sequence
-	p.state.CountCheckpoint()
-	c.env.cfg.SaveCheckpoint(p.tp, *last)
+// save halts the engine until the suspects of p are in a checkpoint.
+func (c *crashTracker) save(p *partition) { p.suspects.unsaved, c.env.halted = true, true }
+
+// Halted reports whether Step, Tick or Resume has stopped early, because the engine must record which handler runs
+// next, or that a handler has returned. That happens only after repeated crashes. The caller must write the Suspects,
+// and call Resume, before it uses the engine in any other way.
+//
+// To attribute a crash to a single visit, only one engine of a process may do that at a time, until it is no
+// longer halted.
+func (e *Engine) Halted() bool { return e.env.halted && e.violation == nil }
+
+// Suspects yields the process partitions whose suspects have changed, each with a copy of its last checkpoint that
+// lists them. The caller writes each checkpoint, waits for it, and reports it to CheckpointWritten. If a write fails,
+// it may continue: the next owner then knows less about the cause of a crash.
+func (e *Engine) Suspects(yield func(record.TopicPartition, Checkpoint) bool) {
+	for _, p := range e.env.sorted {
+		if !p.suspects.unsaved {
+			continue
+		}
+		last := &p.checkpoints.last
+		last.Sequence++
+		last.Crashes, last.suspects = p.suspects.crashes, slices.Clone(p.suspects.list)
+		p.checkpoints.suspectsSequence, p.suspects.unsaved = last.Sequence, false
+		p.state.CountCheckpoint()
+		if !yield(p.tp, *last) {
+			return
+		}
+	}
 }
 
-// addAttempt increments the attempt count of a visit, and persists it in a checkpoint.
+// addAttempt increments the attempt count of a visit.
 func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
 	l := &p.suspects
 	s := l.find(v)
@@ -189,29 +217,39 @@ func (c *crashTracker) convict(s *suspect) *suspect {
 	return s
 }
 
-// beginAttempt is called before the handlers of a visit run. If the visit has had too many attempts, it
-// returns the suspect, which the caller dead-letters. Otherwise endAttempt must follow.
-func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *suspect) {
-	c.attempt = attempt{part: p, visit: v}
+// beginAttempt is called before the handlers of a visit run. If the visit has had too many attempts, it returns the
+// suspect, which the caller dead-letters. If parked is true, the caller must leave the visit as it is, and
+// Engine.Resume visits it again. Otherwise endAttempt must follow.
+func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *suspect, parked bool) {
+	a := &c.attempt
+	if a.parked {
+		if a.visit != v || c.env.halted {
+			invariant.Fail(p.tp, "transaction %s runs while the engine is halted", txn.ID(v.GetTxn().GetId()))
+		}
+		a.parked = false
+		return nil, false
+	}
+	*a = attempt{part: p, visit: v}
 	s := p.suspects.find(v)
 	if s != nil {
 		c.excuseCalls()
 		if s.attempts >= maxVisitAttempts {
-			return c.convict(s)
+			return c.convict(s), false
 		}
 	}
-	c.attempt.record = s != nil || c.recording
-	return nil
+	if (s != nil || c.recording) && !isPlainRead(protocol.Unit(v)) {
+		a.recorded = true
+		c.addAttempt(p, v, false)
+	}
+	if c.env.halted {
+		a.parked, a.origin = true, c.out.origin
+	}
+	return nil, a.parked
 }
 
-// enterHandler is called before an attempt runs code of the application. A plain read runs none, so its attempt
-// is never recorded.
-func (c *crashTracker) enterHandler() {
-	if a := &c.attempt; a.record && !a.recorded {
-		c.env.cfg.Exclusive.Lock()
-		a.recorded = true
-		c.addAttempt(a.part, a.visit, false)
-	}
+// isPlainRead reports whether a unit runs no handler, so that its attempt need not be recorded.
+func isPlainRead(unit *rkcyv1.Step) bool {
+	return unit.GetFunction() == "" && unit.GetCommand() == txn.CommandRead
 }
 
 // endAttempt records that the process has survived the current attempt. If the attempt did not finish its
@@ -228,15 +266,12 @@ func (c *crashTracker) endAttempt(finished bool) {
 	} else {
 		c.clear(a.part, a.visit)
 	}
-	c.env.cfg.Exclusive.Unlock()
 }
 
 // abandonAttempt is called when the running handler times out. It counts the attempt as unfinished,
 // unless the attempt was already recorded when it began.
 func (c *crashTracker) abandonAttempt() {
-	if a := c.attempt; a.recorded {
-		c.env.cfg.Exclusive.Unlock()
-	} else {
+	if a := c.attempt; !a.recorded {
 		c.addAttempt(a.part, a.visit, false)
 	}
 }

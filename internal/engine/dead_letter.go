@@ -83,6 +83,15 @@ func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
 	o.effects.Messages = append(o.effects.Messages, o.newRecord(p.concern.Topics.DeadLetter, 0, letter.GetKey(), marshal(letter)))
 }
 
+// beginAttempt reports whether the code of a visit may run now. If so, crashTracker.endAttempt must follow.
+func (x *executor) beginAttempt(p *partition, v *rkcyv1.Visit) bool {
+	exhausted, parked := x.crashes.beginAttempt(p, v)
+	if exhausted != nil {
+		x.deadLetterSuspect(p, exhausted, v)
+	}
+	return exhausted == nil && !parked
+}
+
 // deadLetterSuspect dead-letters and rejects a visit that has repeatedly crashed its process, as if
 // its unit had panicked. If the visit is a compensation, it is not retried, and its saga
 // becomes stuck immediately.

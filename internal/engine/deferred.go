@@ -52,7 +52,7 @@ func (d *dispatcher) restoreDeferred(p *partition, r *rkcyv1.Deferred) {
 // resumeDeferred applies deferred messages until the batch is full.
 func (d *dispatcher) resumeDeferred() {
 	for _, p := range d.env.sorted {
-		for len(p.deferred) > 0 && !d.out.isFull() {
+		for len(p.deferred) > 0 && d.out.canStart() {
 			first := p.deferred[0]
 			d.enter(&first.message)
 			if d.apply(&first.message) {

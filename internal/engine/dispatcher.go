@@ -26,6 +26,9 @@ type dispatcher struct {
 
 	// queue holds the decoded messages that have not been processed yet.
 	queue []*message
+	// interrupted is set if the engine has halted before the end of the queue. within is set inside an aggregated
+	// record, whose messages share an offset.
+	interrupted, within bool
 	// records and bytes are the number and total size of the input records in the batch being
 	// built.
 	records, bytes int
@@ -60,12 +63,11 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 	d.admitRelayed()
 }
 
-// processQueue processes queued messages until the batch is full.
+// processQueue processes queued messages until the batch is full or the engine halts.
 func (d *dispatcher) processQueue() {
-	within := false // inside an aggregated record, whose messages share an offset
 	for n, m := range d.queue {
-		if d.out.isFull() && !within {
-			d.queue = slices.Delete(d.queue, 0, n)
+		if d.env.halted || d.out.isFull() && !d.within {
+			d.queue, d.interrupted = slices.Delete(d.queue, 0, n), d.env.halted
 			return
 		}
 		d.process(m)
@@ -77,10 +79,10 @@ func (d *dispatcher) processQueue() {
 		default:
 			d.accepted = append(d.accepted, s)
 		}
-		within = m.record.Next() == m.record.Offset
+		d.within = m.record.Next() == m.record.Offset
 		d.decoder.recycle(m)
 	}
-	d.queue = d.queue[:0]
+	d.queue, d.interrupted, d.within = d.queue[:0], false, false
 }
 
 // endBatch returns the number of records and the submissions that the batch has consumed.

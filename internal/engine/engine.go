@@ -27,6 +27,8 @@ type Engine struct {
 	// flights lists the batches that Ready has returned and that are not yet committed, oldest
 	// first.
 	flights []flight
+	// ticking is set if the engine has halted during a Tick.
+	ticking bool
 	// violation is the invariant that has failed, or nil.
 	violation *invariant.Violation
 }
@@ -58,6 +60,8 @@ type environment struct {
 	logRouting bool
 	// current is the message being processed, or nil.
 	current *message
+	// halted is set while the crash tracker waits for a checkpoint. No further work may start; see Engine.Halted.
+	halted bool
 }
 
 // partition returns a partition that the engine owns, or nil.
@@ -106,9 +110,9 @@ func New(cfg Config) *Engine {
 		keys: &keyCoordinator{env, out, loader}, crashes: &crashTracker{env: env, out: out},
 	}
 	e.executor = &executor{
-		env: env, out: out, loader: e.loader, keys: e.keys, crashes: e.crashes, runner: &runner{env: env, out: out, crashes: e.crashes},
+		env: env, out: out, loader: e.loader, keys: e.keys, crashes: e.crashes, runner: &runner{env: env, out: out},
 	}
-	e.executor.loads = &loadWaiters{env: env, out: out, loader: e.loader, executor: e.executor}
+	e.executor.loads = &loadWaiters{env: env, out: out, loader: e.loader}
 	e.executor.sagas = &sagaDriver{env, out, e.executor}
 	e.executor.calls = &caller{env: env, out: out, loader: e.loader, crashes: e.crashes, executor: e.executor}
 	e.dispatcher = &dispatcher{env: env, out: out, decoder: e.decoder, keys: e.keys, executor: e.executor}
@@ -181,8 +185,8 @@ func (e *Engine) Drop(tps ...record.TopicPartition) (declined []*Submission) {
 }
 
 // Discard shuts the engine down, and returns as declined all submissions that are not part of a
-// finished batch. Afterwards the caller may only call Status, and report the outcome of checkpoint
-// writes with CheckpointWritten and CheckpointFailed. Discard stops direct reads, so the caller
+// finished batch. Afterwards the caller writes the Suspects. It may then only call Status, and report the outcome of
+// checkpoint writes with CheckpointWritten and CheckpointFailed. Discard stops direct reads, so the caller
 // should not wait for those writes first.
 func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()

@@ -99,13 +99,13 @@ func (x *executor) sendThroughLog(p *partition, to record.TopicPartition, v *rkc
 // drain wakes waiters and runs local visits until none are left. Once the batch is full, the visits go
 // through the log, and the waiters stay until the next batch.
 func (x *executor) drain() {
-	for {
+	for !x.env.halted {
 		switch {
 		case len(x.wakeups) > 0 && !x.out.isFull():
 			w := shift(&x.wakeups)
 			x.wake(w.part, w.entry)
 		case len(x.loads.ready) > 0 && !x.out.isFull():
-			x.loads.resume(shift(&x.loads.ready))
+			x.resumeLoaded(shift(&x.loads.ready))
 		case len(x.local) > 0:
 			l := shift(&x.local)
 			l.part.touched = true

@@ -136,6 +136,9 @@ func (e *Engine) endLoad(load *Load) {
 	for _, f := range load.fetches {
 		if !f.part.loads.dropped {
 			l.apply(f, load)
+			if f.entry != nil {
+				e.executor.scheduleWake(f.part, f.entry)
+			}
 			e.executor.loads.afterFetch(f)
 		}
 	}

@@ -12,8 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -114,12 +112,11 @@ func (w *loadWaiter) release() {
 	w.retained, w.removed = nil, true
 }
 
-// loadWaiters suspends the visits that need the database, and resumes them.
+// loadWaiters holds the visits that wait for the database.
 type loadWaiters struct {
-	env      *environment
-	out      *output
-	loader   *loader
-	executor *executor
+	env    *environment
+	out    *output
+	loader *loader
 
 	// ready lists the waiters that can resume, in order.
 	ready []*loadWaiter
@@ -128,22 +125,11 @@ type loadWaiters struct {
 	received *rkcyv1.Visit
 }
 
-// checkKey checks the idempotency key of a transaction, after a lookup if necessary, and starts the transaction if
-// the key is new.
-func (lw *loadWaiters) checkKey(p *partition, v *rkcyv1.Visit) {
-	if key := v.GetTxn().GetIdempotency().GetKey(); lw.loader.needsLookup(p, key) {
-		lw.await(p, v, []*fetch{lw.loader.requestLookup(p, key)}, nil)
-	} else if first := lw.executor.keys.check(p, v); first != nil {
-		lw.executor.start(p, first)
-	}
-}
-
-// awaitInstances makes a visit to p wait if it needs instances that are not in memory, and reports whether it does.
-func (lw *loadWaiters) awaitInstances(p *partition, v *rkcyv1.Visit) bool {
+// request requests the instances that a visit to p needs and that are not in memory. If it returns fetches, the visit
+// must wait for them, and retain the needed instances.
+func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit) (fetches []*fetch, needed []instanceRef) {
 	l := lw.loader
 	var target *rkcyv1.Step
-	var needed []instanceRef
-	var fetches []*fetch
 	if protocol.UsesInstance(v) {
 		target = protocol.Target(v)
 		if l.needsLoad(p, v, target) {
@@ -173,32 +159,15 @@ func (lw *loadWaiters) awaitInstances(p *partition, v *rkcyv1.Visit) bool {
 			v.Reloads++
 		}
 	}
-	if len(fetches) == 0 {
-		return false
-	}
-	if target != nil {
+	if len(fetches) > 0 && target != nil {
 		needed = append(needed, instanceRef{p, target.GetKey()})
 	}
-	lw.await(p, v, fetches, needed)
-	return true
+	return fetches, needed
 }
 
-// await makes a visit to p wait until all the fetches have ended, or one has failed. The needed instances are retained
+// add makes a visit to p wait until all the fetches have ended, or one has failed. The needed instances are retained
 // meanwhile.
-func (lw *loadWaiters) await(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
-	for _, f := range fetches {
-		f.forVisit = true
-	}
-	if limit := lw.env.cfg.waitingBytes; p.loads.bytes > limit && canShed(v) {
-		const format = "more than %d MiB of transactions are waiting for the database, which is the limit of a partition; try again later"
-		if v.GetCheckIdempotency() {
-			lw.env.stats.Shed++
-			lw.executor.keys.reject(p, v, txn.Errorf(errcode.ResourceExhausted, format, limit>>20).With(errdetail.Outcome, errdetail.OutcomeUnknown))
-		} else {
-			lw.executor.shed(p, v, format, limit>>20)
-		}
-		return
-	}
+func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
 	_, key := protocol.Destination(v, lw.env.cfg.Router)
 	if !v.GetCheckIdempotency() && v != lw.received {
 		lw.out.saveProgress(p, v)
@@ -227,12 +196,9 @@ func (lw *loadWaiters) restore(p *partition, stateKey string, s *rkcyv1.Suspende
 	lw.ready = append(lw.ready, w)
 }
 
-// afterFetch schedules the work that has waited for a fetch.
+// afterFetch schedules the timers and load waiters that have waited for a fetch.
 func (lw *loadWaiters) afterFetch(f *fetch) {
 	p := f.part
-	if f.entry != nil {
-		lw.executor.scheduleWake(p, f.entry)
-	}
 	p.loads.timers -= len(f.timers)
 	for _, t := range f.timers {
 		if p.timers.Contains(t) && !t.Calling && !t.Stuck {
@@ -252,24 +218,6 @@ func (lw *loadWaiters) scheduleResume(w *loadWaiter) {
 	w.pending, lw.ready = 0, append(lw.ready, w)
 }
 
-// resume continues a visit that has waited for the database.
-func (lw *loadWaiters) resume(w *loadWaiter) {
-	if w.removed {
-		return
-	}
-	w.remove()
-	lw.out.origin = w.origin
-	lw.out.origin.Follow(w.visit)
-	switch {
-	case w.err != nil:
-		lw.executor.rejectInvalid(w.part, w.visit, w.err)
-	case w.visit.GetCheckIdempotency():
-		lw.checkKey(w.part, w.visit)
-	default:
-		lw.executor.admit(w.part, w.visit)
-	}
-}
-
 // drop removes the load waiters of a partition that is being released, and resumes those of other
 // partitions that wait for its instances.
 func (lw *loadWaiters) drop(p *partition) {
@@ -285,19 +233,19 @@ func (lw *loadWaiters) drop(p *partition) {
 	}
 }
 
-// cancel rejects the visits of a transaction that wait for instances in p, except compensations. The check of
-// an idempotency key continues, because it may belong to the retry of a request that has taken effect.
-func (lw *loadWaiters) cancel(p *partition, id txn.ID) {
+// cancel removes the visits of a transaction that wait for instances in p, except compensations, and calls end for
+// each. The check of an idempotency key continues, because it may belong to the retry of a request that has taken effect.
+func (lw *loadWaiters) cancel(p *partition, id txn.ID, end func(*rkcyv1.Visit)) {
 	for _, w := range p.loads.matching(func(w *loadWaiter) bool {
 		return w.err == nil && txn.ID(w.visit.GetTxn().GetId()) == id && !w.visit.GetCheckIdempotency() && !protocol.Undoing(w.visit)
 	}) {
 		w.remove()
-		lw.executor.reject(p, w.visit, errCancelled(w.visit))
+		end(w.visit)
 	}
 }
 
-// expire rejects the load waiters whose deadline has passed, until the batch is full.
-func (lw *loadWaiters) expire(p *partition) {
+// expire removes the load waiters whose deadline has passed, and calls end for each, until the batch is full.
+func (lw *loadWaiters) expire(p *partition, end func(*partition, *rkcyv1.Visit)) {
 	l, nowMs := &p.loads, lw.env.nowMs
 	if l.expiryMs >= nowMs || lw.out.isFull() {
 		return
@@ -315,11 +263,6 @@ func (lw *loadWaiters) expire(p *partition) {
 		}
 		w.remove()
 		lw.env.stats.Expired++
-		if v := w.visit; v.GetCheckIdempotency() {
-			lw.executor.keys.respondError(p, v, txn.Errorf(errcode.Unavailable, "the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
-				v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
-		} else {
-			lw.executor.failTransient(p, v, errDeadline(v))
-		}
+		end(p, w.visit)
 	}
 }

@@ -50,6 +50,9 @@ func (o *output) isFullWith(bytes int) bool {
 // mustPause reports whether work that can be resumed has to wait for the next batch.
 func (o *output) mustPause() bool { return o.isFull() && !o.env.cfg.sizesOff }
 
+// canStart reports whether the engine may take up further work that is waiting.
+func (o *output) canStart() bool { return !o.isFull() && !o.env.halted }
+
 // finish returns the effects of the batch and begins the next one.
 func (o *output) finish() Effects {
 	done := o.effects

@@ -23,9 +23,8 @@ import (
 
 // runner runs handlers and functions. Its only side effect is the dead letter for a panic.
 type runner struct {
-	env     *environment
-	out     *output
-	crashes *crashTracker
+	env *environment
+	out *output
 	// published collects the events of the running handler.
 	published []proto.Message
 }
@@ -363,9 +362,6 @@ func (r *runner) guard(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, ctx concer
 			panicked = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the dead-letter topic", s.GetCommand())
 		}
 	}()
-	if s.GetCommand() != txn.CommandRead {
-		r.crashes.enterHandler()
-	}
 	if d := r.env.cfg.Watchdog; d != nil {
 		defer d.End(d.Begin(ctx, s.GetCommand()))
 	}
@@ -376,7 +372,6 @@ func (r *runner) guard(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, ctx concer
 // beginFunction is called before the code of a function runs or resumes. Its result, which is never 0, is passed to
 // endFunction.
 func (r *runner) beginFunction(v *rkcyv1.Visit, call *rkcyv1.Step) uint64 {
-	r.crashes.enterHandler()
 	if d := r.env.cfg.Watchdog; d != nil {
 		return d.Begin(concern.NewContext(txn.ID(v.GetTxn().GetId()), "", "", time.Time{}), call.GetFunction()) + 1
 	}

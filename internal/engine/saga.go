@@ -43,16 +43,17 @@ func (d *sagaDriver) replay(p *partition, v *rkcyv1.Visit) {
 			x.shed(p, v, timersFull, limit>>20)
 			return
 		}
+	}
+	if !x.beginAttempt(p, v) {
+		return
+	}
+	if v.GetSaga() == nil {
 		v.Saga = &rkcyv1.Saga{}
 		if f := d.env.cfg.Functions.Find(call.GetFunction()); f != nil {
 			v.Saga.Version = uint32(f.Version) //nolint:gosec // NewSet rejects a negative version
 		}
 	} else {
 		d.env.stats.Replays++
-	}
-	if s := x.crashes.beginAttempt(p, v); s != nil {
-		x.deadLetterSuspect(p, s, v)
-		return
 	}
 	x.runner.started()
 	watch := x.runner.beginFunction(v, call)

@@ -112,6 +112,7 @@ func (cl *simCluster) call(w *simWorker, calm bool) {
 		cl.sim.killInCall(c)
 		w.engine.executor.calls.finish(r)
 	}
+	cl.recordAttempts(w.engine)
 }
 
 // forgetCalls injects a bug, if the test has enabled it: the engine assumes that no previous owner

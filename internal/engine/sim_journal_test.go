@@ -255,6 +255,7 @@ func (cl *simCluster) join(w *simWorker) {
 // crash discards the memory of a worker. Effects that it has committed may still arrive.
 func (cl *simCluster) crash(w *simWorker) {
 	w.engine.crashes.discard() // a real worker does this unless a handler has killed its process
+	cl.saveSuspects(w.engine)
 	cl.stats = cl.stats.Add(w.engine.env.stats)
 	if len(w.out.items) > 0 && cl.sim.rng.IntN(2) == 0 {
 		cl.zombies = append(cl.zombies, w.out)

@@ -139,6 +139,7 @@ func (cl *simCluster) read(w *simWorker, inputs []*message, calm bool) {
 		again = calm && e.loader.queues.size > 0
 	}
 	e.begin(s.now.Add(w.skew), nil)
+	cl.recordAttempts(e)
 }
 
 // readDirectly prefetches a random instance for a wrong hint, slowly, and lets a direct read bring that instance into

@@ -82,10 +82,20 @@ func (cl *simCluster) died(w *simWorker) bool {
 	return true
 }
 
-// saveCheckpoint implements Config.SaveCheckpoint.
-func (cl *simCluster) saveCheckpoint(tp record.TopicPartition, c Checkpoint) {
-	if !cl.sim.lethal.dead {
-		cl.sim.brokers.append([]record.Record{c.Record(record.TopicPartition{Topic: cl.sim.served[tp.Topic].Topics.State, Partition: tp.Partition})})
+// saveSuspects writes the checkpoints that record the attempts of handlers.
+func (cl *simCluster) saveSuspects(e *Engine) {
+	for tp, c := range e.Suspects {
+		if !cl.sim.lethal.dead {
+			cl.sim.brokers.append([]record.Record{c.Record(e.env.partitions[tp].stateTP())})
+		}
+	}
+}
+
+// recordAttempts resumes an engine until it is no longer halted.
+func (cl *simCluster) recordAttempts(e *Engine) {
+	for e.Halted() {
+		cl.saveSuspects(e)
+		e.resume()
 	}
 }
 

@@ -497,7 +497,7 @@ func (cl *simCluster) newEngine() *Engine {
 		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,
 		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff, relayEpochsOff: cl.sim.bugs.relayEpochsOff,
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
-		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
+		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed,
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	if cl.sim.relays.on {                                                           // engines need not agree on what is hot
@@ -727,6 +727,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	cl.call(w, calm)
 	if len(e.dispatcher.queue) > 0 && cl.sim.rng.IntN(4) > 0 { // otherwise the relayed records follow the log
 		e.dispatcher.processQueue()
+		cl.recordAttempts(e)
 	}
 	last := map[*partition]int64{}
 	for _, in := range inputs {
@@ -744,14 +745,20 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-cl.sim.rng.IntN(200))
 		}
 		e.dispatcher.process(in)
+		cl.recordAttempts(e)
 		if db := cl.sim.database; cl.sim.table && !db.held && !db.late {
-			e.resumeLoaded(testDatabase{rows: db.rows, unreadable: db.unreadable, lookUp: func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }})
+			lookUp := func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }
+			for e.runLoads(testDatabase{rows: db.rows, unreadable: db.unreadable, lookUp: lookUp}) {
+				e.executor.drain()
+				cl.recordAttempts(e)
+			}
 		}
 		if in.submission != nil && !in.declined {
 			w.taken = append(w.taken, in.submission)
 		}
 	}
-	if e.dispatcher.processQueue(); cl.died(w) {
+	e.dispatcher.processQueue()
+	if cl.recordAttempts(e); cl.died(w) {
 		return true
 	}
 	if w.flight != nil {
@@ -764,7 +771,8 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	}
 	cl.forgetCalls(e)
 	cl.sim.programs.forgetWakes(e)
-	if e.tick(); cl.died(w) {
+	e.tick()
+	if cl.recordAttempts(e); cl.died(w) {
 		return true
 	}
 	cl.permitReport(w, calm)

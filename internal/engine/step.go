@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -69,13 +70,14 @@ type Offer struct {
 
 // Step processes input and adds its effects to the batch being built. If the batch fills up, the
 // engine keeps the remaining records for the next one; see Pending. Step returns the submissions
-// that it has declined.
+// that it has declined. Check Halted afterwards.
 func (e *Engine) Step(in Input) (declined []*Submission) {
 	if e.violation != nil {
 		return in.Submissions
 	}
 	d := e.dispatcher
 	e.guard(func() {
+		e.assertResumed()
 		now := in.Now()
 		e.env.nowMs, e.env.logRouting = now.UnixMilli(), in.LogRouting
 		e.syncDatabase(&in)
@@ -131,24 +133,62 @@ func (e *Engine) prefetch(messages []*message) {
 // begin sets the time, and resumes the work that has waited for a load or for room in a batch.
 func (e *Engine) begin(now time.Time, config *concern.ConfigSet) {
 	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
+	e.catchUp()
+}
+
+func (e *Engine) catchUp() {
 	e.executor.drain()
 	e.dispatcher.resumeDeferred()
 	e.executor.calls.resumeDeferred()
 }
 
-// Tick fires the timers and deadlines that were due at the last Step. It can run handlers.
+// Resume continues the Step or Tick in which the engine has halted. It returns the submissions that it has declined.
+// The engine may halt again.
+func (e *Engine) Resume() (declined []*Submission) {
+	e.guard(e.resume)
+	return e.dispatcher.takeDeclined()
+}
+
+func (e *Engine) resume() {
+	e.env.halted = false
+	if a := e.crashes.attempt; a.parked {
+		e.out.origin = a.origin
+		e.executor.visit(a.part, a.visit)
+	}
+	e.catchUp()
+	if e.dispatcher.interrupted {
+		e.dispatcher.processQueue()
+	}
+	if e.ticking && !e.env.halted {
+		e.tick()
+	}
+}
+
+// assertResumed asserts that the engine is not halted. A parked visit is in no record, so a crash would lose it.
+func (e *Engine) assertResumed() {
+	if e.env.halted {
+		invariant.Fail(e.env.sorted[0].tp, "the engine has halted, and was not resumed")
+	}
+}
+
+// Tick fires the timers and deadlines that were due at the last Step. It can run handlers. Check Halted
+// afterwards.
 func (e *Engine) Tick() { e.guard(e.tick) }
 
 func (e *Engine) tick() {
 	x := e.executor
+	e.assertResumed()
 	e.crashes.updateRecording()
 	e.out.origin = origin.Origin{}
 	for _, p := range e.env.sorted {
 		x.fireTimers(p)
+		if e.ticking = e.env.halted; e.ticking {
+			return
+		}
 		e.crashes.review(p)
 		x.expireCancels(p)
 		x.expireWaiters(p)
-		x.loads.expire(p)
+		x.loads.expire(p, x.rejectOverdue)
 		if last := &p.checkpoints.snapshotMs; *last == 0 || *last > e.env.nowMs {
 			*last = e.env.nowMs
 		}
@@ -182,6 +222,7 @@ type flight struct {
 
 func (e *Engine) finish(checkpoint bool) *Batch {
 	env := e.env
+	e.assertResumed()
 	e.executor.assertDrained()
 	for _, p := range env.sorted {
 		e.keys.flush(p)

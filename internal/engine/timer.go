@@ -44,7 +44,7 @@ func (x *executor) fireTimers(p *partition) {
 	if p.hasBacklog() {
 		return
 	}
-	for t := p.timers.Next(); t != nil && t.DueMs <= x.env.nowMs && p.loads.timers < maxTimerLoads && !x.out.isFull(); t = p.timers.Next() {
+	for t := p.timers.Next(); t != nil && t.DueMs <= x.env.nowMs && p.loads.timers < maxTimerLoads && x.out.canStart(); t = p.timers.Next() {
 		if !x.needsLoad(p, t) {
 			x.resume(p, t)
 			continue

@@ -60,8 +60,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		x.forward(p, v)
 		return
 	}
-	if s := x.crashes.beginAttempt(p, v); s != nil {
-		x.deadLetterSuspect(p, s, v)
+	if !x.beginAttempt(p, v) {
 		return
 	}
 	r := x.newRun(p, v, unit)
@@ -170,7 +169,7 @@ func (x *executor) reload(r *run) {
 	}
 	r.discard()
 	r.v.Reloads++
-	x.loads.await(r.p, r.v, fetches, needed)
+	x.awaitLoads(r.p, r.v, fetches, needed)
 }
 
 // discard removes the calls of a run from its visit. No earlier visit of the attempt may have made calls.

@@ -41,6 +41,8 @@ type checkpointer struct {
 	lastRenewal time.Time
 	// lastSaveFailure is when the save method last failed.
 	lastSaveFailure time.Time
+	// recording is set while the worker holds Processor.attempts.
+	recording bool
 }
 
 // checkpointWrite is a set of checkpoints, by process partition, that is being written.

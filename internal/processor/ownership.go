@@ -43,6 +43,7 @@ func (w *worker) stopPartition(err error) {
 // log.
 func (w *worker) restart() {
 	decline(w.engine.Discard())
+	w.saveSuspects()
 	w.releaseJournal()
 	tps := w.member.ownedPartitions()
 	w.stopFetching(tps...)

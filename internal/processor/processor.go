@@ -272,8 +272,8 @@ type Processor struct {
 	// standby holds the copies of other processors' partitions.
 	standby   *standby
 	preloader *preloader
-	// attempts is shared by all workers as engine.Config.Exclusive. After repeated crashes, an engine holds it
-	// while it runs a handler, so that the next crash of the process can be attributed to a single visit.
+	// attempts is held by the worker that records the attempts of its handlers after repeated crashes,
+	// so that the next crash of the process can be attributed to a single visit.
 	attempts sync.Mutex
 }
 

@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // maxAbandoned is the number of timed-out handlers that may still be running before the worker
@@ -73,6 +70,8 @@ func (w *worker) loop(ctx context.Context) error {
 func (w *worker) abandon(h runningHandler, reason error) {
 	w.cfg.Logger.Error("abandoning a handler or function; restoring the worker's partitions", append(h.describe(), "reason", reason)...)
 	w.engine.AbandonAttempt()
+	w.saveSuspects()
+	w.endRecording()
 	if w.pipeline.inFlight != nil {
 		<-w.pipeline.inFlight // discard the result; the restore learns it from the journal
 		w.pipeline.inFlight = nil
@@ -80,9 +79,33 @@ func (w *worker) abandon(h runningHandler, reason error) {
 	w.restart()
 }
 
-// saveCheckpoint implements engine.Config.SaveCheckpoint.
-func (w *worker) saveCheckpoint(tp record.TopicPartition, c engine.Checkpoint) {
-	if offset, ok := w.checkpointer.save(tp, c); ok {
-		w.engine.CheckpointWritten(tp, c, offset)
+// recordAttempts writes the checkpoints that a halted engine waits for, and resumes it until it has finished its Step
+// or Tick. The workers take turns, so that the next crash of the process can be attributed to a single visit.
+func (w *worker) recordAttempts() {
+	if !w.engine.Halted() {
+		return
+	}
+	w.p.attempts.Lock()
+	w.checkpointer.recording = true
+	for w.engine.Halted() {
+		w.saveSuspects()
+		decline(w.engine.Resume())
+	}
+	w.endRecording() // not deferred, because abandon calls it if a handler does not return
+}
+
+func (w *worker) endRecording() {
+	if w.checkpointer.recording {
+		w.checkpointer.recording = false
+		w.p.attempts.Unlock()
+	}
+}
+
+// saveSuspects writes the checkpoints that tell the next owner which handlers were running.
+func (w *worker) saveSuspects() {
+	for tp, c := range w.engine.Suspects {
+		if offset, ok := w.checkpointer.save(tp, c); ok {
+			w.engine.CheckpointWritten(tp, c, offset)
+		}
 	}
 }

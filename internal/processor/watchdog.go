@@ -144,11 +144,7 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 		}
 		d.mu.Lock()
 		code.tick(d.running, now, interval)
-		if d.run.sequence != d.calls { // before its first code, a run may wait for the suspect of another worker
-			run.tick(d.run, now, interval)
-		} else {
-			run = stopwatch{}
-		}
+		run.tick(d.run, now, interval)
 		slow := code // a slow handler is a better clue than its function
 		if code.ran < slowAfter {
 			slow = run

@@ -117,7 +117,7 @@ func (w *worker) newEngine() *engine.Engine {
 		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.UnflushedBytes/n, 1), StateRecords: w.cfg.StateRecords,
 		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes,
-		SaveCheckpoint: w.saveCheckpoint, Exclusive: &w.p.attempts, Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
+		Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
 	})
 }
 
@@ -235,6 +235,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		// during a rebalance, when the worker could not abandon a handler that hangs.
 		began := time.Now()
 		w.engine.Tick()
+		w.recordAttempts()
 		w.database.startLoads(w.engine)
 		w.startCommit(w.checkpointer.due(w.pipeline.committer.Load()))
 		w.status.addBusy(began)
@@ -296,6 +297,7 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	}
 	w.database.fill(&in)
 	decline(w.engine.Step(in))
+	w.recordAttempts()
 	w.status.addBusy(began)
 	w.database.startLoads(w.engine)
 	w.database.startScans(w.engine)
