@@ -142,8 +142,8 @@ func yieldsToOutcomeLimit(p *partition, v *rkcyv1.Visit) bool {
 // instance, and ends the wait if the database is stalled because it rejects the instance's row.
 func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
 	s := protocol.Target(v)
-	return protocol.IsCommand(v) && s.GetCommand() == txn.CommandDelete &&
-		p.instances.Peek(s.GetKey()) != nil && p.instances.Flushed(s.GetKey()) == nil
+	_, unflushed := p.instances.LastChange(s.GetKey())
+	return protocol.IsCommand(v) && s.GetCommand() == txn.CommandDelete && unflushed
 }
 
 // shed rejects a visit because a memory limit is reached.

@@ -44,7 +44,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	_, key := protocol.Instance(v)
-	if err := c.loader.errOf(p, key); err != nil && p.instances.Peek(key) == nil && !protocol.Undoing(v) {
+	if err := c.loader.errOf(p, key); err != nil && !p.instances.Has(key) && !protocol.Undoing(v) {
 		c.executor.failTransient(p, v, errNotLoaded(v, err))
 		return
 	}
@@ -80,7 +80,7 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 			s.GetCommand()), s), nil)
 		return
 	}
-	instance := p.instances.Get(t.Key)
+	instance := p.instances.Peek(t.Key)
 	if instance == nil {
 		err := errNotLoaded(v, c.loader.errOf(p, t.Key))
 		if err.Code == errcode.Unavailable {

@@ -71,7 +71,7 @@ func TestLimitsAreNamed(t *testing.T) {
 	for limit, fill := range map[string]func(p *partition) request{
 		"2 MiB": func(p *partition) request {
 			p.instances.Pin("large")
-			p.instances.Put("large", &rkcyv1.Instance{Value: make([]byte, excess), Version: 1})
+			p.instances.Load("large", &rkcyv1.Instance{Value: make([]byte, excess), Version: 1})
 			return request{}
 		},
 		"3 MiB": func(p *partition) request {

@@ -37,10 +37,11 @@ type fetch struct {
 	instanceRef
 	// lookup is true if the key is an idempotency key.
 	lookup bool
-	// refresh is true if the instance is in memory, and another program has changed its row. flushed is then the
-	// cached instance at the time of the request, or nil if the database lacked one of its changes.
-	refresh bool
-	flushed *rkcyv1.Instance
+	// refresh is true if the instance is in memory, and another program has changed its row. change and unflushed
+	// are then the results of cache.Table.LastChange at the time of the request.
+	refresh   bool
+	change    uint64
+	unflushed bool
 	// forVisit is set once a visit has needed the fetch. It is then dropped if no visit waits for it when its turn comes.
 	forVisit bool
 
@@ -84,8 +85,8 @@ func (l *loader) request(p *partition, key string) *fetch {
 		return f
 	}
 	f := &fetch{instanceRef: instanceRef{p, key}}
-	if f.refresh = p.instances.Peek(key) != nil; f.refresh {
-		f.flushed = p.instances.Flushed(key)
+	if f.refresh = p.instances.Has(key); f.refresh {
+		f.change, f.unflushed = p.instances.LastChange(key)
 	} else {
 		l.env.stats.Cache.Misses++
 	}
@@ -132,7 +133,7 @@ func (l *loader) errOf(p *partition, key string) error { return l.failed[instanc
 // isUntried reports whether an instance still needs loading: it is not cached, and no load has
 // failed in this batch.
 func (l *loader) isUntried(p *partition, key string) bool {
-	return p.instances.Peek(key) == nil && l.errOf(p, key) == nil
+	return !p.instances.Has(key) && l.errOf(p, key) == nil
 }
 
 // needsLoad reports whether a call of v on an instance of p has to wait for a load.
@@ -217,7 +218,7 @@ func (p *partition) hasTarget(v *rkcyv1.Visit) bool {
 
 // has reports whether a call of v can run without a load: its instance is cached, or is known not to exist.
 func (p *partition) has(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return isUnusedKey(v, s) || p.instances.Peek(s.GetKey()) != nil || p.cacheAbsence(s)
+	return isUnusedKey(v, s) || p.instances.Has(s.GetKey()) || p.cacheAbsence(s)
 }
 
 // isUnusedKey reports whether a call of v has a generated key that no other transaction can have used. An end user who
@@ -252,11 +253,12 @@ func (l *loader) apply(f *fetch, load *Load) {
 	if row == nil {
 		row = load.rows.Deleted.Absent(f.key)
 	}
-	switch cached := p.instances.Peek(f.key); {
-	case cached == nil:
+	switch {
+	case !p.instances.Has(f.key):
 		l.put(p, f.key, row)
 	case f.refresh:
-		p.instances.Refresh(f.key, row, cached == f.flushed, p.concern.Commands.mergeForeign)
+		change, _ := p.instances.LastChange(f.key)
+		p.instances.Refresh(f.key, row, !f.unflushed && change == f.change, p.concern.Commands.mergeForeign)
 	}
 }
 
@@ -271,7 +273,7 @@ func (l *loader) put(p *partition, key string, row *rkcyv1.Instance) {
 // offer caches a row that was read without a fetch, unless it may be out of date.
 func (l *loader) offer(o Offer) {
 	for _, p := range l.env.sorted {
-		if p.instances.View() == o.View && p.instances.Peek(o.Key) == nil && o.View.StillMissing(o.Key, o.Version) {
+		if p.instances.View() == o.View && !p.instances.Has(o.Key) && o.View.StillMissing(o.Key, o.Version) {
 			l.put(p, o.Key, o.Instance)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -159,7 +160,7 @@ func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool)
 func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	change.CutNumber, o.reports.wanted = cutNumber, o.cutNumber+1
 	p.changes++
-	p.instances.Write(change.GetKey(), change.GetAfter(), p.changes, o.number)
+	p.instances.Write(change.GetKey(), cache.InstanceOf(change.GetAfter()), p.changes, o.number)
 	p.timers.Wake(change.GetKey())
 	p.touched = true
 	o.env.stats.Changes++

@@ -94,7 +94,6 @@ func (p *partition) flush(b *Batch, number uint64) {
 	p.locks.SaveFresh()
 	p.inbound.flush(p.state.Set)
 	p.state.Flush(p.stateEmitter(&b.state, number))
-	p.instances.Seal(number)
 	b.parts = append(b.parts, p.position())
 }
 

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -70,10 +69,6 @@ func (r *Restorer) checkComplete(state record.TopicPartition, end int64) error {
 	}
 	return nil
 }
-
-// Reserve preallocates room for the given number of instances. Call it before AddChange. Without
-// it, growing the map accounts for a seventh of the time of a large takeover.
-func (r *Restorer) Reserve(instances int64) { r.p.instances.Reserve(int(max(instances, 0))) }
 
 // SetBacklog sets the end offset of the process partition. No timer fires until the engine has
 // reached that offset, because an unread record may cancel the timer's transaction.
@@ -186,14 +181,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	if c.GetPending() != nil { // only storage workers need Pending records
 		return nil
 	}
-	after := c.GetAfter()
-	if after == nil {
-		after = &rkcyv1.Instance{}
-	}
-	// Copy the value. Otherwise it would keep the whole storage record in memory, and the record is
-	// about twice as large as the value.
-	after.Value = bytes.Clone(after.GetValue())
-	r.p.instances.Restore(c.GetKey(), after, rec.Sequence)
+	r.p.instances.Restore(c.GetKey(), c.GetAfter(), rec.Sequence)
 	if r.p.concern.Commands.Definition.Keep != nil { // another program may since have changed the columns that it owns
 		r.p.instances.MarkStale(c.GetKey())
 	}

@@ -411,10 +411,8 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 // open prepares an entry for its first call.
 func (r *run) open(e *entry) {
 	p := e.part
-	committed := p.instances.Get(e.key)
-	if committed == nil { // the key is new
-		committed = &rkcyv1.Instance{}
-	}
+	cached, _ := p.instances.Get(e.key) // a new key has no entry
+	committed := cached.Proto()
 	if !p.instances.IsRetained(e.key) { // a loaded instance is retained until the end of the batch
 		r.hits++
 	}

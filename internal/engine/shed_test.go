@@ -67,7 +67,7 @@ func TestHotInstancesWhileDatabaseIsUnavailable(t *testing.T) {
 	for range 1500 {
 		k.run(0, do("parent", "p1", "Touch", &person{Payload: []byte("!")}))
 	}
-	if n := k.part("parent").instances.Unflushed(); n > 1100 {
+	if n := k.part("parent").instances.Unflushed(); n != 1 {
 		t.Errorf("%d changes of one instance are remembered", n)
 	}
 	k.persist()

@@ -488,12 +488,12 @@ func (s *sim) IdempotencyCoordinator() string { return simConcerns[s.coordinator
 func (cl *simCluster) newEngine() *Engine {
 	unflushedBytes := int64(1 << 30)
 	if cl.sim.rng.IntN(8) == 0 && !cl.sim.table {
-		unflushedBytes = int64(cl.sim.rng.IntN(6000))
+		unflushedBytes = int64(cl.sim.rng.IntN(6000) / 2)
 	}
 	e := New(Config{
 		History: true, TraceCalls: true,
 		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
-		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000)),
+		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000) / 3),
 		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,
 		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff, relayEpochsOff: cl.sim.bugs.relayEpochsOff,
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,

@@ -123,7 +123,7 @@ func TestOversizedRowReachesNoRecord(t *testing.T) {
 		wantTooLarge(t, s)
 	}
 	p, out := x.part("alpha"), &output{env: x.engines["alpha"].engine.out.env}
-	p.instances.Put("k0", x.database.rows["alpha/k0"])
+	p.instances.Load("k0", x.database.rows["alpha/k0"])
 	out.replyPosition(p, &rkcyv1.PositionRequest{ReplyTo: &rkcyv1.ReplyTo{}, Keys: []string{"k0", "k0"}})
 	response := &rkcyv1.Response{}
 	if err := proto.Unmarshal(out.effects.Responses[0].Value, response); err != nil {

@@ -6,11 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -274,11 +272,6 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		}
 	}
 	r.SetApplied(applied.Number)
-	// Preallocate one cache entry per change. Many changes may affect only a few instances, so cap
-	// the allocation at the partition's share of Config.UnflushedBytes.
-	siblings := slices.DeleteFunc(rs.member.ownedPartitions(), func(o record.TopicPartition) bool { return o.Topic != tp.Topic })
-	changes := max(end-applied.Next, int64(c.Changes-applied.Number)) //nolint:gosec // negative if the checkpoint is out of date
-	r.Reserve(min(changes, rs.member.cfg.UnflushedBytes/int64(cache.EntryOverhead*rs.member.cfg.Workers*max(len(siblings), 1))))
 	change := func(rec record.Record) error {
 		if rec.Sequence%64 == 0 {
 			runtime.Gosched() // yield, or each restore would delay other requests by whole 10 ms time slices

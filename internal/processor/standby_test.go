@@ -284,7 +284,7 @@ func TestStandbyDiscardsCopyAfterGap(t *testing.T) {
 
 func TestStandbyStaysWithinCacheBytes(t *testing.T) {
 	t.Parallel()
-	const limit = 5*cache.EntryOverhead + 200
+	limit := 5*cache.SizeOf("k10", &rkcyv1.Instance{Version: 1}) + 60
 	r := newStandbyRig(t, 2)
 	_, stop := r.join("active", nil)
 	standby, _ := r.join("standby", func(cfg *Config) { cfg.CacheBytes = limit })
@@ -312,7 +312,8 @@ func TestPreloadFillsActiveAndStandby(t *testing.T) {
 	r := newStandbyRig(t, 2)
 	keys := numberedKeys("k", 100)
 	r.db.insert(t, keys...)
-	active, stop := r.join("active", func(cfg *Config) { preloading(cfg); cfg.CacheBytes = 40 * (cache.EntryOverhead + 8) })
+	limit := 40 * cache.SizeOf(keys[99], r.db.rows[keys[99]])
+	active, stop := r.join("active", func(cfg *Config) { preloading(cfg); cfg.CacheBytes = limit })
 	standby, _ := r.join("standby", preloading)
 	r.awaitFlushed(standby, len(keys))
 	await(t, "the active processor is full", func() bool { s := active.Status(); return s.Instances >= 39 && s.Preloading == 0 })

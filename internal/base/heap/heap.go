@@ -15,6 +15,9 @@ const (
 	ballastBytes = 64 << 20
 	// roomBytes is the headroom that the memory limit allows above the expected live data.
 	roomBytes = 128 << 20
+	// roomShare is the fraction of the expected live data that is added to the headroom, so that a larger cache,
+	// which has larger key filters, does not make collections more frequent.
+	roomShare = 5
 )
 
 var once sync.Once
@@ -25,8 +28,8 @@ var once sync.Once
 // A process with little live data and a high allocation rate would collect many times per second,
 // so Tune adds a ballast that raises the heap target by 128 MiB. A process with a large cache would
 // accumulate as much garbage as live data, so Tune also sets a soft memory limit. The argument is
-// the expected size of the live data in bytes, and the limit is 128 MiB above it, not counting the
-// ballast. If the argument is 0, no limit is set.
+// the expected size of the live data in bytes, and the limit is a fifth and 128 MiB above it, not
+// counting the ballast. If the argument is 0, no limit is set.
 func Tune(keep int64) {
 	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
 		return
@@ -36,7 +39,7 @@ func Tune(keep int64) {
 		// heap target.
 		go hold(make([]byte, ballastBytes))
 		if keep > 0 {
-			debug.SetMemoryLimit(keep + roomBytes + ballastBytes)
+			debug.SetMemoryLimit(keep + keep/roomShare + roomBytes + ballastBytes)
 		}
 	})
 }

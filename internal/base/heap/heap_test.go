@@ -31,7 +31,7 @@ func TestTune(t *testing.T) {
 		want string
 	}{
 		"no limit":          {[]string{keepVariable + "=0"}, none},
-		"a cache":           {[]string{keepVariable + "=1073741824"}, "limit=1275068416"},
+		"a cache":           {[]string{keepVariable + "=1073741824"}, "limit=1489816780"},
 		"GOGC is set":       {[]string{keepVariable + "=1073741824", "GOGC=80"}, none},
 		"GOMEMLIMIT is set": {[]string{keepVariable + "=1073741824", "GOMEMLIMIT=500MiB"}, "limit=524288000"},
 	} {

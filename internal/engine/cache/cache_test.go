@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,10 +27,16 @@ func wantKeys(t *testing.T, c *Cache, tables []*Table, want string) {
 	var keys []string
 	var total, pinned int64
 	for _, table := range tables {
-		for key, e := range table.entries {
-			keys = append(keys, key)
-			if total += e.size(); e.pinned() {
-				pinned += e.size()
+		for id := lists; id < table.entries.end(); id++ {
+			e := table.entries.at(id)
+			if e.in(freeList) {
+				continue
+			}
+			key := string(table.arena.item(e.at).key())
+			size := SizeOf(key, table.Peek(key))
+			keys, total = append(keys, key), total+size
+			if e.pinned() {
+				pinned += size
 			}
 		}
 	}
@@ -52,7 +60,7 @@ func TestRestoredTablesAreEvictedInOrderOfFlush(t *testing.T) {
 	tables[0].Advance(3) // the second change of b is still unflushed
 	tables[1].Advance(2)
 	wantKeys(t, c, tables, "a b c d e")
-	one := tables[0].entries["a"].size()
+	one := SizeOf("a", instance(1))
 	for _, step := range []struct {
 		limit int64
 		want  string
@@ -105,15 +113,15 @@ func TestAbsentInstanceIsDroppedUnlessUnflushed(t *testing.T) {
 	c, table := New(math.MaxInt64), newTable()
 	c.Attach(table)
 	table.Load("missing", &rkcyv1.Instance{})
-	table.Write("deleted", &rkcyv1.Instance{}, 1, 0)
+	table.Write("deleted", Instance{}, 1, 0)
 	c.DropAbsent()
 	wantKeys(t, c, []*Table{table}, "deleted")
 }
 
 func TestWriteOutOfOrderViolatesInvariant(t *testing.T) {
 	table := newTable()
-	table.Write("a", instance(1), 2, 0)
-	if invariant.Catch(func() { table.Write("b", instance(1), 2, 0) }) == nil {
+	table.Write("a", InstanceOf(instance(1)), 2, 0)
+	if invariant.Catch(func() { table.Write("b", InstanceOf(instance(1)), 2, 0) }) == nil {
 		t.Error("a sequence number was used twice")
 	}
 }
@@ -124,10 +132,9 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 	c.Attach(table)
 	v := table.View()
 	table.Load("k", first)
-	table.Write("k", second, 1, 1)
-	table.Seal(1)
-	table.Write("k", third, 2, 2)
-	if got := v.Lookup("k", false, nil); got.Value != first || got.Wait != nil {
+	table.Write("k", InstanceOf(second), 1, 1)
+	table.Write("k", InstanceOf(third), 2, 2)
+	if got := v.Lookup("k", false, nil); !proto.Equal(got.Value, first) || got.Wait != nil {
 		t.Errorf("without a session: %v", got)
 	}
 	session := v.Lookup("k", true, nil)
@@ -140,15 +147,14 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 	default:
 		t.Error("the commit did not wake the session")
 	}
-	if got := v.Lookup("k", false, nil); got.Value != second {
+	if got := v.Lookup("k", false, nil); !proto.Equal(got.Value, second) {
 		t.Errorf("after the first batch: %v", got.Value)
 	}
 	if v.Lookup("k", true, nil).Wait == nil {
 		t.Error("a session does not wait for the second batch")
 	}
-	table.Seal(2)
 	table.Commit(2)
-	if got := v.Lookup("k", true, nil); got.Value != third || got.Wait != nil {
+	if got := v.Lookup("k", true, nil); !proto.Equal(got.Value, third) || got.Wait != nil {
 		t.Errorf("after the second batch: %v", got)
 	}
 	if !v.StillMissing("other", 0) {
@@ -189,7 +195,7 @@ func TestFullSessionIsUncertain(t *testing.T) {
 func TestFencedOwnerMayWriteBelowAppliedOffset(t *testing.T) {
 	table := newTable()
 	table.Advance(9)
-	if v := invariant.Catch(func() { table.Write("a", instance(1), 2, 0) }); v != nil {
+	if v := invariant.Catch(func() { table.Write("a", InstanceOf(instance(1)), 2, 0) }); v != nil {
 		t.Error(v)
 	}
 }

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"hash/maphash"
 	"math"
 	"slices"
 
@@ -14,9 +15,20 @@ import (
 type Table struct {
 	partition record.TopicPartition
 	cache     *Cache
-	// entries is shared with the view. Modifying the map requires the view's lock.
-	entries map[string]*entry
-	view    *View
+	// clockBase is the time, by the cache's clock, at which the table was attached.
+	clockBase uint64
+	usage
+	view *View
+	// seed is random, so that clients cannot choose colliding keys. No result depends on it.
+	seed maphash.Seed
+
+	// The view reads the next three fields. Changing them requires its lock, except for the first fields of an entry.
+
+	entries entries
+	arena   arena
+	// writes lists, in order, the changes of the batches that are not committed yet.
+	writes []write
+
 	// pendingPins is the set of keys that were pinned before their instances were loaded.
 	pendingPins map[string]bool
 	// stale is the set of keys whose rows another program has changed.
@@ -27,49 +39,44 @@ type Table struct {
 
 	// applied is the sequence number of the last change that the database has applied.
 	applied uint64
-	// unflushed lists, in order, the changes that the database has not applied yet.
-	unflushed []change
-
-	// written lists the entries that the batch being built has changed.
-	written []*entry
-	// sealed lists the writes of the batches that are finished but not yet committed, oldest first.
-	sealed []sealedWrites
+	// unflushed is the length of unflushedList.
+	unflushed int
 }
 
-type change struct {
-	number uint64
-	entry  *entry
-}
-
-type sealedWrites struct {
-	batch   uint64
-	entries []*entry
-	// values are the instances at the end of the batch. A later batch may change the entries again.
-	values []*rkcyv1.Instance
+// write is an uncommitted change.
+type write struct {
+	batch uint64
+	id    entryID
+	// before is what direct reads see while this is the entry's oldest write. If it is nil, they query the database.
+	before item
 }
 
 // NewTable returns an empty table. Until it is attached to a Cache, it has no size limit and can be
 // filled on a goroutine other than the engine's.
 func NewTable(partition record.TopicPartition) *Table {
-	t := &Table{partition: partition, cache: New(math.MaxInt64), pendingPins: map[string]bool{}, stale: map[string]bool{}, retained: map[string]int{}}
-	t.Reserve(0)
+	t := &Table{
+		partition: partition, seed: maphash.MakeSeed(),
+		pendingPins: map[string]bool{}, stale: map[string]bool{}, retained: map[string]int{},
+	}
+	t.view = newView(t)
+	t.empty()
 	return t
 }
 
-// Reserve allocates room for n instances in an empty table.
-func (t *Table) Reserve(n int) {
-	t.entries, t.unflushed = make(map[string]*entry, n), make([]change, 0, n)
-	t.view = newView(t.entries)
+// empty drops all instances, and gives the table a cache of its own. The view must be new or closed.
+func (t *Table) empty() {
+	t.entries, t.arena, t.writes, t.usage, t.unflushed = newEntries(), arena{}, nil, usage{}, 0
+	t.cache, t.clockBase = &Cache{limit: math.MaxInt64, tables: []*Table{t}}, 0
 }
 
 // View returns the committed view of the table.
 func (t *Table) View() *View { return t.view }
 
 // Len returns the number of instances in memory.
-func (t *Table) Len() int { return len(t.entries) }
+func (t *Table) Len() int { return t.entries.used }
 
-// Size returns the size of the instances of a table that is not attached, and the part of it that is pinned.
-func (t *Table) Size() (bytes, pinnedBytes int64) { return t.cache.bytes, t.cache.pinnedBytes }
+// Size returns the size of the table's instances, and the part of it that is pinned.
+func (t *Table) Size() (bytes, pinnedBytes int64) { return t.bytes, t.pinnedBytes }
 
 // Trim evicts instances from a table that is not attached, until the unpinned ones take at most limit bytes. It drops
 // all unpinned negative entries.
@@ -80,124 +87,132 @@ func (t *Table) Trim(limit int64) {
 	c.Evict()
 }
 
-// Peek returns an instance, or nil if it is not in memory.
+// Has reports whether an instance is in memory.
+func (t *Table) Has(key string) bool { return t.find(key) != none }
+
+// Get returns an instance and marks it as used. It reports false if the instance is not in memory.
+func (t *Table) Get(key string) (Instance, bool) {
+	id := t.find(key)
+	if id == none {
+		return Instance{}, false
+	}
+	e := t.entries.at(id)
+	if !e.pinned() {
+		t.place(id)
+	}
+	in, _ := t.arena.item(e.at).decode()
+	return in, true
+}
+
+// Peek returns a copy of an instance, or nil if it is not in memory.
 func (t *Table) Peek(key string) *rkcyv1.Instance {
-	if e := t.entries[key]; e != nil {
-		return e.instance
+	if id := t.find(key); id != none {
+		return t.arena.item(t.entries.at(id).at).proto()
 	}
 	return nil
 }
 
-// Get is like Peek, but marks the instance as used.
-func (t *Table) Get(key string) *rkcyv1.Instance {
-	e := t.entries[key]
-	if e == nil {
-		return nil
-	}
-	t.cache.touch(e)
-	return e.instance
-}
-
-// Put replaces the cached value of an instance without recording a change. Direct reads do not see
-// the new value.
-func (t *Table) Put(key string, instance *rkcyv1.Instance) { t.put(key, instance) }
-
-func (t *Table) put(key string, instance *rkcyv1.Instance) *entry {
-	e := t.entries[key]
-	if e != nil {
-		t.cache.replace(e, instance)
-		return e
-	}
-	e = &entry{table: t, key: key, instance: instance}
-	t.view.add(e)
-	t.cache.bytes += e.size()
-	t.cache.link(e)
-	if t.pendingPins[key] {
-		delete(t.pendingPins, key)
-		t.cache.setPins(e, true, 0)
-	}
-	return e
-}
-
-// Load adds an instance that was read from the database. If it exists, direct reads see it at once.
+// Load adds a copy of an instance that was read from the database. If it exists, direct reads see it at once.
 func (t *Table) Load(key string, instance *rkcyv1.Instance) {
-	if e := t.put(key, instance); instance.GetVersion() > 0 {
-		t.view.set(e, instance)
+	t.view.mu.Lock()
+	id := t.findOrAdd(key)
+	t.store(id, key, InstanceOf(instance))
+	e := t.entries.at(id)
+	if e.visible && !e.exists {
+		t.view.version++
 	}
+	e.visible = e.exists
+	t.view.mu.Unlock()
+	if !e.in(unflushedList) {
+		t.place(id)
+	}
+	t.compact()
 }
 
-// Restore applies a committed change that the database lacks. number is its sequence number.
+// Restore applies a copy of a committed change that the database lacks. number is its sequence number.
 func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
-	t.view.set(t.putChange(key, instance, number), instance)
+	t.view.mu.Lock()
+	id := t.findOrAdd(key)
+	t.store(id, key, InstanceOf(instance))
+	t.entries.at(id).visible = true
+	t.view.mu.Unlock()
+	t.pinChange(id, number)
+	t.compact()
 }
 
-// Write applies a change of the batch being built. Direct reads see it once the batch is committed.
-func (t *Table) Write(key string, instance *rkcyv1.Instance, number, batch uint64) {
+// Write applies a copy of a change of the batch being built. Direct reads see it once the batch is committed.
+func (t *Table) Write(key string, in Instance, number, batch uint64) {
 	// Don't check the sequence number against t.applied, which may be higher. Until its next commit
 	// fails, a fenced owner keeps receiving the database's progress, which includes its successor's
 	// changes.
-	if n := len(t.unflushed); n > 0 && number <= t.unflushed[n-1].number {
-		invariant.Fail(t.partition, "change %d of instance %q follows change %d", number, key, t.unflushed[n-1].number)
+	if last := t.entries.at(t.entries.at(unflushedList).older).change; number <= last {
+		invariant.Fail(t.partition, "change %d follows change %d", number, last)
 	}
-	e := t.putChange(key, instance, number)
-	t.written = append(t.written, e)
-	t.view.setPending(e, batch)
+	t.view.mu.Lock()
+	id := t.findOrAdd(key)
+	e, w := t.entries.at(id), write{batch: batch, id: id}
+	if e.visible || e.pending != 0 {
+		w.before = t.arena.item(e.at)
+	}
+	t.writes = append(t.writes, w)
+	if e.pending == 0 {
+		e.pending = uint32(len(t.writes)) //nolint:gosec // a few batches
+	}
+	t.store(id, key, in)
+	t.view.mu.Unlock()
+	t.pinChange(id, number)
+	t.compact()
 }
 
-func (t *Table) putChange(key string, instance *rkcyv1.Instance, number uint64) *entry {
-	e := t.put(key, instance)
-	t.cache.setPins(e, e.locked, number)
-	t.unflushed = append(t.unflushed, change{number, e})
-	// Drop superseded changes, or a few hot instances would fill the memory during a database outage.
-	if len(t.unflushed) > 2*len(t.entries)+1000 {
-		t.unflushed = slices.DeleteFunc(t.unflushed, func(c change) bool { return c.entry.change != c.number })
-	}
-	return e
-}
-
-// Seal marks the end of a batch. It saves the values that the batch wrote, so that Commit can
-// publish them later.
-func (t *Table) Seal(batch uint64) {
-	n := len(t.written)
-	if n == 0 {
-		return
-	}
-	values := make([]*rkcyv1.Instance, n)
-	for i, e := range t.written {
-		values[i] = e.instance
-	}
-	t.sealed = append(t.sealed, sealedWrites{batch, t.written, values})
-	t.written = make([]*entry, 0, min(n+n/4, 1024))
-}
-
-// Commit makes the writes of a sealed batch visible to direct reads, atomically. Batches must
-// commit in order.
+// Commit makes the writes of a batch visible to direct reads, atomically. Batches must commit in order.
 func (t *Table) Commit(batch uint64) {
-	if len(t.sealed) == 0 || t.sealed[0].batch > batch {
+	if len(t.writes) == 0 || t.writes[0].batch > batch {
 		return
 	}
-	if first := t.sealed[0].batch; first < batch {
+	if first := t.writes[0].batch; first < batch {
 		invariant.Fail(t.partition, "batch %d commits before batch %d", batch, first)
 	}
-	t.view.commit(t.sealed[0])
-	t.sealed = slices.Delete(t.sealed, 0, 1)
+	t.view.mu.Lock()
+	defer t.view.mu.Unlock()
+	n := 0
+	for ; n < len(t.writes) && t.writes[n].batch == batch; n++ {
+		e := t.entries.at(t.writes[n].id)
+		e.pending, e.visible = 0, true
+	}
+	t.writes = slices.Delete(t.writes, 0, n)
+	for i, w := range slices.Backward(t.writes) {
+		t.entries.at(w.id).pending = uint32(i + 1) //nolint:gosec // a few batches
+	}
+	t.view.wake()
 }
 
 // Applied returns the sequence number of the last change that the database is known to have.
 func (t *Table) Applied() uint64 { return t.applied }
 
-// Unflushed returns the number of tracked changes that the database lacks.
-func (t *Table) Unflushed() int { return len(t.unflushed) }
+// Unflushed returns the number of instances with a change that the database lacks.
+func (t *Table) Unflushed() int { return t.unflushed }
+
+// LastChange returns the sequence number of an instance's last change since it was cached, or 0, and reports whether
+// the database lacks that change.
+func (t *Table) LastChange(key string) (number uint64, unflushed bool) {
+	if id := t.find(key); id != none {
+		e := t.entries.at(id)
+		return e.change, e.in(unflushedList)
+	}
+	return 0, false
+}
 
 // Advance records that the database has all changes up to a sequence number, and unpins their
 // instances.
 func (t *Table) Advance(applied uint64) {
 	t.applied = max(t.applied, applied)
-	for len(t.unflushed) > 0 && t.unflushed[0].number <= applied {
-		if c := t.unflushed[0]; c.entry.change == c.number {
-			t.cache.setPins(c.entry, c.entry.locked, 0)
+	for t.unflushed > 0 {
+		id := t.entries.oldest(unflushedList)
+		if t.entries.at(id).change > applied {
+			return
 		}
-		t.unflushed = t.unflushed[1:]
+		t.unflushed--
+		t.place(id)
 	}
 }
 
@@ -208,11 +223,15 @@ func (t *Table) Pin(key string) { t.setLocked(key, true) }
 func (t *Table) Unpin(key string) { t.setLocked(key, false) }
 
 func (t *Table) setLocked(key string, locked bool) {
-	switch e := t.entries[key]; {
-	case e != nil && e.locked == locked, e == nil && t.pendingPins[key] == locked:
+	id := t.find(key)
+	switch e := t.entries.at(id); {
+	case id != none && e.locked == locked, id == none && t.pendingPins[key] == locked:
 		invariant.Fail(t.partition, "instance %q is pinned or unpinned twice", key)
-	case e != nil:
-		t.cache.setPins(e, locked, e.change)
+	case id != none:
+		e.locked = locked
+		if !e.in(unflushedList) {
+			t.place(id)
+		}
 	case locked:
 		t.pendingPins[key] = true
 	default:
@@ -239,14 +258,6 @@ func (t *Table) Release(key string) {
 // IsRetained reports whether an instance is retained.
 func (t *Table) IsRetained(key string) bool { return t.retained[key] > 0 }
 
-// Flushed returns an instance if it is in memory and the database has all its changes, and otherwise nil.
-func (t *Table) Flushed(key string) *rkcyv1.Instance {
-	if e := t.entries[key]; e != nil && e.change == 0 {
-		return e.instance
-	}
-	return nil
-}
-
 // AddIntent records that a transaction has a write intent on an instance. A session read that
 // depends on the transaction blocks until the intent is resolved.
 func (t *Table) AddIntent(key string, id txn.ID) { t.view.addIntent(intent{key, id}) }
@@ -264,7 +275,7 @@ func (t *Table) ClearStale(key string) { delete(t.stale, key) }
 // may return the old row, so it is marked as stale too.
 func (t *Table) Invalidate(key string) {
 	t.view.invalidate()
-	if t.entries[key] != nil || t.IsRetained(key) {
+	if t.Has(key) || t.IsRetained(key) {
 		t.MarkStale(key)
 	}
 }
@@ -275,8 +286,10 @@ func (t *Table) InvalidateAll() {
 	for key := range t.retained {
 		t.MarkStale(key)
 	}
-	for key := range t.entries {
-		t.Invalidate(key)
+	for id := lists; id < t.entries.end(); id++ {
+		if e := t.entries.at(id); !e.in(freeList) {
+			t.MarkStale(string(t.arena.item(e.at).key()))
+		}
 	}
 }
 
@@ -286,7 +299,7 @@ func (t *Table) StaleKeys(limit int) (keys []string) {
 		switch {
 		case len(keys) == limit:
 			return keys
-		case t.entries[key] != nil:
+		case t.Has(key):
 			keys = append(keys, key)
 		case !t.IsRetained(key): // an evicted instance is loaded afresh on its next use
 			delete(t.stale, key)
@@ -299,22 +312,22 @@ func (t *Table) StaleKeys(limit int) (keys []string) {
 // Otherwise the row is out of date except for the columns that other programs own. Refresh then calls merge, which must
 // return the instance with those columns copied from the row.
 func (t *Table) Refresh(key string, row *rkcyv1.Instance, current bool, merge func(instance, row *rkcyv1.Instance) *rkcyv1.Instance) {
-	e := t.entries[key]
-	for _, s := range t.sealed {
-		for i, written := range s.entries {
-			if written == e {
-				s.values[i] = merge(s.values[i], row)
-			}
+	id := t.find(key)
+	for i, w := range t.writes {
+		if w.id == id && w.before != nil {
+			merged := appendItem(nil, key, InstanceOf(merge(w.before.proto(), row)))
+			t.view.mu.Lock()
+			t.writes[i].before = merged
+			t.view.mu.Unlock()
 		}
 	}
-	switch {
-	case !current:
-		t.view.set(e, merge(e.committed, row))
-		t.put(key, merge(e.instance, row))
-	case row.GetVersion() > 0:
+	if current {
 		t.Load(key, row)
-	default:
-		t.view.set(e, nil)
-		t.put(key, row)
+		return
 	}
+	merged := merge(t.Peek(key), row)
+	t.view.mu.Lock()
+	t.store(id, key, InstanceOf(merged))
+	t.view.mu.Unlock()
+	t.compact()
 }

@@ -26,9 +26,9 @@ const (
 // is appended to the journal, and thus before any client can learn of them.
 type View struct {
 	mu sync.Mutex
-	// entries is the map of the Table, or nil once the view is closed. The table reads the map
-	// without the lock, because it is the only writer.
-	entries map[string]*entry
+	// table is nil once the view is closed. The table reads its own fields without the lock, because it is the only
+	// writer.
+	table   *Table
 	intents map[intent]struct{}
 	// intentCounts maps an instance key to its number of write intents.
 	intentCounts map[string]int
@@ -45,7 +45,7 @@ type intent struct {
 
 // Result is the result of a lookup in a View.
 type Result struct {
-	// Value is the committed instance, or nil if the reader has to query the database.
+	// Value is a copy of the committed instance, or nil if the reader has to query the database.
 	Value *rkcyv1.Instance
 	// Wait is not nil if a write that the session must see is not committed yet. Repeat the lookup
 	// when it is closed.
@@ -59,8 +59,8 @@ type Result struct {
 	Version uint64
 }
 
-func newView(entries map[string]*entry) *View {
-	return &View{entries: entries, intents: map[intent]struct{}{}, intentCounts: map[string]int{}}
+func newView(t *Table) *View {
+	return &View{table: t, intents: map[intent]struct{}{}, intentCounts: map[string]int{}}
 }
 
 // Lookup returns the committed value of an instance. For a session read, it also sets Result.Wait
@@ -68,10 +68,8 @@ func newView(entries map[string]*entry) *View {
 func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	r, pending := Result{Version: v.version, Closed: v.entries == nil}, false
-	if e := v.entries[key]; e != nil {
-		r.Value, pending = e.committed, e.pendingBatch != 0
-	}
+	committed, pending := v.committed(key)
+	r := Result{Value: committed.proto(), Version: v.version, Closed: v.table == nil}
 	if !session || r.Closed {
 		return r
 	}
@@ -86,6 +84,24 @@ func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 	}
 	r.Uncertain = !pending && len(after) == MaxSession && v.intentCounts[key] > 0 && span(after) < sessionSpan
 	return r
+}
+
+// committed returns the committed state of an instance, or nil, and reports whether the instance has an uncommitted
+// change. The caller holds mu.
+func (v *View) committed(key string) (_ item, pending bool) {
+	t := v.table
+	if t == nil {
+		return nil, false
+	}
+	id := t.find(key)
+	switch e := t.entries.at(id); {
+	case id == none:
+	case e.pending != 0:
+		return t.writes[e.pending-1].before, true
+	case e.visible:
+		return t.arena.item(e.at), false
+	}
+	return nil, false
 }
 
 // span returns the time between the oldest and the newest of the transactions, according to the
@@ -105,15 +121,17 @@ func span(ids []txn.ID) time.Duration {
 // StillMissing reports whether an instance has stayed out of the view since the lookup that returned
 // version. If so, a row that was read after that lookup is still current.
 func (v *View) StillMissing(key string, version uint64) bool {
-	r := v.Lookup(key, false, nil)
-	return r.Value == nil && r.Version == version && !r.Closed
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	committed, _ := v.committed(key)
+	return committed == nil && v.version == version && v.table != nil
 }
 
 // Close wakes all waiting readers, and makes later lookups report Result.Closed.
 func (v *View) Close() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.entries = nil
+	v.table = nil
 	v.wake()
 }
 
@@ -121,42 +139,13 @@ func (v *View) Close() {
 func (v *View) Closed() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.entries == nil
-}
-
-// set sets the committed value of an entry. If value is nil, readers must query the database.
-func (v *View) set(e *entry, value *rkcyv1.Instance) {
-	v.mu.Lock()
-	if value == nil && e.committed != nil {
-		v.version++
-	}
-	e.committed = value
-	v.mu.Unlock()
-}
-
-func (v *View) add(e *entry) {
-	v.mu.Lock()
-	e.table.entries[e.key] = e
-	v.mu.Unlock()
-}
-
-func (v *View) remove(e *entry) {
-	v.set(e, nil)
-	v.mu.Lock()
-	delete(e.table.entries, e.key)
-	v.mu.Unlock()
+	return v.table == nil
 }
 
 // invalidate makes StillMissing false for all earlier lookups.
 func (v *View) invalidate() {
 	v.mu.Lock()
 	v.version++
-	v.mu.Unlock()
-}
-
-func (v *View) setPending(e *entry, batch uint64) {
-	v.mu.Lock()
-	e.pendingBatch = batch + 1
 	v.mu.Unlock()
 }
 
@@ -178,17 +167,6 @@ func (v *View) removeIntent(i intent) {
 	delete(v.intents, i)
 	if v.intentCounts[i.key]--; v.intentCounts[i.key] == 0 {
 		delete(v.intentCounts, i.key)
-	}
-	v.wake()
-}
-
-func (v *View) commit(s sealedWrites) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	for i, e := range s.entries {
-		if e.committed = s.values[i]; e.pendingBatch == s.batch+1 {
-			e.pendingBatch = 0
-		}
 	}
 	v.wake()
 }

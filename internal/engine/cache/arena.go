@@ -1,0 +1,98 @@
+package cache
+
+const (
+	// An arena's blocks double in size from minBlockBytes to maxBlockBytes, so that a small table stays small.
+	minBlockBytes, maxBlockBytes = 512, 64 << 10
+	// largeBytes is the size above which an item gets a block of its own. It bounds the unused end of other blocks.
+	largeBytes = maxBlockBytes / 8
+	// wasteShare bounds an arena's unused space to this fraction of its live items, plus two blocks.
+	wasteShare = 4
+)
+
+// An arena stores items in blocks. Bytes are written once and never reused: a block whose items have all been freed
+// or moved is left to the garbage collector. A reader can therefore keep an item without a copy or a lock.
+type arena struct {
+	// blocks is indexed by location.block. vacant lists the indexes that have no block.
+	blocks []block
+	vacant []uint32
+	// open is the index of the block that receives new items, and openBytes is its capacity, or 0 if there is none yet.
+	open      uint32
+	openBytes int
+	// capacity is the size of all blocks, and live that of the items that have not been freed.
+	capacity, live int
+	// hand is the index at which sparse continues its search.
+	hand uint32
+}
+
+type block struct {
+	items []byte
+	live  int
+}
+
+// location is the place of an item in an arena.
+type location struct{ block, offset, size uint32 }
+
+func (a *arena) item(at location) item {
+	return a.blocks[at.block].items[at.offset : at.offset+at.size]
+}
+
+// allocate reserves room for an item, which the caller must append to the empty slice.
+func (a *arena) allocate(size int) (location, []byte) {
+	index := a.open
+	switch {
+	case size > largeBytes:
+		index = a.addBlock(size)
+	case a.openBytes == 0 || len(a.blocks[index].items)+size > a.openBytes:
+		a.openBytes = min(max(2*a.openBytes, minBlockBytes, size), maxBlockBytes)
+		index = a.addBlock(a.openBytes)
+		a.open = index
+	}
+	b := &a.blocks[index]
+	offset := len(b.items)
+	b.items = b.items[:offset+size]
+	b.live += size
+	a.live += size
+	return location{index, uint32(offset), uint32(size)}, b.items[offset:offset] //nolint:gosec // a row is less than 4 GiB
+}
+
+func (a *arena) addBlock(size int) (index uint32) {
+	if n := len(a.vacant); n > 0 {
+		index, a.vacant = a.vacant[n-1], a.vacant[:n-1]
+	} else {
+		index, a.blocks = uint32(len(a.blocks)), append(a.blocks, block{}) //nolint:gosec // there are far fewer blocks
+	}
+	a.blocks[index].items = make([]byte, 0, size)
+	a.capacity += size
+	return index
+}
+
+// free marks an item as unused.
+func (a *arena) free(at location) {
+	b := &a.blocks[at.block]
+	b.live -= int(at.size)
+	a.live -= int(at.size)
+	if b.live == 0 && !a.isOpen(at.block) {
+		a.drop(at.block)
+	}
+}
+
+func (a *arena) isOpen(index uint32) bool { return index == a.open && a.openBytes > 0 }
+
+func (a *arena) drop(index uint32) {
+	a.capacity -= cap(a.blocks[index].items)
+	a.blocks[index], a.vacant = block{}, append(a.vacant, index)
+}
+
+// isWasteful reports whether the arena exceeds its bound on unused space.
+func (a *arena) isWasteful() bool { return a.capacity-a.live > a.live/wasteShare+2*a.openBytes }
+
+// sparse returns a closed block with more than its share of unused space. A wasteful arena has one. The search goes
+// round, which gives each block the longest time to empty by itself.
+func (a *arena) sparse() uint32 {
+	for {
+		a.hand = (a.hand + 1) % uint32(len(a.blocks)) //nolint:gosec // see addBlock
+		if b := &a.blocks[a.hand]; cap(b.items)-b.live > b.live/wasteShare && !a.isOpen(a.hand) {
+			return a.hand
+		}
+	}
+}

@@ -1,0 +1,83 @@
+package cache
+
+import (
+	"bytes"
+	"encoding/binary"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Instance is an rkcyv1.Instance that can be passed by value. Version 0 means that the instance is known not to exist.
+//
+// The Value of an instance from a Table must not be modified. It stays valid, but keeps a whole block of the table
+// in memory, so copy it to keep it beyond the batch.
+type Instance struct {
+	Value                                []byte
+	Version, DeletedVersion, Incarnation uint64
+}
+
+// InstanceOf converts a message, which may be nil. The result shares its value.
+func InstanceOf(m *rkcyv1.Instance) Instance {
+	return Instance{m.GetValue(), m.GetVersion(), m.GetDeletedVersion(), m.GetIncarnation()}
+}
+
+// Proto returns the instance as a message, with a copy of its value.
+func (in Instance) Proto() *rkcyv1.Instance {
+	return &rkcyv1.Instance{
+		Value: bytes.Clone(in.Value), Version: in.Version, DeletedVersion: in.DeletedVersion, Incarnation: in.Incarnation,
+	}
+}
+
+// SizeOf returns the memory that a cached instance takes, in bytes, including its share of unused space.
+func SizeOf(key string, instance *rkcyv1.Instance) int64 {
+	return charge(itemSize(key, InstanceOf(instance)))
+}
+
+// charge returns the most memory that an entry with an item of the given size takes on average.
+func charge(itemBytes int) int64 { return int64(entryBytes + itemBytes + itemBytes/wasteShare) }
+
+// An item is a key with one state of its instance. It consists of the key and the value, each preceded by its length,
+// and then the three numbers. All integers are varints.
+type item []byte
+
+func itemSize(key string, in Instance) int {
+	return protowire.SizeBytes(len(key)) + protowire.SizeBytes(len(in.Value)) +
+		protowire.SizeVarint(in.Version) + protowire.SizeVarint(in.DeletedVersion) + protowire.SizeVarint(in.Incarnation)
+}
+
+func appendItem(to []byte, key string, in Instance) item {
+	to = protowire.AppendBytes(protowire.AppendString(to, key), in.Value)
+	return binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(to, in.Version), in.DeletedVersion), in.Incarnation)
+}
+
+func (it item) key() []byte {
+	key, _ := protowire.ConsumeBytes(it)
+	return key
+}
+
+// decode returns the instance of the item at the start of it, and the item's size.
+func (it item) decode() (in Instance, size int) {
+	_, size = protowire.ConsumeBytes(it)
+	value, n := protowire.ConsumeBytes(it[size:])
+	size += n
+	if len(value) > 0 {
+		in.Value = value[:len(value):len(value)]
+	}
+	in.Version, n = protowire.ConsumeVarint(it[size:])
+	size += n
+	in.DeletedVersion, n = protowire.ConsumeVarint(it[size:])
+	size += n
+	in.Incarnation, n = protowire.ConsumeVarint(it[size:])
+	return in, size + n
+}
+
+// proto returns a copy of the item's instance, or nil if the item is nil.
+func (it item) proto() *rkcyv1.Instance {
+	if it == nil {
+		return nil
+	}
+	in, _ := it.decode()
+	return in.Proto()
+}

@@ -1,0 +1,164 @@
+package cache
+
+import "hash/maphash"
+
+func (t *Table) hash(key string) uint32 {
+	return uint32(maphash.String(t.seed, key)) //nolint:gosec // the low bits suffice
+}
+
+// find returns the entry of a key, or none.
+func (t *Table) find(key string) entryID {
+	hash := t.hash(key)
+	for id := *t.entries.bucket(hash); id != none; {
+		e := t.entries.at(id)
+		if e.hash == hash && string(t.arena.item(e.at).key()) == key {
+			return id
+		}
+		id = e.chain
+	}
+	return none
+}
+
+// findOrAdd returns the entry of a key. The caller holds the view's lock, and calls store before it releases it.
+func (t *Table) findOrAdd(key string) entryID {
+	id := t.find(key)
+	if id == none {
+		id = t.entries.add(t.hash(key))
+		t.entries.at(id).locked = t.pendingPins[key]
+		delete(t.pendingPins, key)
+	}
+	return id
+}
+
+// store replaces the item of an entry. The caller holds the view's lock.
+func (t *Table) store(id entryID, key string, in Instance) {
+	e := t.entries.at(id)
+	if e.at.size > 0 {
+		t.account(e, -1)
+		t.arena.free(e.at)
+	}
+	at, room := t.arena.allocate(itemSize(key, in))
+	appendItem(room, key, in)
+	e.at, e.exists = at, in.Version > 0
+	t.account(e, 1)
+}
+
+// account adds the size of an entry to the usage of the table and its cache if sign is 1, or subtracts it if it is -1.
+func (t *Table) account(e *entry, sign int64) {
+	bytes, pinnedBytes := sign*charge(int(e.at.size)), int64(0)
+	if e.pinned() {
+		pinnedBytes = bytes
+	}
+	t.add(bytes, pinnedBytes)
+	t.cache.add(bytes, pinnedBytes)
+}
+
+// move makes an entry the newest of a list.
+func (t *Table) move(id, list entryID) {
+	e := t.entries.at(id)
+	if e.in(list) {
+		t.entries.move(id, list)
+		return
+	}
+	t.account(e, -1)
+	t.entries.move(id, list)
+	t.account(e, 1)
+}
+
+// place marks an entry as used and moves it to its list. The database must have all its changes.
+func (t *Table) place(id entryID) {
+	e := t.entries.at(id)
+	t.cache.clock++
+	e.used = t.cache.clock - t.clockBase
+	switch {
+	case e.locked:
+		t.move(id, lockedList)
+	case e.exists:
+		t.move(id, lruList)
+	default:
+		t.move(id, absentList)
+	}
+}
+
+// pinChange keeps an entry in memory until the database has the change with the given sequence number.
+func (t *Table) pinChange(id entryID, number uint64) {
+	e := t.entries.at(id)
+	if !e.in(unflushedList) {
+		t.unflushed++
+	}
+	e.change = number
+	t.move(id, unflushedList)
+}
+
+// evict removes an unpinned entry unless it is retained or has an uncommitted change, and reports whether it did. Only
+// a fenced owner learns that the database has applied the sequence number of an uncommitted change.
+func (t *Table) evict(id entryID) bool {
+	e := t.entries.at(id)
+	it := t.arena.item(e.at)
+	key := string(it.key())
+	if e.pending != 0 || t.IsRetained(key) {
+		return false
+	}
+	if in, _ := it.decode(); in.Version > 0 || in.DeletedVersion > 0 {
+		t.filter.add(key)
+	}
+	delete(t.stale, key)
+	t.account(e, -1)
+	t.view.mu.Lock()
+	defer t.view.mu.Unlock()
+	if e.visible {
+		t.view.version++
+	}
+	t.arena.free(e.at)
+	t.entries.remove(id)
+	return true
+}
+
+// compact restores the bounds on unused memory that the sizes of the instances allow for. It may renumber the entries.
+func (t *Table) compact() {
+	for t.arena.isWasteful() {
+		t.evacuate(t.arena.sparse())
+	}
+	if t.entries.isWasteful() {
+		t.view.mu.Lock()
+		defer t.view.mu.Unlock()
+		pending := map[entryID]entryID{}
+		t.entries.shrink(func(from, to entryID) {
+			if t.entries.at(to).pending != 0 {
+				pending[from] = to
+			}
+		})
+		for i, w := range t.writes {
+			if to, moved := pending[w.id]; moved {
+				t.writes[i].id = to
+			}
+		}
+	}
+}
+
+// evacuate moves the live items of a closed block to the open one, and drops the block.
+func (t *Table) evacuate(index uint32) {
+	t.view.mu.Lock()
+	defer t.view.mu.Unlock()
+	b := t.arena.blocks[index]
+	if b.live == 0 { // its items were freed while it was open
+		t.arena.drop(index)
+	}
+	for offset := 0; b.live > 0; {
+		it := item(b.items[offset:])
+		_, size := it.decode()
+		from := location{index, uint32(offset), uint32(size)}            //nolint:gosec // at most maxBlockBytes
+		id := *t.entries.bucket(uint32(maphash.Bytes(t.seed, it.key()))) //nolint:gosec // as in Table.hash
+		for id != none && t.entries.at(id).at != from {
+			id = t.entries.at(id).chain
+		}
+		if id != none {
+			to, room := t.arena.allocate(size)
+			copy(room[:size], it)
+			t.entries.at(id).at = to
+			t.arena.free(from) // the last one drops the block
+			b.live -= size
+		}
+		offset += size
+	}
+}
