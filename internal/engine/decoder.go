@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -35,8 +35,7 @@ type message struct {
 
 // decoder decodes and validates the records of process topics.
 type decoder struct {
-	env   *environment
-	names wire.Names
+	env *environment
 	// free is a free list of message structs.
 	free []*message
 }
@@ -71,7 +70,8 @@ func (d *decoder) recycle(m *message) {
 }
 
 func (d *decoder) decodeValue(m *message) error {
-	pr, err := wire.ProcessRecord(m.record.Value, &d.names)
+	pr := &rkcyv1.ProcessRecord{}
+	err := codec.UnmarshalUntrusted(m.record.Value, pr)
 	if err != nil {
 		return fmt.Errorf("not a process record: %w", err)
 	}

@@ -8,15 +8,15 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Marshal encodes the batch as a journal record, an rkcyv1.Commit, and appends it to the given
 // buffer.
 func (b *Batch) Marshal(to []byte) []byte {
-	w := wire.Writer{Bytes: to}
+	w := codec.Writer{Bytes: to}
 	var topics []string
 	index := func(topic string) uint64 {
 		i := slices.Index(topics, topic)

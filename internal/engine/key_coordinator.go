@@ -7,13 +7,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -356,7 +356,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		k.out.store(p, cutNumber, running.End(key), rec, k.out.outcome(v, response))
 		return true, true
 	}
-	k.out.store(p, cutNumber, running.End(key), rec, serialized(wire.AppendResponse(k.out.spare(), stored)))
+	k.out.store(p, cutNumber, running.End(key), rec, serialized(codec.Append(k.out.spare(), stored)))
 	return true, false
 }
 
@@ -372,7 +372,7 @@ func isStuck(r *rkcyv1.Response) bool {
 
 // storedOutcome returns the response that later retries get instead of r. It is r itself unless that is too large.
 func storedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
-	if !mayBeLarge(r) || proto.Size(r) <= maxOutcomeBytes {
+	if !mayBeLarge(r) || codec.Size(r) <= maxOutcomeBytes {
 		return r
 	}
 	return &rkcyv1.Response{TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: txn.Errorf(errcode.FailedPrecondition,

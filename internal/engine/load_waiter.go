@@ -5,8 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -71,7 +70,7 @@ func newPartitionLoads() partitionLoads {
 }
 
 func (l *partitionLoads) add(w *loadWaiter) {
-	w.bytes = int64(proto.Size(w.visit))
+	w.bytes = int64(codec.Size(w.visit))
 	l.waiters[w] = struct{}{}
 	l.bytes, l.expiryMs = l.bytes+w.bytes, min(l.expiryMs, w.deadlineMs())
 }

@@ -10,11 +10,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -95,7 +95,7 @@ func (m *Mover) Change(r record.Record) error {
 		return nil
 	}
 	p.end, p.number = r.Offset+1, r.Sequence
-	c, err := wire.Change(r.Value)
+	c, err := record.DecodeChange(r.Value)
 	if err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
@@ -353,7 +353,7 @@ func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, cutNumber uint64) error {
 		if r := rec.GetOutcome(); rec.GetKey() != "" && r != nil { // databases get the rest from the old generation
 			idempotency.StripDetails(r)
 			to := &builders[m.partition(protocol.CoordinatorKey(rec.GetKey()))]
-			to.Add(idempotency.DigestOf(rec.GetKey()), rec, serialized(wire.AppendResponse(nil, r)))
+			to.Add(idempotency.DigestOf(rec.GetKey()), rec, serialized(codec.Append(nil, r)))
 		}
 	}
 	for i := range m.move.Partitions {

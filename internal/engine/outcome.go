@@ -3,11 +3,11 @@ package engine
 import (
 	"cmp"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -56,15 +56,22 @@ func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 // the next record is serialized.
 func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	cfg := &o.env.cfg
-	raw := wire.AppendEnded(serialized(wire.AppendResponse(o.spare(), r)), cmp.Or(o.env.nowMs, 1)) // 0 would mark a copy
+	var w codec.Writer
+	if r == o.replied.response {
+		w.Bytes = append(o.spare(), o.replied.raw...)
+	} else {
+		w.Bytes = serialized(codec.Append(o.spare(), r))
+	}
+	w.Number(responseEnded, uint64(cmp.Or(o.env.nowMs, 1))) //nolint:gosec // as in protobuf; 0 would mark a copy
+	raw := w.Bytes
 	if !cfg.History || v.GetTxn().GetCall() == nil {
 		return raw
 	}
 	// A request that ends at its key, such as a retry, has made no calls through which an erasure could find its payload.
-	if all := serialized(wire.AppendTxn(raw, v.GetTxn(), !v.GetCheckIdempotency())); len(all) <= cfg.limits.message() {
+	if all := o.details.appendTxn(raw, v.GetTxn(), !v.GetCheckIdempotency()); len(all) <= cfg.limits.message() {
 		raw = all
 	}
-	return serialized(o.appendCalls(raw, listedCalls(v), cfg.TraceCalls || r.GetError() != nil))
+	return o.appendCalls(raw, listedCalls(v), cfg.TraceCalls || r.GetError() != nil)
 }
 
 // store adds an entry to the open block of p; see idempotency.Builder.Add.
@@ -112,6 +119,6 @@ func (p *partition) awaitedChanges() uint64 {
 func blockRecord(topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) record.Record {
 	return record.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(number),
-		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
+		Value: serialized(codec.Append(nil, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
 	}
 }

@@ -6,13 +6,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -29,7 +29,13 @@ type output struct {
 	// the log if the batch fills up.
 	reserved int
 	// buffer is unused memory for the keys and values of records.
-	buffer []byte
+	buffer  []byte
+	details details
+	// replied is the last response that was sent, with the part of its encoding that its outcome record shares.
+	replied struct {
+		response *rkcyv1.Response
+		raw      []byte
+	}
 
 	// origin identifies the input record that is being processed. New records continue its trace.
 	origin origin.Origin
@@ -91,13 +97,7 @@ func (o *output) send(topic string, partition int32, key []byte, r *rkcyv1.Proce
 	if failpoint.Dropped(topic, r) {
 		return
 	}
-	var value []byte
-	if v := r.GetVisit(); v != nil {
-		value = o.use(wire.AppendVisit(o.spare(), v))
-	} else {
-		value = o.use(proto.MarshalOptions{}.MarshalAppend(o.spare(), r))
-	}
-	m := o.newRecord(topic, partition, key, value)
+	m := o.newRecord(topic, partition, key, o.use(codec.Append(o.spare(), r)))
 	m.Aggregatable = true
 	o.effects.Messages = append(o.effects.Messages, m)
 }
@@ -120,19 +120,18 @@ func (o *output) sendRecord(r record.Record) {
 	o.effects.Messages = append(o.effects.Messages, r)
 }
 
-// reply emits a response for an edge, unless to is nil. The response includes calls, if there are any.
+// reply emits a response for an edge, unless to is nil. The response includes calls, if there are any. The caller
+// must not modify r before it has written the outcome record.
 func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.Step) {
-	r.CutNumber = o.cutNumber
+	r.CutNumber, r.Edge, o.replied.response = o.cutNumber, 0, nil
 	if to == nil {
 		return
 	}
-	r.Edge = to.GetEdge()
-	value, err := wire.AppendResponse(o.spare(), r)
-	r.Edge = 0
-	if err == nil {
-		value, err = o.appendCalls(value, calls, true)
-	}
-	value = o.use(value, err)
+	w := codec.Writer{Bytes: serialized(codec.Append(o.spare(), r))}
+	shared := len(w.Bytes)
+	w.Fixed64(responseEdge, to.GetEdge())
+	value := o.use(o.appendCalls(w.Bytes, calls, true), nil)
+	o.replied.response, o.replied.raw = r, value[:shared]
 	response := o.newRecord(o.env.cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
 	response.Aggregatable = true
 	o.effects.Responses = append(o.effects.Responses, response)
@@ -141,18 +140,18 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 
 // appendCalls adds calls to a serialized response. It leaves out their values, and then the calls themselves, if the
 // result would be too large for a record.
-func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool) ([]byte, error) {
+func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool) []byte {
 	if len(calls) == 0 {
-		return response, nil
+		return response
 	}
-	all, err := wire.AppendCalls(response, calls, values)
+	all := o.details.appendCalls(response, calls, values)
 	switch {
-	case err != nil || len(all) <= o.env.cfg.limits.message():
-		return all, err
+	case len(all) <= o.env.cfg.limits.message():
+		return all
 	case values:
 		return o.appendCalls(response, calls, false)
 	}
-	return response, nil
+	return response
 }
 
 // write applies a committed change to its instance, and emits it. cutNumber is the cut number in
@@ -165,7 +164,7 @@ func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	p.touched = true
 	o.env.stats.Changes++
 	key := o.use(append(o.spare(), change.GetKey()...), nil)
-	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, key, o.use(wire.AppendChange(o.spare(), change)))
+	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, key, o.use(codec.Append(o.spare(), change)))
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)
 }
@@ -198,7 +197,7 @@ func (o *output) use(raw []byte, err error) []byte {
 	return slices.Clip(serialized(raw, err))
 }
 
-func marshal(m proto.Message) []byte { return serialized(proto.Marshal(m)) }
+func marshal(m proto.Message) []byte { return serialized(codec.Marshal(m)) }
 
 // serialized returns raw, and panics if err is not nil. It is for messages that the engine has
 // built: their strings were decoded from valid messages, so marshaling cannot fail.

@@ -3,9 +3,9 @@ package engine
 import (
 	"encoding/binary"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -62,7 +62,7 @@ func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.
 func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
 	p.changes++
 	p.touched, o.reports.wanted = true, o.cutNumber+1
-	value := serialized(wire.AppendChange(nil, &rkcyv1.Change{Pending: pending, CutNumber: o.cutNumber}))
+	value := serialized(codec.Append(nil, &rkcyv1.Change{Pending: pending, CutNumber: o.cutNumber}))
 	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(p.changes), value)
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)

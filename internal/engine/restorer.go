@@ -9,12 +9,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -170,8 +170,8 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		return nil
 	}
 	c := &r.change
-	if err := wire.ChangeInto(c, rec.Value); err != nil {
-		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
+	if err := codec.UnmarshalUntrusted(rec.Value, c); err != nil {
+		return fmt.Errorf("storage record at %s[%d]@%d: not a change record: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
 	r.p.changes = rec.Sequence
 	if block := c.GetOutcomes(); block != nil {

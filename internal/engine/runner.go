@@ -10,11 +10,11 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -230,7 +230,7 @@ func (s *CommandSet) conclude(out *effect, key string, w *workingCopy, serialize
 	}
 	// Reject changes that introduce unknown fields. Compensations are exempt, because they may
 	// restore unknown fields that their saga removed.
-	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
+	if !undoing && instance != nil && codec.Scan(instance.ProtoReflect().Descriptor(), out.after).Unknown() && hasUnknown(instance) && !hasUnknown(before()) {
 		return txn.Errorf(errcode.InvalidArgument,
 			"%s %q cannot be stored because it would have an unknown field, one that this program's .proto files do not define",
 			s.Definition.Name, key)

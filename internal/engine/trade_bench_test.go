@@ -16,7 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -75,7 +74,7 @@ func benchTrades(b testing.TB, functions function.Set, n, hot int, now time.Time
 		topic, partition, _ := benchPlatform{}.Route(traceConcern, key)
 		t.ReplyTo = &rkcyv1.ReplyTo{}
 		t.Idempotency = &rkcyv1.Idempotency{Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
-		value, err := wire.AppendVisit(nil, protocol.FirstVisit(t, "", benchPlatform{}))
+		value, err := protocol.AppendVisit(nil, protocol.FirstVisit(t, "", benchPlatform{}))
 		if err != nil {
 			b.Fatal(err)
 		}

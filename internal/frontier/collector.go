@@ -10,7 +10,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -225,7 +224,7 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		}
 		return false, nil
 	}
-	change, err := wire.Change(r.Value)
+	change, err := record.DecodeChange(r.Value)
 	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetOutcomes() == nil && change.GetPending() == nil) {
 		err = errors.New("it lacks a key or a sequence number")
 	}

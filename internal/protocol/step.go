@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -109,15 +109,14 @@ func EncodePayload(m proto.Message) ([]byte, error) {
 	case interface{ PayloadError() error }:
 		return nil, invalid.PayloadError()
 	}
-	options := proto.MarshalOptions{Deterministic: true}
-	raw, err := options.Marshal(m)
-	if err == nil && len(raw) > 0 && !wire.Known(m.ProtoReflect().Descriptor(), raw) {
-		raw, err = options.Marshal(txnlimit.WithoutUnknown(m))
+	raw, report, err := codec.AppendReport(nil, m)
+	if report.Unknown() {
+		raw, report, err = codec.AppendReport(nil, txnlimit.WithoutUnknown(m))
 	}
 	if err != nil {
 		return nil, err
 	}
-	return raw, txnlimit.CheckText(m, raw)
+	return raw, report.CheckText()
 }
 
 // Describe returns a step as it appears in messages, such as `character "brock" DebitFunds`.

@@ -12,7 +12,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -125,7 +124,7 @@ func (r Reader) addLogged(ctx context.Context, from Offsets, outcomes map[txn.ID
 
 // addBlock adds the outcome records in a serialized storage record, if it has any.
 func addBlock(change []byte, outcomes map[txn.ID]*Outcome) error {
-	c, err := wire.Change(change)
+	c, err := record.DecodeChange(change)
 	if err != nil || c.GetOutcomes() == nil {
 		return err
 	}

@@ -6,17 +6,17 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
-	protocodec "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
-// codec wraps gRPC's protobuf codec so that a malformed request fails with InvalidArgument instead of
+// codec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
 // Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
 // the error in request.decodeErr instead.
 type codec struct{ encoding.CodecV2 }
@@ -27,7 +27,7 @@ type request struct {
 	decodeErr error
 }
 
-func newCodec() codec { return codec{encoding.GetCodecV2(protocodec.Name)} }
+func newCodec() codec { return codec{grpccodec.New()} }
 
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	r, ours := v.(*request)

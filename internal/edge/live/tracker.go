@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -14,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -201,11 +199,11 @@ func (t *tracker) take(c *cursor, r *record.Record) (*row, error) {
 	if !c.order.Take(r) { // r is a duplicate, or has overtaken a missing change and will be sent again
 		return nil, nil //nolint:nilnil // nil means that there is no change
 	}
-	m, err := wire.Change(r.Value)
+	m, err := record.DecodeChange(r.Value)
 	if err != nil || m.GetKey() == "" { // internal records have no key
 		return nil, err
 	}
-	return t.decode(strings.Clone(m.GetKey()), m.GetAfter())
+	return t.decode(m.GetKey(), m.GetAfter())
 }
 
 func (t *tracker) decode(key string, instance *rkcyv1.Instance) (*row, error) {

@@ -16,8 +16,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -129,7 +130,7 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 	}
 	conn, err := grpc.NewClient(scheme+":///"+id,
 		grpc.WithResolvers(nodes{c.find}), grpc.WithTransportCredentials(c.creds), grpc.WithDisableServiceConfig(),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.ForceCodecV2(newCodec())),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.ForceCodecV2(grpccodec.New())),
 		grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: 3 * time.Second}),
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -194,7 +195,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		if err != nil {
 			return nil, c.outcome(id, err)
 		}
-		if size += proto.Size(out); size > c.cfg.MaxAnswerBytes {
+		if size += codec.Size(out); size > c.cfg.MaxAnswerBytes {
 			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once", c.cfg.MaxAnswerBytes)
 		}
 		for _, a := range out.GetResults() {

@@ -7,8 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -49,7 +48,7 @@ type submitCall struct {
 // Submit sends r to node id and waits until the node has committed it. If refused is true, the node
 // has not accepted the record and never will. After an error, the outcome is unknown.
 func (s *Submitter) Submit(id string, r *edgev1.TunnelRecord) (refused bool, err error) {
-	size := proto.Size(r)
+	size := codec.Size(r)
 	s.mu.Lock()
 	q := s.nodes[id]
 	if q == nil {
@@ -105,7 +104,7 @@ func (s *Submitter) call(id string, node edgev1.TunnelServiceClient, records []*
 func (c *Client) Relay(ctx context.Context, id string, records []*edgev1.TunnelRecord) (committed []bool) {
 	n := 0
 	for size := 0; n < len(records); n++ {
-		if size += proto.Size(records[n]); size > chunkBytes {
+		if size += codec.Size(records[n]); size > chunkBytes {
 			break
 		}
 	}

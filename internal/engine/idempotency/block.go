@@ -8,7 +8,7 @@ import (
 	"github.com/klauspost/compress/s2"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -42,7 +42,7 @@ func (b *Builder) Full() bool { return len(b.entries) >= blockBytes }
 // Add appends a record with a serialized outcome, which replaces en.Outcome. If the record has a key, d must be
 // its digest. Otherwise en may be nil.
 func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord, outcome []byte) {
-	w := wire.Writer{Bytes: b.scratch[:0]}
+	w := codec.Writer{Bytes: b.scratch[:0]}
 	w.Text(fieldKey, en.GetKey())
 	w.Data(2, en.GetFingerprint())
 	w.Data(fieldOutcome, outcome)

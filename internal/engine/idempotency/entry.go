@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,7 +34,7 @@ func (e Entry) TxnID() []byte {
 // Decode returns the record.
 func (e Entry) Decode() (*rkcyv1.IdempotencyRecord, error) {
 	rec := &rkcyv1.IdempotencyRecord{}
-	if err := proto.Unmarshal(e.Raw, rec); err != nil {
+	if err := codec.Unmarshal(e.Raw, rec); err != nil {
 		return nil, fmt.Errorf("corrupt outcome record: %w", err)
 	}
 	rec.TxnId = rec.GetOutcome().GetTxnId()
@@ -50,18 +50,17 @@ func Each(entries []byte, fn func(Entry) error) error {
 		}
 		entries = entries[n:]
 		e := Entry{Raw: raw}
-		for len(raw) > 0 {
-			number, _, n := protowire.ConsumeField(raw)
-			if n < 0 {
-				return fmt.Errorf("corrupt outcome record: %w", protowire.ParseError(n))
-			}
+		err := codec.Fields(raw, func(number protowire.Number, value []byte) error {
 			switch number {
 			case fieldKey:
-				e.Key, _ = protowire.ConsumeBytes(raw[1:])
+				e.Key = value
 			case fieldOutcome:
-				e.Outcome, _ = protowire.ConsumeBytes(raw[1:])
+				e.Outcome = value
 			}
-			raw = raw[n:]
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("corrupt outcome record: %w", err)
 		}
 		if err := fn(e); err != nil {
 			return err

@@ -6,8 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -58,7 +57,7 @@ func (t *Table) RestoreWaiter(w *Waiter) *Entry {
 		r.SingleRead = false
 	}
 	s.queue.Enqueue(r, w)
-	w.bytes = int64(proto.Size(w.Visit))
+	w.bytes = int64(codec.Size(w.Visit))
 	t.waiterBytes += w.bytes
 	s.waiterBytes += w.bytes
 	t.expiryMs = min(t.expiryMs, protocol.DeadlineMs(w.Visit))

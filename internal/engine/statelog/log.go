@@ -11,8 +11,7 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -100,9 +99,9 @@ func (l *Log) Keys() []string { return slices.Sorted(maps.Keys(l.live)) }
 // Set sets a record, or deletes it if r is nil.
 func (l *Log) Set(key string, r *rkcyv1.StateRecord) {
 	if l.batchBytes != nil {
-		size := proto.Size(r)
+		size := codec.Size(r)
 		if l.journal.isPending[key] { // r replaces the key's pending record, so count only the growth
-			*l.batchBytes += max(size-proto.Size(l.live[key]), 0)
+			*l.batchBytes += max(size-codec.Size(l.live[key]), 0)
 		} else {
 			*l.batchBytes += size + len(key) + RecordOverhead
 		}

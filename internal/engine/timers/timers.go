@@ -11,8 +11,7 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -139,7 +138,7 @@ func (q *Queue) Restore(t *Timer) {
 	}
 	q.all[t.stateKey()] = t
 	if t.queued, t.index, t.bytes = true, -1, 0; !t.isRetry() {
-		t.bytes = int64(proto.Size(t.Visit))
+		t.bytes = int64(codec.Size(t.Visit))
 	}
 	q.bytes += t.bytes
 	if !t.Stuck {

@@ -1,7 +1,6 @@
 package changehandler
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -102,9 +100,7 @@ func (p *partition) add(r record.Record) {
 		return
 	}
 	c.sequence = p.sequence
-	// Copy the value. A change may stay pending for a long time, and would otherwise keep its whole
-	// aggregated record in memory.
-	if c.Change, c.decodeErr = wire.Change(bytes.Clone(r.Value)); c.decodeErr != nil {
+	if c.Change, c.decodeErr = record.DecodeChange(r.Value); c.decodeErr != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if len(c.GetTxnId()) == 0 {
 		return // internal change: idempotency records, or a parent's copy of its children

@@ -11,7 +11,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -133,7 +132,7 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 		if part == nil || !part.advance(r) {
 			continue
 		}
-		c, err := wire.Change(r.Value)
+		c, err := record.DecodeChange(r.Value)
 		if err != nil {
 			return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 		}

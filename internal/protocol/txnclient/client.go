@@ -16,10 +16,10 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -350,7 +350,7 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction, partitionKey string) (r firs
 		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
 	}
 	size := 128 + len(t.GetRequest()) + len(t.GetCaller()) + len(t.GetCallerName()) + len(t.GetCallerTenant()) + protocol.StepSize(t.GetCall()) // estimate
-	r.value, err = wire.AppendVisit(make([]byte, 0, size+protocol.StepSize(v.GetTarget())), v)
+	r.value, err = protocol.AppendVisit(make([]byte, 0, size+protocol.StepSize(v.GetTarget())), v)
 	if err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
 	}
@@ -424,8 +424,8 @@ func (c *Client) InFlight() int {
 // responses for other edges and responses without a waiting caller. It returns an error if value is
 // not a valid Response. value must not be modified afterward.
 func (c *Client) Deliver(value []byte) error {
-	r, err := wire.Response(value)
-	if err != nil {
+	r := &rkcyv1.Response{}
+	if err := codec.Unmarshal(value, r); err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
 	if r.GetEdge() != c.cfg.EdgeID {

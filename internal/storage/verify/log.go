@@ -1,7 +1,6 @@
 package verify
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -103,7 +101,7 @@ func (p *partitionCut) add(r record.Record, of selection, cutNumber uint64) erro
 
 // instanceChange decodes a storage record. It returns nil if the record is not a change of an instance.
 func instanceChange(r record.Record) (*rkcyv1.Change, error) {
-	c, err := wire.Change(bytes.Clone(r.Value)) // do not retain the whole aggregated record
+	c, err := record.DecodeChange(r.Value)
 	if err != nil {
 		return nil, txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d is not a valid change: %w", r.Topic, r.Partition, r.Offset, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -89,7 +90,7 @@ func idTerm(id txn.ID) int64 {
 // possibly more than once. The end time is zero if the response is only the copy of a reply.
 func read(response []byte, add func(int64)) (entry, error) {
 	e, identified := entry{rank: txnlog.RankCommitted}, false
-	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
+	err := codec.Fields(response, func(number protowire.Number, value []byte) (err error) {
 		switch number {
 		case responseID:
 			e.id, err = protocol.IDFromBytes(value)
@@ -100,7 +101,7 @@ func read(response []byte, add func(int64)) (entry, error) {
 		case responseOriginal:
 			add(term(termOriginal, value))
 		case responseTxn:
-			err = fields(value, func(number protowire.Number, _, value []byte) error {
+			err = codec.Fields(value, func(number protowire.Number, value []byte) error {
 				switch number {
 				case txnCall:
 					return step(value, add)
@@ -112,9 +113,9 @@ func read(response []byte, add func(int64)) (entry, error) {
 				return nil
 			})
 		case responseCalls:
-			err = fields(value, func(_ protowire.Number, _, value []byte) error { return step(value, add) })
+			err = codec.Fields(value, func(_ protowire.Number, value []byte) error { return step(value, add) })
 		case responseEnded:
-			ms, _ := protowire.ConsumeVarint(field[protowire.SizeTag(number):])
+			ms, _ := protowire.ConsumeVarint(value)
 			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // the field was encoded from an int64, so it fits
 		}
 		return err
@@ -147,7 +148,7 @@ func (e *entry) readError(response []byte, add func(int64)) error {
 // step adds the terms of a serialized step, and of the calls within it.
 func step(value []byte, add func(int64)) error {
 	var concern, key, command []byte
-	err := fields(value, func(number protowire.Number, _, value []byte) error {
+	err := codec.Fields(value, func(number protowire.Number, value []byte) error {
 		switch number {
 		case stepConcern:
 			concern = value
@@ -167,31 +168,4 @@ func step(value []byte, add func(int64)) error {
 		add(term(termCommand, concern, command))
 	}
 	return err
-}
-
-// fields calls a function for every field of a serialized message. The function receives the
-// field's number, the whole encoded field including its tag, and the field's content, which is nil
-// unless the field is length-delimited.
-func fields(message []byte, each func(number protowire.Number, field, value []byte) error) error {
-	for len(message) > 0 {
-		number, kind, tag := protowire.ConsumeTag(message)
-		if tag < 0 {
-			return protowire.ParseError(tag)
-		}
-		var value []byte
-		var n int
-		if kind == protowire.BytesType {
-			value, n = protowire.ConsumeBytes(message[tag:])
-		} else {
-			n = protowire.ConsumeFieldValue(number, kind, message[tag:])
-		}
-		if n < 0 {
-			return protowire.ParseError(n)
-		}
-		if err := each(number, message[:tag+n], value); err != nil {
-			return err
-		}
-		message = message[tag+n:]
-	}
-	return nil
 }

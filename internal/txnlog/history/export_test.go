@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -19,7 +19,9 @@ func (t *Table) Write(ctx context.Context, records ...record.Record) error {
 	var b idempotency.Builder
 	var blocks []*rkcyv1.OutcomeBlock
 	for i, r := range records {
-		b.Add(idempotency.Digest{}, nil, wire.AppendEnded(slices.Clip(r.Value), r.Time.UnixMilli()))
+		w := codec.Writer{Bytes: slices.Clip(r.Value)}
+		w.Number(responseEnded, uint64(r.Time.UnixMilli())) //nolint:gosec // as in protobuf
+		b.Add(idempotency.Digest{}, nil, w.Bytes)
 		if b.Full() || i == len(records)-1 {
 			blocks = append(blocks, b.Finish(r.Time.UnixMilli()))
 			blocks[len(blocks)-1].History = true

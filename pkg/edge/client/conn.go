@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 )
 
 // scheme is the prefix of a connection's target. Without it, gRPC could mistake a host name for a scheme.
@@ -35,7 +37,7 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.cfg.KeepAlive, Timeout: c.cfg.KeepAlive / 2}),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.ForceCodecV2(grpccodec.New())),
 		grpc.WithStreamInterceptor(c.openStream))
 }
 

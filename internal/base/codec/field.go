@@ -1,0 +1,101 @@
+package codec
+
+import (
+	"encoding/binary"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+)
+
+// Writer appends fields to an encoded message. It serves where building the message first would copy its contents.
+// Like protobuf, it leaves out zero values.
+type Writer struct {
+	Bytes []byte
+	// Err is the first error of Message.
+	Err error
+}
+
+// Number appends an integer field that is neither zigzag-encoded nor fixed.
+func (w *Writer) Number(field protowire.Number, n uint64) {
+	if n != 0 {
+		w.Bytes = binary.AppendUvarint(w.tag(field, protowire.VarintType), n)
+	}
+}
+
+// Fixed64 appends a fixed64 field.
+func (w *Writer) Fixed64(field protowire.Number, n uint64) {
+	if n != 0 {
+		w.Bytes = binary.LittleEndian.AppendUint64(w.tag(field, protowire.Fixed64Type), n)
+	}
+}
+
+// Data appends a bytes field.
+func (w *Writer) Data(field protowire.Number, value []byte) {
+	if len(value) > 0 {
+		w.Bytes = append(binary.AppendUvarint(w.tag(field, protowire.BytesType), uint64(len(value))), value...)
+	}
+}
+
+// Text appends a string, which must be valid UTF-8.
+func (w *Writer) Text(field protowire.Number, value string) {
+	if len(value) > 0 {
+		w.Bytes = append(binary.AppendUvarint(w.tag(field, protowire.BytesType), uint64(len(value))), value...)
+	}
+}
+
+// Message appends a nested message, even if it is empty.
+func (w *Writer) Message(field protowire.Number, m proto.Message) {
+	start := w.Begin(field)
+	if b, err := Append(w.Bytes, m); err == nil {
+		w.Bytes = b
+	} else if w.Err == nil {
+		w.Err = err
+	}
+	w.End(start)
+}
+
+// Begin starts a nested message. Pass its result to End after writing the message's fields.
+func (w *Writer) Begin(field protowire.Number) (start int) {
+	w.Bytes = append(w.tag(field, protowire.BytesType), 0)
+	return len(w.Bytes)
+}
+
+// End finishes a nested message by filling in its length prefix.
+func (w *Writer) End(start int) {
+	size := uint64(len(w.Bytes) - start) //nolint:gosec // a length is never negative
+	if more := protowire.SizeVarint(size) - 1; more > 0 {
+		w.Bytes = append(w.Bytes, make([]byte, more)...)
+		copy(w.Bytes[start+more:], w.Bytes[start:])
+	}
+	binary.PutUvarint(w.Bytes[start-1:], size)
+}
+
+func (w *Writer) tag(field protowire.Number, wire protowire.Type) []byte {
+	return binary.AppendUvarint(w.Bytes, protowire.EncodeTag(field, wire))
+}
+
+// Fields calls each for every field of an encoded message, with the field's number and its value as it is encoded,
+// without the tag or a length prefix.
+func Fields(message []byte, each func(number protowire.Number, value []byte) error) error {
+	for len(message) > 0 {
+		number, wire, n := protowire.ConsumeTag(message)
+		if n < 0 {
+			return protowire.ParseError(n)
+		}
+		message = message[n:]
+		var value []byte
+		if wire == protowire.BytesType {
+			value, n = protowire.ConsumeBytes(message)
+		} else if n = protowire.ConsumeFieldValue(number, wire, message); n >= 0 {
+			value = message[:n]
+		}
+		if n < 0 {
+			return protowire.ParseError(n)
+		}
+		if err := each(number, value); err != nil {
+			return err
+		}
+		message = message[n:]
+	}
+	return nil
+}

@@ -1,0 +1,66 @@
+// Package grpccodec lets gRPC servers and clients use package codec.
+package grpccodec
+
+import (
+	"fmt"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/protoadapt"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+)
+
+// Codec replaces gRPC's protobuf codec. It does not trust the bytes that it decodes.
+type Codec struct{ pool mem.BufferPool }
+
+// New returns a codec with its own buffers. gRPC's default pool zeroes a 1 MiB buffer for every message above 32 KiB,
+// and a batch of a hundred requests is already that large.
+func New() Codec {
+	return Codec{mem.NewTieredBufferPool(2<<10, 8<<10, 32<<10, 64<<10, 128<<10, 256<<10, 1<<20)}
+}
+
+// Name implements encoding.CodecV2.
+func (Codec) Name() string { return "proto" }
+
+// Marshal implements encoding.CodecV2.
+func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
+	m, err := message(v)
+	if err != nil {
+		return nil, err
+	}
+	size := codec.Size(m)
+	if mem.IsBelowBufferPoolingThreshold(size) {
+		raw, err := codec.Append(make([]byte, 0, size), m)
+		return mem.BufferSlice{mem.SliceBuffer(raw)}, err
+	}
+	buffer := c.pool.Get(size)
+	raw, err := codec.Append((*buffer)[:0], m)
+	if err != nil {
+		c.pool.Put(buffer)
+		return nil, err
+	}
+	*buffer = raw
+	return mem.BufferSlice{mem.NewBuffer(buffer, c.pool)}, nil
+}
+
+// Unmarshal implements encoding.CodecV2.
+func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
+	m, err := message(v)
+	if err != nil {
+		return err
+	}
+	raw := data.MaterializeToBuffer(c.pool)
+	defer raw.Free()
+	return codec.UnmarshalUntrusted(raw.ReadOnlyData(), m)
+}
+
+func message(v any) (proto.Message, error) {
+	switch m := v.(type) {
+	case proto.Message:
+		return m, nil
+	case protoadapt.MessageV1:
+		return protoadapt.MessageV2Of(m), nil
+	}
+	return nil, fmt.Errorf("%T is not a protobuf message", v)
+}

@@ -1,0 +1,48 @@
+package engine
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// setEveryField gives each field of m a value, so that fields added to the protocol are tested too.
+func setEveryField[M proto.Message](message M) M {
+	m := message.ProtoReflect()
+	for i := range m.Descriptor().Fields().Len() {
+		switch fd := m.Descriptor().Fields().Get(i); {
+		case fd.IsList():
+			m.Mutable(fd).List().AppendMutable()
+		case fd.Message() != nil:
+			m.Mutable(fd)
+		default:
+			m.Set(fd, protoreflect.ValueOf(map[protoreflect.Kind]any{
+				protoreflect.StringKind: "a", protoreflect.BytesKind: []byte{1}, protoreflect.BoolKind: true,
+				protoreflect.EnumKind: protoreflect.EnumNumber(1), protoreflect.Int64Kind: int64(1), protoreflect.Uint64Kind: uint64(1),
+				protoreflect.Int32Kind: int32(1), protoreflect.Uint32Kind: uint32(1),
+			}[fd.Kind()]))
+		}
+	}
+	return message
+}
+
+func TestListedCallsLoseOnlyTheirValues(t *testing.T) {
+	for _, values := range []bool{true, false} {
+		s := setEveryField(&rkcyv1.Step{})
+		s.Result = setEveryField(&rkcyv1.StepResult{})
+		want := &rkcyv1.StepList{Steps: []*rkcyv1.Step{proto.CloneOf(s), {}}}
+		if !values {
+			want.Steps[0].Payload, want.Steps[0].Result.Value = nil, nil
+		}
+		r, got := &rkcyv1.Response{}, &rkcyv1.StepList{}
+		if err := proto.Unmarshal(new(details).appendCalls(nil, []*rkcyv1.Step{s, {}}, values), r); err != nil {
+			t.Fatal(err)
+		}
+		if err := proto.Unmarshal(r.GetCalls(), got); err != nil || !proto.Equal(got, want) || r.GetOutline() == values {
+			t.Errorf("values %t: got %v, %v; want %v", values, got, err, want)
+		}
+	}
+}
