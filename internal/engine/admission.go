@@ -43,7 +43,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	var write bool
 	var err error
 	if protocol.UsesInstance(v) {
-		write, err = p.concern.Commands.writes(v)
+		write, err = p.concern.writes(v)
 	}
 	mayWrite := write || !protocol.IsCommand(v) && v.GetTxn().GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ
 	switch _, key := protocol.Instance(v); {
@@ -247,7 +247,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 // happens if the waiter was saved by one version of the application and restored by another, in which one of
 // the visit's commands has become read-only or has stopped being read-only.
 func accessChanged(p *partition, w *locktable.Waiter) bool {
-	write, err := p.concern.Commands.writes(w.Visit)
+	write, err := p.concern.writes(w.Visit)
 	return err == nil && write != w.Write
 }
 

@@ -9,14 +9,13 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Call is a request to call an external service, returned by Engine.Committed. The worker runs it
@@ -24,7 +23,7 @@ import (
 // including by the partition's next owner.
 type Call struct {
 	Partition record.TopicPartition
-	Command   *Command
+	Command   *model.Command
 	// Context is the argument for the handler. Run fills in its context.Context.
 	Context concern.Call
 	// Headers are the transaction's headers.
@@ -32,11 +31,9 @@ type Call struct {
 	// DeadlineMs is when the call must have ended, in Unix ms. It is math.MaxInt64 for a compensation.
 	DeadlineMs int64
 
-	part     *partition
-	timer    *timers.Timer
-	instance *rkcyv1.Instance
-	step     *rkcyv1.Step
-	permit   permit
+	part  *partition
+	timer *timers.Timer
+	call  *model.ExternalCall
 }
 
 // CallResult is the result of a Call. To abandon a call, the worker creates a CallResult with Err
@@ -73,24 +70,10 @@ func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *CallResult)
 			out.Err = txn.Errorf(errcode.Internal, "the handler of %s panicked: %v", c.Command.Name, r)
 		}
 	}()
-	instance, failure := c.part.concern.Commands.decode(c.instance, c.Context.Key())
-	if failure != nil {
-		out.Err = failure
-		return out
-	}
-	in := c.Command.own.NewPayload()
-	if out.Err = decodePayload(c.step.GetPayload(), "payload", c.Command.Name, in); out.Err != nil {
-		return out
-	}
 	call := c.Context
 	call.Context = ctx
-	var result proto.Message
-	err := lend(c.Command.Name, instance, func(given proto.Message) (err error) {
-		result, err = c.Command.External.Call(call, given, in)
-		return err
-	})
-	if err == nil {
-		out.value, out.Err = proto.Marshal(c.part.concern.Commands.maskResult(c.Command, result, &c.permit))
+	var err error
+	if out.value, err = c.call.Run(call); err == nil {
 		return out
 	}
 	if s, ok := status.FromError(err); ok && rejections[s.Code()] != 0 {

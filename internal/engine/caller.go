@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -73,7 +74,7 @@ func (c *caller) retry(p *partition, t *timers.Timer) {
 // try requests the external call. If the step cannot run, try ends it without a call.
 func (c *caller) try(p *partition, t *timers.Timer) {
 	v, s := t.Visit, protocol.Unit(t.Visit)
-	command := p.concern.Commands.external(v)
+	command := p.external(v)
 	if command == nil { // the visit was suspended by a program version in which the command was external
 		c.reject(p, t, protocol.StepError(txn.Errorf(errcode.Unimplemented,
 			"%s is no longer an external command in this version of the program, so its pending call cannot be made",
@@ -92,26 +93,22 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 		c.executor.sagas.failPersistent(p, v, err)
 		return
 	}
-	set := p.concern.Commands
-	var permit permit
-	if needsPermit(v, s) { // before every call, because an earlier try may have failed before it got here
-		decoded, _ := set.decode(instance, t.Key)
-		permit = set.permit(v, command, s, decoded)
-	}
-	switch err := set.checkPrecondition(v, s, instance, &permit); {
-	case err != nil && !mayHaveCalled(t):
-		c.reject(p, t, protocol.StepError(err, s), nil)
-	case permit.denial != nil:
-		c.refuse(p, t, protocol.StepError(permit.denial, s))
-	case instance.GetVersion() == 0:
-		c.refuse(p, t, protocol.StepError(set.missing(t.Key), s))
+	switch call := command.Prepare(v, instance); { // before every call, because an earlier try may have failed before it got here
+	case call.Unmet != nil && !mayHaveCalled(t):
+		c.reject(p, t, protocol.StepError(call.Unmet, s), nil)
+	case call.Refusal != nil:
+		c.refuse(p, t, protocol.StepError(call.Refusal, s))
 	default:
-		c.request(p, t, command, instance, permit)
+		c.request(p, t, command, instance, call)
 	}
 }
 
+func (p *partition) model() *model.Concern { return p.concern.Model.(*model.Concern) } //nolint:forcetypeassert // sagas need this model
+
+func (p *partition) external(v *rkcyv1.Visit) *model.Command { return p.model().External(v) }
+
 // request adds a call to the batch, unless the crash tracker delays or dead-letters it.
-func (c *caller) request(p *partition, t *timers.Timer, command *Command, instance *rkcyv1.Instance, permit permit) {
+func (c *caller) request(p *partition, t *timers.Timer, command *model.Command, instance *rkcyv1.Instance, call *model.ExternalCall) {
 	v := t.Visit
 	switch s, wait := c.crashes.beginCall(p, v); {
 	case s != nil:
@@ -132,8 +129,8 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	}
 	c.out.effects.calls = append(c.out.effects.calls, &Call{
 		Partition: p.tp, Command: command, Headers: v.GetTxn().GetHeaders(), DeadlineMs: callDeadline(p, t),
-		Context: concern.NewCall(c.env.handlerContext(p, v, t.Key), key, undoes, int(t.Call.GetFailed())+1),
-		part:    p, timer: t, instance: instance, step: protocol.Unit(v), permit: permit,
+		Context: concern.NewCall(p.model().Context(v, t.Key, c.env.configSet), key, undoes, int(t.Call.GetFailed())+1),
+		part:    p, timer: t, call: call,
 	})
 }
 
@@ -157,11 +154,11 @@ func (c *caller) finish(r *CallResult) {
 	result := &rkcyv1.StepResult{Value: r.value, Version: t.Version}
 	switch {
 	case r.Err != nil && isRejection(r.Err):
-		c.refuse(p, t, protocol.StepError(p.concern.Commands.conceal(t.Visit, r.Call.step, r.Call.instance, r.Err), r.Call.step))
+		c.refuse(p, t, protocol.StepError(r.Call.call.Conceal(t.Visit, r.Err), protocol.Unit(t.Visit)))
 	case r.Err != nil && p.cancels.applies(t.Visit, c.env.nowMs):
 		c.reject(p, t, errCancelled(t.Visit), result)
 	case r.Err != nil:
-		c.fail(p, t, protocol.StepError(r.Err, r.Call.step))
+		c.fail(p, t, protocol.StepError(r.Err, protocol.Unit(t.Visit)))
 	default:
 		c.succeed(p, t, result)
 	}
@@ -249,7 +246,7 @@ func callDeadline(p *partition, t *timers.Timer) int64 {
 		return never
 	}
 	within := txn.DefaultWithin
-	if c := p.concern.Commands.external(t.Visit); c != nil {
+	if c := p.external(t.Visit); c != nil {
 		within = c.External.Within
 	}
 	return t.Call.GetSinceMs() + within.Milliseconds()

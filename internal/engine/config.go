@@ -7,10 +7,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -23,7 +23,7 @@ type Topics struct {
 
 // Concern is one generation of a Concern that an engine can serve.
 type Concern struct {
-	Commands   *CommandSet
+	Model      seam.Model
 	Topics     Topics
 	Generation uint32
 	// Partitions is the number of partitions in the generation.
@@ -36,7 +36,7 @@ type Concern struct {
 }
 
 // Name returns the name of the Concern.
-func (c *Concern) Name() string { return c.Commands.Definition.Name }
+func (c *Concern) Name() string { return c.Model.Traits().Name }
 
 // Config configures an Engine. Concerns, ResponseTopic and Router are required.
 type Config struct {
@@ -162,9 +162,9 @@ type Watchdog interface {
 	// Now returns the time on the clock of Input.Now.
 	Now() time.Time
 
-	// Begin is called before a handler runs, and before a function runs or resumes after a call. For a function,
-	// command is its name, and ctx has only the transaction's id. The result is passed to End.
-	Begin(ctx concern.Context, command string) uint64
+	// Begin is called before a command runs, and before a function runs or resumes after a call. s is the call of that
+	// command or function, and is valid only until Begin returns. The result is passed to End.
+	Begin(id txn.ID, s *rkcyv1.Step) uint64
 	// End is called when the handler has returned or panicked. If the caller has abandoned the
 	// engine since Begin, End must not return; it calls runtime.Goexit.
 	End(call uint64)

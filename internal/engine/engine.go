@@ -9,7 +9,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
 // Engine is the state machine of one worker: the partitions that it owns, their cache, and the batch
@@ -55,7 +54,7 @@ type environment struct {
 	nowMs int64
 	// configSet holds the current instances of the config Concerns, for handlers to read. It comes from
 	// Input.Config.
-	configSet *concern.ConfigSet
+	configSet any
 	// logRouting comes from Input.LogRouting.
 	logRouting bool
 	// current is the message being processed, or nil.
@@ -94,10 +93,10 @@ func New(cfg Config) *Engine {
 		partitions: map[record.TopicPartition]*partition{}, cache: cache.New(cfg.CacheBytes),
 	}
 	for topic, c := range cfg.Concerns {
-		for _, index := range c.Commands.Definition.Indexes {
-			env.indexed[index.Name] = c.Name()
+		for _, derived := range c.Model.Traits().Derived {
+			env.indexed[derived] = c.Name()
 		}
-		if of := c.Commands.Definition.IndexOf; of != "" {
+		if of := c.Model.Traits().Source; of != "" {
 			env.indexed[c.Name()] = of
 		}
 		if c.Retired != nil {

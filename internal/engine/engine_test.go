@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -384,19 +385,19 @@ func TestRestoredWaiterNeedsExclusiveLock(t *testing.T) {
 	x := newTable(t)
 	def := enginetest.ListDefinition("alpha")
 	def.Commands[slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Append" })].ReadOnly = true
-	old, err := NewCommandSet(def)
+	old, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
 	holder := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
 	x.work("alpha")
 	alpha := x.served[processTopic("alpha")]
-	current := alpha.Commands
-	alpha.Commands = old
+	current := alpha.Model
+	alpha.Model = old
 	reader := x.send(time.Hour, "alpha/k0 Look", "beta/k1 Append <0")
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
 	x.work("alpha")
-	alpha.Commands = current
+	alpha.Model = current
 	x.takeOver("alpha")
 	x.rest()
 	for _, each := range []*simTxn{holder, reader, s} {
@@ -588,11 +589,11 @@ func TestHandlerErrorsCanBeWritten(t *testing.T) {
 		}
 	}
 	x := newTable(t)
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
-	x.served[processTopic("alpha")].Commands = set
+	x.served[processTopic("alpha")].Model = set
 	s := x.send(time.Hour, "alpha/k0 Refuse")
 	x.rest()
 	wantCode(t, s, errcode.FailedPrecondition)
@@ -632,11 +633,11 @@ func FuzzEngine(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		x := &sim{t: t, partitions: 1, served: map[string]*Concern{}}
-		set, err := NewCommandSet(enginetest.ListDefinition("alpha"))
+		set, err := model.New(enginetest.ListDefinition("alpha"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		x.served[processTopic("alpha")] = &Concern{Commands: set, Topics: Topics{
+		x.served[processTopic("alpha")] = &Concern{Model: set, Topics: Topics{
 			Process: processTopic("alpha"), State: "state", Storage: "storage", DeadLetter: "error",
 		}}
 		e := New(Config{Concerns: x.served, Functions: scriptFunctions(), ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10, Logger: slog.New(slog.DiscardHandler)})

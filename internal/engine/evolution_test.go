@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -76,10 +77,10 @@ func (v version) definition(name string) concern.Definition {
 func (k *relationRig) rollOut(v version) {
 	k.t.Helper()
 	for _, name := range []string{"parent", "child"} {
-		set, err := NewCommandSet(v.definition(name))
+		set, err := model.New(v.definition(name))
 		k.must(err)
 		s := *k.served["process."+name]
-		s.Commands = set
+		s.Model = set
 		k.served["process."+name] = &s
 	}
 	k.takeOver(relationConcerns...)

@@ -14,7 +14,9 @@ import (
 // with unflushed changes, and transactions do not overwrite them.
 func TestColumnsOfOtherPrograms(t *testing.T) {
 	inBothLayouts(t, func(k *relationRig) {
-		k.served["process.child"].Commands.Definition.Keep = func(after, before proto.Message) error {
+		child := modelOf(k.served["process.child"])
+		child.Traits().Shared = true
+		child.Definition.Keep = func(after, before proto.Message) error {
 			if after == nil || before == nil || nameOf(after) == nameOf(before) {
 				return nil
 			}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -55,11 +56,11 @@ func (x *table) redefine(name string, change func(*concern.Definition)) {
 	def := enginetest.ListDefinition(name)
 	def.Commands = append(def.Commands, x.unappend())
 	change(&def)
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	x.served[processTopic(name)].Commands = set
+	x.served[processTopic(name)].Model = set
 	x.takeOver(name)
 }
 
@@ -345,7 +346,8 @@ type pairedWatchdog struct {
 	names   []string
 }
 
-func (d *pairedWatchdog) Begin(_ concern.Context, name string) uint64 {
+func (d *pairedWatchdog) Begin(_ txn.ID, s *rkcyv1.Step) uint64 {
+	name := s.GetFunction() + s.GetCommand()
 	if d.running != 0 {
 		d.t.Errorf("%s begins while %s runs", name, d.names[len(d.names)-1])
 	}
@@ -374,12 +376,33 @@ func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
 	}
 }
 
-// A panic outside any handler leaves the engine in an unknown state, so a function cannot hide it by recovering.
-func TestPanicWithinACallReachesTheWorker(t *testing.T) {
+// The model works on a copy, so its panic fails only the transaction, even if it comes after the handler.
+func TestPanicInTheModelFailsItsTransaction(t *testing.T) {
 	x := newTable(t)
 	x.redefine("alpha", func(def *concern.Definition) {
 		def.Keep = func(_, _ proto.Message) error { panic("on purpose") }
 	})
+	s := x.send(0, "alpha/k0 Append")
+	x.rest()
+	wantFailure(t, s, errcode.Internal, "panicked")
+	x.wantEntries()
+}
+
+// panickingObserver panics when a command has run.
+type panickingObserver struct{}
+
+func (panickingObserver) Started() {}
+
+func (panickingObserver) Finished(e Execution) {
+	if e.Command != nil {
+		panic("on purpose")
+	}
+}
+
+// A panic outside the model leaves the engine in an unknown state, so a function cannot hide it by recovering.
+func TestPanicWithinACallReachesTheWorker(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.env.cfg.Observer = panickingObserver{}
 	x.engines["alpha"].engine.env.cfg.Watchdog = &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
 	x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
 		defer func() { _ = recover() }()

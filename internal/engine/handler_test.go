@@ -8,9 +8,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // withCommand gives alpha the command "Do".
@@ -152,9 +154,20 @@ func TestExternalCallThatModifiesItsInstanceFails(t *testing.T) {
 			}},
 		})
 	})
-	p := x.part("alpha")
-	call := &Call{Command: p.concern.Commands.byName["Send"], part: p, instance: x.database.rows["alpha/k0"]}
-	if err := call.Run(t.Context(), txn.MaxTimeout).Err; err == nil || !strings.Contains(err.Error(), "Send modified") {
+	v := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Call: &rkcyv1.Step{Concern: "alpha", Key: "k0", Command: "Send"}}}
+	call := modelOf(x.part("alpha").concern).External(v).Prepare(v, x.database.rows["alpha/k0"])
+	if _, err := call.Run(concern.Call{}); err == nil || !strings.Contains(err.Error(), "Send modified") {
 		t.Errorf("got %v", err)
 	}
+}
+
+func modelOf(c *Concern) *model.Concern { return c.Model.(*model.Concern) }
+
+func mustModel(t testing.TB, def concern.Definition) *model.Concern {
+	t.Helper()
+	m, err := model.New(def)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m
 }

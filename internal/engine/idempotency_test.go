@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -201,11 +202,11 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 		}
 	}
 	x := newTable(t)
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
-	x.served[processTopic("alpha")].Commands = set
+	x.served[processTopic("alpha")].Model = set
 	first := x.submitAs(keyed, "alpha/k0 Append", "alpha/k0 Look")
 	repeat := x.submitAs(keyed, "alpha/k0 Append", "alpha/k0 Look")
 	x.restAll()

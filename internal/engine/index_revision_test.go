@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -16,7 +17,9 @@ import (
 // A write intent of an earlier owner may lack its index updates, so a partition reports its index revision only when
 // that intent has been resolved. Its own write intents do not delay the report.
 func TestIndexRevisionWaitsForInheritedIntents(t *testing.T) {
-	indexed := &Concern{Commands: &CommandSet{Definition: concern.Definition{Name: "alpha", Indexes: []concern.Index{{Name: "by_x"}}}}}
+	def := enginetest.ListDefinition("alpha")
+	def.Indexes = []concern.Index{{Name: "by_x", Value: def.KeyOf}}
+	indexed := &Concern{Model: mustModel(t, def)}
 	r := NewRestorer(record.TopicPartition{Topic: "alpha"}, indexed)
 	lock := func(id txn.ID, key string) {
 		r.p.locks.Restore(&rkcyv1.Lock{TxnId: id[:], Key: key, Intent: &rkcyv1.Instance{Version: 1}}, func(_ string, c *rkcyv1.Change) int { return proto.Size(c) })
@@ -41,8 +44,8 @@ func TestIndexRevisionWaitsForInheritedIntents(t *testing.T) {
 	if err := last.Read(p.nextCheckpoint(p.position(), JournalPosition{}).Record(p.stateTP())); err != nil {
 		t.Fatal(err)
 	}
-	older := &Concern{Commands: &CommandSet{Definition: concern.Definition{Name: "alpha"}}}
-	if own, other := indexed.CheckIndexes(last), older.CheckIndexes(last); own != nil || txn.CodeOf(other) != errcode.FailedPrecondition {
+	older := &Concern{Model: mustModel(t, enginetest.ListDefinition("alpha"))}
+	if own, other := indexed.CheckRevision(last), older.CheckRevision(last); own != nil || txn.CodeOf(other) != errcode.FailedPrecondition {
 		t.Errorf("a takeover by the same program: %v; by an older one: %v", own, other)
 	}
 }

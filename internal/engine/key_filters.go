@@ -39,7 +39,7 @@ func newKeyFilters(env *environment) *keyFilters {
 // so it also finds a row that was inserted by hand.
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	key := s.GetKey()
-	if s.GetCommand() != txn.CommandCreate && p.concern.Commands.Definition.IndexOf == "" || !p.instances.IsAbsent(key) {
+	if s.GetCommand() != txn.CommandCreate && p.concern.Model.Traits().Source == "" || !p.instances.IsAbsent(key) {
 		return false
 	}
 	p.instances.Load(key, p.loads.deleted.Absent(key))
@@ -80,7 +80,7 @@ func (k *keyFilters) nextScan() *KeyScan {
 	var next *Concern
 	for _, p := range k.env.sorted {
 		c := p.concern
-		if !p.instances.NeedsScan() || c.Retired != nil || c.Commands.Definition.Keep != nil || k.stamps[c.Name()] == "" {
+		if !p.instances.NeedsScan() || c.Retired != nil || c.Model.Traits().Shared || k.stamps[c.Name()] == "" {
 			continue
 		}
 		if due := k.dueMs[c.Name()]; due <= k.env.nowMs && (next == nil || due < k.dueMs[next.Name()]) {

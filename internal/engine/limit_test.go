@@ -10,9 +10,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -146,7 +149,7 @@ func TestLargeTransactionHopsOncePerPartition(t *testing.T) {
 
 // An instance of exactly the maximum size is accepted, and one byte more is rejected.
 func TestInstanceLimitIsExact(t *testing.T) {
-	set, err := NewCommandSet(enginetest.ListDefinition("alpha"))
+	set, err := model.New(enginetest.ListDefinition("alpha"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -154,7 +157,16 @@ func TestInstanceLimitIsExact(t *testing.T) {
 	sized := func(n int) *list { return &list{Value: []byte("k0"), Paths: []string{strings.Repeat("x", n)}} }
 	around := proto.Size(sized(limit-100)) - (limit - 100)
 	for _, n := range []int{limit - 1, limit, limit + 1} {
-		after, failure := set.encode(sized(n-around), "k0", nil, sizeLimits{defaultRecordBytes}.instance())
+		var out seam.Effect
+		create, _ := set.Command(txn.CommandCreate)
+		cfg := Config{}.withDefaults()
+		if err := create.Execute(&seam.Call{
+			Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}}, Step: &rkcyv1.Step{Key: "k0", Payload: marshal(sized(n - around))},
+			Instance: &seam.Copy{}, Limits: cfg.effectLimits(),
+		}, &out); err != nil {
+			t.Fatal(err)
+		}
+		after, failure := out.Change.GetAfter().GetValue(), out.Err
 		if fits := n <= limit; fits != (failure == nil) || fits && len(after) != n {
 			t.Errorf("%d bytes: %d, %v", n, len(after), failure)
 		}
@@ -178,7 +190,7 @@ func TestLockBytesAreBounded(t *testing.T) {
 			}
 		}
 	}
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +199,7 @@ func TestLockBytesAreBounded(t *testing.T) {
 		want      errcode.Code
 	}{{30, 0}, {35, errcode.ResourceExhausted}} {
 		x := newTable(t)
-		x.served[processTopic("alpha")].Commands = set
+		x.served[processTopic("alpha")].Model = set
 		var steps []string
 		for i := range c.instances {
 			key := fmt.Sprintf("n%d", i)

@@ -258,7 +258,7 @@ func (l *loader) apply(f *fetch, load *Load) {
 		l.put(p, f.key, row)
 	case f.refresh:
 		change, _ := p.instances.LastChange(f.key)
-		p.instances.Refresh(f.key, row, !f.unflushed && change == f.change, p.concern.Commands.mergeForeign)
+		p.instances.Refresh(f.key, row, !f.unflushed && change == f.change, p.concern.Model.Merge)
 	}
 }
 
@@ -283,7 +283,7 @@ func (l *loader) offer(o Offer) {
 // maps Concern names to instance keys.
 func (l *loader) invalidate(keys map[string][]string, all bool) {
 	for _, p := range l.env.sorted {
-		if all && p.concern.Commands.Definition.Keep != nil {
+		if all && p.concern.Model.Traits().Shared {
 			p.instances.InvalidateAll()
 		}
 	}

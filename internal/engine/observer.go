@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -18,7 +19,7 @@ type Observer interface {
 type Execution struct {
 	Partition record.TopicPartition
 	// Command is nil for a function.
-	Command *Command
+	Command seam.Command
 	// Visit and Step are valid only during the call of the Observer.
 	Visit *rkcyv1.Visit
 	Step  *rkcyv1.Step
@@ -32,7 +33,7 @@ type Execution struct {
 	Time   time.Time
 	// Waited is set if the visit has waited for a lock or a timer.
 	Waited bool
-	// ConfigVersion is the version of the config instances that the handler saw.
-	ConfigVersion uint64
-	Err           error
+	// Config is the value of Input.Config that the handler saw.
+	Config any
+	Err    error
 }

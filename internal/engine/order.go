@@ -71,7 +71,7 @@ func (r *run) isBadStart() bool {
 	for i, h := range hints {
 		switch e := r.find(h); {
 		case e == nil: // Config.StrictReplay has deferred the call
-		case e.blocked && e.part != nil && e.part.isBusy(r.v, h), e.committed != nil && i >= hot && outstanding:
+		case e.blocked && e.part != nil && e.part.isBusy(r.v, h), e.Committed != nil && i >= hot && outstanding:
 			return true
 		case e.blocked:
 			outstanding = true

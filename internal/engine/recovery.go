@@ -20,7 +20,7 @@ import (
 
 // Recovery describes the initial state of a log that starts from an existing database.
 type Recovery struct {
-	// Concerns maps the name of each Concern to its first generation. Commands need not be set.
+	// Concerns maps the name of each Concern to its first generation. Model need not be set.
 	Concerns map[string]*Concern
 	// Coordinator is the Concern that coordinates idempotency keys.
 	Coordinator string

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
@@ -126,9 +127,9 @@ func newRelationRig(t *testing.T, together bool) *relationRig {
 func (k *relationRig) define(definitions ...concern.Definition) {
 	k.t.Helper()
 	for _, d := range definitions {
-		set, err := NewCommandSet(d)
+		set, err := model.New(d)
 		k.must(err)
-		k.served["process."+d.Name] = &Concern{Commands: set, Topics: Topics{
+		k.served["process."+d.Name] = &Concern{Model: set, Topics: Topics{
 			Process: "process." + d.Name, State: "state." + d.Name, Storage: "storage." + d.Name, DeadLetter: "error." + d.Name,
 		}}
 		k.concerns = append(k.concerns, d.Name)
@@ -293,13 +294,13 @@ func (k *relationRig) persist() {
 		for _, r := range k.log[storage][k.applied[storage]:] {
 			c := &rkcyv1.Change{}
 			k.must(proto.Unmarshal(r.Value, c))
-			at := s.Commands.Definition.Name + "/" + c.GetKey()
+			at := s.Model.Traits().Name + "/" + c.GetKey()
 			if delete(k.database, at); c.GetAfter().GetVersion() > 0 {
 				k.database[at] = c.GetAfter()
 			}
 			k.applied[storage] = r.Offset + 1
 		}
-		e := k.engines[s.Commands.Definition.Name]
+		e := k.engines[s.Model.Traits().Name]
 		e.advance(tpOfTopic(topic), uint64(k.applied[storage])) //nolint:gosec // the value is never negative
 		e.env.cache.Evict()
 	}

@@ -110,7 +110,7 @@ func (r *Restorer) Changes() uint64 { return r.p.changes }
 
 // Bid returns a bid for the epoch that begins with the given checkpoint; see Checkpoint.Successor.
 func (r *Restorer) Bid(first Checkpoint) *Bid {
-	first.IndexRevision = max(first.IndexRevision, r.p.concern.indexRevision())
+	first.IndexRevision = max(first.IndexRevision, r.p.concern.Model.Traits().Revision)
 	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
 }
 
@@ -182,7 +182,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		return nil
 	}
 	r.p.instances.Restore(c.GetKey(), c.GetAfter(), rec.Sequence)
-	if r.p.concern.Commands.Definition.Keep != nil { // another program may since have changed the columns that it owns
+	if r.p.concern.Model.Traits().Shared { // another program may since have changed the columns that it owns
 		r.p.instances.MarkStale(c.GetKey())
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,12 +49,12 @@ func FuzzRestore(f *testing.F) {
 		f.Add([]byte(statelog.VisitKey(statelog.KindLock, id, 1, 0)), raw, []byte(nil))
 	}
 	f.Fuzz(func(t *testing.T, key, state, change []byte) {
-		set, err := NewCommandSet(enginetest.ListDefinition("alpha"))
+		set, err := model.New(enginetest.ListDefinition("alpha"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		tp := record.TopicPartition{Topic: processTopic("alpha")}
-		served := &Concern{Commands: set, Topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
+		served := &Concern{Model: set, Topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 		e := New(Config{
 			Concerns: map[string]*Concern{tp.Topic: served}, ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10,
 			Logger: slog.New(slog.DiscardHandler),

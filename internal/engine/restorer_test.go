@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -97,6 +98,6 @@ func BenchmarkRestore(b *testing.B) {
 	records := changesOf(b, 0, numbered("00000000-0000-7000-8000-", 100_000)...)
 	b.ReportAllocs()
 	for b.Loop() {
-		feed(b, newRestorer(newPartition(record.TopicPartition{}, &Concern{Commands: &CommandSet{}}), 0), records)
+		feed(b, newRestorer(newPartition(record.TopicPartition{}, &Concern{Model: &model.Concern{}}), 0), records)
 	}
 }

@@ -6,11 +6,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,6 +20,8 @@ import (
 const (
 	// maxLinearEntries is the largest number of entries that a run searches linearly. Above it, the run uses a map.
 	maxLinearEntries = 8
+	// pooledEntries is the number of entries, and of steps, for which a run reuses the memory of earlier runs.
+	pooledEntries = 256
 	// strictCalls is the number of calls that Config.StrictReplay defers. Later calls run immediately, because
 	// replaying the function at every call takes quadratic time.
 	strictCalls = 256
@@ -61,11 +64,18 @@ type run struct {
 	// interrupted is set once the run is out of time.
 	interrupted interruption
 
-	// spare is preallocated storage for the first few entries.
-	spare struct {
-		entries      [4]entry
-		tried, ready [4]*entry
-	}
+	// spare keeps the memory of earlier runs.
+	spare spareMemory
+}
+
+// spareMemory is what one run passes on to the next, so that most runs allocate nothing.
+type spareMemory struct {
+	// pool holds the first entries of a run.
+	pool []entry
+	// steps backs Visit.Steps until detach.
+	steps           []*rkcyv1.Step
+	entries, opened []*entry
+	byName          map[instanceName]*entry
 }
 
 type instanceName struct{ concern, key string }
@@ -88,16 +98,28 @@ type entry struct {
 	visit uint32
 	// lock is the lock from an earlier visit of the attempt, or nil.
 	lock *locktable.Lock
-	workingCopy
+	seam.Copy
+	// stored is the memory of Copy.Committed.
+	stored rkcyv1.Instance
+	// change is the same as Copy.Change once this run has written, and nil until then.
+	change *rkcyv1.Change
+	// returnedBy is the last call, if its result is equal to Copy.Decoded.
+	returnedBy *rkcyv1.Step
+	// deferred lists the deferred steps of the last write. stale is set until run.gather has copied them to the visit,
+	// and gathered once it has done so for any write.
+	deferred        []*rkcyv1.Step
+	stale, gathered bool
 }
 
 // newRun begins a run, which is valid until the next one begins.
 func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) *run {
 	r := &x.run
+	spare := r.recycle()
 	*r = run{x: x, p: p, v: v, unit: unit, resumed: len(v.GetSteps()) > 0, callBytes: sizeOfCalls(v)}
-	r.entries, r.opened = r.spare.tried[:0], r.spare.ready[:0]
-	if !r.resumed && unit.GetFunction() != "" {
-		v.Steps = make([]*rkcyv1.Step, 0, len(r.spare.entries))
+	r.spare, r.entries, r.opened = spare, spare.entries, spare.opened
+	x.runner.arena.Reset()
+	if !r.resumed {
+		v.Steps = spare.steps
 	}
 	if protocol.UsesInstance(v) {
 		r.target = protocol.Target(v)
@@ -106,10 +128,45 @@ func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) *run
 		if s.GetResult() == nil {
 			r.outstanding++
 		}
-		r.returned = r.returned || s.GetOwner() != "" && !isIndexUpdate(s)
+		r.returned = r.returned || protocol.IsDeferred(s)
 	}
 	return r
 }
+
+// recycle returns the memory of a run that has ended.
+func (r *run) recycle() spareMemory {
+	s := r.spare
+	if s.pool == nil {
+		return spareMemory{
+			pool: make([]entry, pooledEntries), steps: make([]*rkcyv1.Step, 0, pooledEntries),
+			entries: make([]*entry, 0, pooledEntries), opened: make([]*entry, 0, pooledEntries), byName: map[instanceName]*entry{},
+		}
+	}
+	for i := range min(len(r.entries), len(s.pool)) {
+		s.pool[i] = entry{Copy: seam.Copy{Notes: s.pool[i].Notes[:0]}}
+	}
+	if len(s.byName) > pooledEntries {
+		s.byName = map[instanceName]*entry{}
+	}
+	clear(s.byName)
+	return s
+}
+
+// detach moves the steps of the visit, and the result in out, from the run's memory to the heap. It must be called
+// unless the transaction ends before the next run begins.
+func (r *run) detach(out *function.Outcome) {
+	var steps []*rkcyv1.Step
+	for _, s := range r.v.GetSteps() {
+		steps = append(steps, codec.Clone(s))
+	}
+	r.v.Steps = steps
+	if out.Result != nil {
+		out.Result = codec.Clone(out.Result)
+	}
+}
+
+// Arena implements function.Host.
+func (r *run) Arena() *protocol.Arena { return &r.x.runner.arena }
 
 // run executes the outstanding calls, and then the function, until the unit is complete or cannot continue here.
 func (r *run) run() function.Outcome {
@@ -154,8 +211,9 @@ func (r *run) runUnit() function.Outcome {
 		return r.runFunction()
 	}
 	if len(r.v.GetSteps()) == 0 {
-		s := protocol.Hint(r.unit)
-		s.AsCaller = r.unit.GetAsCaller()
+		s, unit := r.Arena().Step(), r.unit
+		s.Concern, s.Key, s.Command, s.Access = unit.GetConcern(), unit.GetKey(), unit.GetCommand(), unit.GetAccess()
+		s.NewKey, s.AsCaller = unit.GetNewKey(), unit.GetAsCaller()
 		if s.Payload = r.unit.GetPayload(); r.unit.GetResult() == nil { // only the first read of a wait checks the precondition
 			s.Precondition = r.unit.GetPrecondition()
 		}
@@ -219,7 +277,7 @@ func (r *run) Call(s *rkcyv1.Step) error {
 // Otherwise it returns nil. The caller owns the message, so a later call decodes the instance again.
 func (r *run) Take(s *rkcyv1.Step) (result proto.Message) {
 	if e := r.find(s); e != nil && e.returnedBy == s {
-		result, e.decoded, e.returnedBy = e.decoded, nil, nil
+		result, e.Decoded, e.returnedBy = e.Decoded, nil, nil
 	}
 	return result
 }
@@ -227,7 +285,7 @@ func (r *run) Take(s *rkcyv1.Step) (result proto.Message) {
 // mustWaitForIndex reports whether s reads an index that an outstanding call may change. The steps that update
 // the index exist only once that call has run, and must precede s.
 func (r *run) mustWaitForIndex(s *rkcyv1.Step) bool {
-	if r.outstanding == 0 || s.GetCommand() != concern.CommandScan {
+	if r.outstanding == 0 || s.GetCommand() != protocol.CommandScan {
 		return false
 	}
 	// An engine that serves neither the index nor the indexed Concern has to wait for every write.
@@ -302,15 +360,15 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	if err != nil || e.blocked {
 		return err
 	}
-	c := e.part.concern.Commands.byName[s.GetCommand()]
-	if c == nil {
-		return protocol.StepError(e.part.concern.Commands.unknown(s.GetCommand()), s)
+	c, err := e.part.concern.Model.Command(s.GetCommand())
+	if err != nil {
+		return protocol.StepError(err, s)
 	}
-	write := e.write || !c.readOnly || e.committed == nil && r.unit.GetFunction() != "" && protocol.ExpectsWrite(r.v, s)
+	write := e.write || !c.ReadOnly() || e.Committed == nil && r.unit.GetFunction() != "" && protocol.ExpectsWrite(r.v, s)
 	if e.blocked = !r.canRun(e, s, write); e.blocked {
 		return nil
 	}
-	if e.write = write; e.committed == nil {
+	if e.write = write; e.Committed == nil {
 		r.open(e)
 	}
 	before, size := protocol.StepSize(s), r.sizeOfChange(e)
@@ -345,25 +403,24 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 	if e := r.find(s); e != nil {
 		return e, nil
 	}
-	var e *entry
-	if n := len(r.entries); n < len(r.spare.entries) {
-		e = &r.spare.entries[n]
-	} else {
-		e = &entry{}
-	}
-	e.first, e.key, e.part = s, s.GetKey(), r.p
+	part := r.p
 	if !protocol.SameInstance(s, r.target) {
 		topic, partition, err := r.x.env.cfg.Router.Route(s.GetConcern(), s.GetKey())
 		if err != nil {
 			return nil, protocol.StepError(err, s)
 		}
-		e.part = r.x.env.reach(r.p, r.x.env.partition(topic, partition))
-		e.blocked = e.part == nil
+		part = r.x.env.reach(r.p, r.x.env.partition(topic, partition))
 	}
-	if r.entries = append(r.entries, e); len(r.entries) > maxLinearEntries {
-		if r.byName == nil {
-			r.byName = map[instanceName]*entry{}
-		}
+	var e *entry
+	if n := len(r.entries); n < len(r.spare.pool) {
+		e = &r.spare.pool[n]
+	} else {
+		e = &entry{}
+	}
+	e.first, e.key, e.part, e.blocked = s, s.GetKey(), part, part == nil
+	r.entries = append(r.entries, e)
+	if len(r.entries) > maxLinearEntries {
+		r.byName = r.spare.byName
 		for _, e := range r.entries[len(r.byName):] {
 			r.byName[instanceName{e.first.GetConcern(), e.key}] = e
 		}
@@ -392,11 +449,11 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 		return false
 	}
 	// A transaction that already has access to an instance is ahead of its waiters.
-	admitted := e.committed != nil || protocol.SameInstance(s, r.target)
+	admitted := e.Committed != nil || protocol.SameInstance(s, r.target)
 	if !admitted && (p.cancels.applies(r.v, x.env.nowMs) || r.postpones(s)) {
 		return false
 	}
-	if e.committed == nil && !p.has(r.v, s) {
+	if e.Committed == nil && !p.has(r.v, s) {
 		return false
 	}
 	switch {
@@ -410,14 +467,18 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 
 // open prepares an entry for its first call.
 func (r *run) open(e *entry) {
-	p := e.part
-	cached, _ := p.instances.Get(e.key) // a new key has no entry
-	committed := cached.Proto()
+	p, committed := e.part, &e.stored
+	cached, _ := p.instances.Get(e.key) // empty if the key is new
+	committed.Value, committed.Version = cached.Value, cached.Version
+	committed.DeletedVersion, committed.Incarnation = cached.DeletedVersion, cached.Incarnation
 	if !p.instances.IsRetained(e.key) { // a loaded instance is retained until the end of the batch
 		r.hits++
 	}
 	e.visit, e.lock = r.v.GetVisit()+r.visits(), p.locks.Find(protocol.AgeOf(r.v), e.key)
-	e.workingCopy = workingCopy{committed: committed, current: cmp.Or(e.lock.Intent(), committed)}
+	e.Committed, e.Current = committed, cmp.Or(e.lock.Intent(), committed)
+	if e.lock != nil {
+		e.Change = e.lock.Change
+	}
 	r.opened = append(r.opened, e)
 	r.changeBytes += r.x.env.cfg.sizeOfLock(e.key, nil)
 }
@@ -432,15 +493,15 @@ func (r *run) visits() uint32 {
 func (r *run) gather() {
 	v := r.v
 	for _, e := range r.opened {
-		if !e.derived {
+		if !e.stale {
 			continue
 		}
 		if e.lock.Intent() != nil || e.gathered {
 			owner := protocol.OwnerOf(e.first.GetConcern(), e.key)
 			v.Constraints = slices.DeleteFunc(v.Constraints, func(s *rkcyv1.Step) bool { return s.GetOwner() == owner })
 		}
-		v.Constraints = append(v.Constraints, e.constraints...)
-		e.derived, e.gathered = false, true
+		v.Constraints = append(v.Constraints, e.deferred...)
+		e.stale, e.gathered = false, true
 	}
 }
 
@@ -470,11 +531,11 @@ func (r *run) canReload() bool {
 	if r.resumed || r.v.GetReloads() >= maxReloads || r.unit.GetFunction() == "" {
 		return false
 	}
-	failed := func(e *entry) bool { return e.committed == nil && r.x.loader.errOf(e.part, e.key) != nil }
+	failed := func(e *entry) bool { return e.Committed == nil && r.x.loader.errOf(e.part, e.key) != nil }
 	return slices.ContainsFunc(r.entries, r.misses) && !slices.ContainsFunc(r.entries, failed)
 }
 
 // misses reports whether the calls on an instance wait for a load by this engine.
 func (r *run) misses(e *entry) bool {
-	return e.part != nil && e.committed == nil && r.x.loader.needsLoad(e.part, r.v, e.first)
+	return e.part != nil && e.Committed == nil && r.x.loader.needsLoad(e.part, r.v, e.first)
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -114,9 +115,9 @@ func TestUnknownFieldsOfClients(t *testing.T) {
 			instance.ProtoReflect().SetUnknown(unknown)
 			return instance, nil
 		}})
-	set, err := NewCommandSet(child)
+	set, err := model.New(child)
 	k.must(err)
-	k.served["process.child"].Commands = set
+	k.served["process.child"].Model = set
 	k.run(0, create("child", "c1", "x", ""))
 	k.run(errcode.InvalidArgument, do("child", "c1", "Unpack", &person{}))
 	k.run(0, rename("child", "c1", "y"))

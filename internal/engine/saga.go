@@ -177,7 +177,7 @@ func isUnchanged(p *partition, t *timers.Timer) bool {
 	if now == nil {
 		return false
 	}
-	value, version := p.concern.Commands.readBy(t.Visit, step, now)
+	value, version := p.model().ReadBy(t.Visit, step, now)
 	return version == step.GetResult().GetVersion() && bytes.Equal(value, step.GetResult().GetValue())
 }
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -441,11 +442,11 @@ func TestSagaStatusSurvivesManyErrorDetails(t *testing.T) {
 		}
 	}
 	x := newTable(t)
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
-	x.served[processTopic("beta")].Commands = set
+	x.served[processTopic("beta")].Model = set
 	for _, want := range []string{errdetail.SagaCompensated, errdetail.SagaStuck} {
 		if want == errdetail.SagaStuck {
 			x.rejectUndo = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
@@ -467,11 +468,11 @@ func TestLargeSagaIsUndone(t *testing.T) {
 		},
 	}, newTable(t).unappend())
 	x := newTable(t)
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
-	x.served[processTopic("alpha")].Commands = set
+	x.served[processTopic("alpha")].Model = set
 	def = enginetest.ListDefinition("beta")
 	for i := range def.Commands {
 		if def.Commands[i].Name == "Refuse" {
@@ -480,7 +481,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 			}
 		}
 	}
-	if x.served[processTopic("beta")].Commands, err = NewCommandSet(def); err != nil {
+	if x.served[processTopic("beta")].Model, err = model.New(def); err != nil {
 		t.Fatal(err)
 	}
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Large noundo", "alpha/k1 Append", "alpha/k1 Large noundo", "beta/k0 Refuse <0")

@@ -109,8 +109,8 @@ func (t *modelTx) invoke(f *txn.Function, payload []byte) ([]byte, error) {
 	return marshal(out), nil
 }
 
-// model is the state after some units.
-type model struct {
+// serialModel is the state after some units.
+type serialModel struct {
 	programs *simPrograms
 	// items holds the instances that exist, by "concern/key".
 	items map[string]item
@@ -135,7 +135,7 @@ type modelUnit struct {
 	changedMs int64
 }
 
-func (m *model) command(s *rkcyv1.Step, _ func([]byte) bool) ([]byte, error) {
+func (m *serialModel) command(s *rkcyv1.Step, _ func([]byte) bool) ([]byte, error) {
 	at := s.GetConcern() + "/" + s.GetKey()
 	if _, used := m.touched[at]; !used {
 		m.touched[at] = false
@@ -181,7 +181,7 @@ func (m *model) command(s *rkcyv1.Step, _ func([]byte) bool) ([]byte, error) {
 }
 
 // group returns the keys that a scan of a group must find.
-func (m *model) group(name string) (keys []string) {
+func (m *serialModel) group(name string) (keys []string) {
 	for at, i := range m.items {
 		if i.group == name && strings.HasPrefix(at, "alpha/") {
 			keys = append(keys, i.key)
@@ -194,7 +194,7 @@ func (m *model) group(name string) (keys []string) {
 }
 
 // checkConstraints returns an error if the current unit has violated a constraint.
-func (m *model) checkConstraints(before map[string]item) error {
+func (m *serialModel) checkConstraints(before map[string]item) error {
 	for at := range m.touched {
 		i := m.items[at]
 		if i.name == "" || i.name == before[at].name {
@@ -216,7 +216,7 @@ func (m *model) checkConstraints(before map[string]item) error {
 }
 
 // run runs a unit atomically.
-func (m *model) run(x *execution) *modelUnit {
+func (m *serialModel) run(x *execution) *modelUnit {
 	u, before := &modelUnit{execution: x, index: len(m.units)}, maps.Clone(m.items)
 	m.units[x.unitID], m.touched = u, map[string]bool{}
 	if name := x.call.GetFunction(); name != "" {
@@ -238,7 +238,7 @@ func (m *model) run(x *execution) *modelUnit {
 
 // checkChanges compares the changes of the unit that has just run with those that the engine has committed. It also
 // verifies that the unit's cut number is not earlier than that of any unit on which it depends.
-func (m *model) checkChanges(x *execution, changes []committedChange) error {
+func (m *serialModel) checkChanges(x *execution, changes []committedChange) error {
 	written, visits := map[string]bool{}, map[uint32]bool{}
 	for _, c := range changes {
 		if written[c.at] || visits[c.GetVisit()] || c.GetCutNumber() != x.cutNumber {
@@ -267,13 +267,13 @@ func (m *model) checkChanges(x *execution, changes []committedChange) error {
 	return nil
 }
 
-func (*model) isItem(at string) bool {
+func (*serialModel) isItem(at string) bool {
 	name, _, _ := strings.Cut(at, "/")
 	return slices.Contains(simConcerns, name)
 }
 
 // value returns the row that the database must have for an instance of any Concern, or nil.
-func (m *model) value(at string) []byte {
+func (m *serialModel) value(at string) []byte {
 	switch name, key, _ := strings.Cut(at, "/"); name {
 	case namesConcern:
 		for owner, i := range m.items {
@@ -298,7 +298,7 @@ func (m *model) value(at string) []byte {
 }
 
 // checkRows compares the database with the model.
-func (m *model) checkRows() (errs []error) {
+func (m *serialModel) checkRows() (errs []error) {
 	rows := m.programs.sim.database.rows
 	all := slices.Collect(maps.Keys(rows))
 	for at, i := range m.items {
@@ -371,7 +371,7 @@ func (p *simPrograms) check() error {
 			p.sim.must(err)
 		}
 	}
-	m := &model{programs: p, items: maps.Clone(p.initial), writers: map[string]*execution{}, cutNumbers: map[string]uint64{}, units: map[unitID]*modelUnit{}}
+	m := &serialModel{programs: p, items: maps.Clone(p.initial), writers: map[string]*execution{}, cutNumbers: map[string]uint64{}, units: map[unitID]*modelUnit{}}
 	if err := m.runUnits(steps); err != nil {
 		return err
 	}
@@ -389,7 +389,7 @@ func (p *simPrograms) check() error {
 }
 
 // runUnits runs the units that have a result in the serial order. steps holds the steps of each saga.
-func (m *model) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
+func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 	p := m.programs
 	order := slices.DeleteFunc(p.serialOrder(), func(x *execution) bool { return p.reported(x.unitID, steps) == nil })
 	changes := map[awaitedAttempt][]committedChange{}
@@ -436,7 +436,7 @@ func sameCall(a, b *rkcyv1.Step) bool {
 
 // modelSaga runs the function of a saga against the results of its steps, which runUnits has verified.
 type modelSaga struct {
-	*model
+	*serialModel
 	tx *modelTx
 	// steps lists the steps that the response reports, and calls those that the function has made in the model.
 	steps, calls []*rkcyv1.Step
@@ -447,9 +447,9 @@ type modelSaga struct {
 
 // checkSaga verifies that a saga has made the calls of its function in order and, if it has failed, has undone them in
 // reverse order.
-func (m *model) checkSaga(x *simTxn, steps []*rkcyv1.Step) error {
+func (m *serialModel) checkSaga(x *simTxn, steps []*rkcyv1.Step) error {
 	p, r := m.programs, x.response
-	s := &modelSaga{model: m, tx: &modelTx{id: x.id, saga: true}, steps: steps, index: -1}
+	s := &modelSaga{serialModel: m, tx: &modelTx{id: x.id, saga: true}, steps: steps, index: -1}
 	s.tx.run = s.call
 	for _, e := range p.executions {
 		if e.txn == x.id {

@@ -148,10 +148,10 @@ func (s *sim) repartition() {
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
 	s.moving.moves++
-	s.served[to.Process] = &Concern{Commands: from.Commands, Topics: to, Partitions: partitions, Partitioner: s.partitioner, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
+	s.served[to.Process] = &Concern{Model: from.Model, Topics: to, Partitions: partitions, Partitioner: s.partitioner, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &Concern{
-			Commands: from.Commands, Topics: Topics{Process: f.process, State: f.state}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},
+			Model: from.Model, Topics: Topics{Process: f.process, State: f.state}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},
 			Partitioner: s.partitioner,
 		}
 		if s.moving.forget != "names" {

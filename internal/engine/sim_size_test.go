@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -39,7 +40,7 @@ func (s *sim) shrink() {
 	s.sizes.eventBytes = func(id txn.ID) int { return s.sizes.limits.events() * int(id[0]) / 250 } // a few are too large
 	for _, c := range simConcerns {
 		served := s.served[processTopic(c)]
-		def := served.Commands.Definition
+		def := modelOf(served).Definition
 		def.Before, def.Commands = true, slices.Clone(def.Commands)
 		appendCommand := &def.Commands[slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Append" })]
 		run := appendCommand.Run
@@ -48,7 +49,7 @@ func (s *sim) shrink() {
 			return run(ctx, instance, payload)
 		}
 		var err error
-		served.Commands, err = NewCommandSet(def)
+		served.Model, err = model.New(def)
 		s.must(err)
 	}
 	for i := range bulkKeys {

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,9 +34,11 @@ type simLethal struct {
 func (s *sim) makeLethal(counted bool) {
 	s.lethal = simLethal{kills: map[txn.ID]int{}, counted: counted}
 	for _, served := range s.served {
-		served.Commands.byName["Panic"].run = func(ctx concern.Context, _ proto.Message, _ []byte) (proto.Message, proto.Message, error) {
-			return nil, nil, s.kill(ctx.TxnID())
-		}
+		def := modelOf(served).Definition
+		def.Commands = slices.Clone(def.Commands)
+		at := slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Panic" })
+		def.Commands[at].Run = func(ctx concern.Context, _, _ proto.Message) (proto.Message, error) { return nil, s.kill(ctx.TxnID()) }
+		served.Model = mustModel(s.t, def)
 	}
 	rejectUndo := s.rejectUndo
 	s.rejectUndo = func(id txn.ID) error {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -441,12 +442,12 @@ func (s *sim) populate() {
 
 // serve adds a Concern.
 func (s *sim) serve(def concern.Definition) {
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	c := def.Name
-	s.concerns, s.served[processTopic(c)] = append(s.concerns, c), &Concern{Commands: set, Partitions: s.partitions, Partitioner: s.partitioner, Topics: Topics{
+	s.concerns, s.served[processTopic(c)] = append(s.concerns, c), &Concern{Model: set, Partitions: s.partitions, Partitioner: s.partitioner, Topics: Topics{
 		Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c,
 	}}
 }

@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"math"
 	"slices"
 	"strconv"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -70,9 +72,7 @@ func (l sizeLimits) locks() int { return 8 * l.record }
 // commit is the size that no batch exceeds.
 func (l sizeLimits) commit() int { return 17 * l.record }
 
-// fieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of
-// the enclosing lengths.
-const fieldOverhead = 16
+const fieldOverhead = protocol.FieldOverhead
 
 // sentMarkerBytes is the amount, besides the topic name, by which a marker increases the size of its saga. It covers
 // the record in which the marker is sent again, and its copies in the response and the outcome.
@@ -81,38 +81,22 @@ const sentMarkerBytes = 10 * fieldOverhead
 // maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
 const maxReasonBytes = 8 << 10
 
-// sizeOfExtras returns an upper bound for the size of the before-image and the events of a change.
-func sizeOfExtras(c *rkcyv1.Change) int {
-	n := sizeOfEvents(c.GetEvents())
-	if c.GetBefore() != nil {
-		n += len(c.GetBefore()) + fieldOverhead
-	}
-	return n
-}
-
-func sizeOfEvents(events []*rkcyv1.Event) (n int) {
-	for _, e := range events {
-		n += len(e.GetType()) + len(e.GetTopic()) + len(e.GetValue()) + fieldOverhead
-	}
-	return n
-}
-
 // sizeOfLock returns an upper bound for the size of a lock's state record. change is nil for a shared lock.
 func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 	const fixed = 80 // two copies of the transaction id, plus the numeric fields
 	if cfg.sizesOff {
 		return len(change.GetAfter().GetValue())
 	}
-	return len(key) + len(change.GetAfter().GetValue()) + 2*fieldOverhead + sizeOfExtras(change) + fixed + statelog.RecordOverhead
+	return len(key) + len(change.GetAfter().GetValue()) + 2*fieldOverhead + protocol.ExtrasSize(change) + fixed + statelog.RecordOverhead
 }
 
-// checkChange returns an error if a change would not fit into a record.
-func (cfg *Config) checkChange(c *rkcyv1.Change) *txn.Error {
-	limits := cfg.limits
-	if n := sizeOfExtras(c); n > limits.extras() && !cfg.sizesOff {
-		return errTooLarge("previous value of the instance with its events", n, limits.extras())
+// effectLimits returns the limits for the effect of one call.
+func (cfg *Config) effectLimits() seam.Limits {
+	l := seam.Limits{Instance: cfg.limits.instance(), Events: cfg.limits.events(), Extras: cfg.limits.extras()}
+	if cfg.sizesOff {
+		l.Extras = math.MaxInt
 	}
-	return nil
+	return l
 }
 
 // checkLocks returns an error if locking e would make a transaction's locks
@@ -141,7 +125,7 @@ func (cfg *Config) checkSize(v *rkcyv1.Visit, n int) *txn.Error {
 		limit = cfg.limits.undo()
 	}
 	if n > limit {
-		return errTooLarge("transaction", n, limit)
+		return protocol.ErrTooLarge("transaction", n, limit)
 	}
 	return nil
 }
@@ -170,14 +154,9 @@ func (cfg *Config) checkResult(v *rkcyv1.Visit, result *rkcyv1.StepResult) *txn.
 // checkResponse returns an error if the result of a transaction is too large for its response.
 func (cfg *Config) checkResponse(result *rkcyv1.StepResult) *txn.Error {
 	if n := len(result.GetValue()); n > cfg.limits.record {
-		return errTooLarge("response", n, cfg.limits.record)
+		return protocol.ErrTooLarge("response", n, cfg.limits.record)
 	}
 	return nil
-}
-
-func errTooLarge(what string, n, limit int) *txn.Error {
-	return txn.Errorf(errcode.ResourceExhausted, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
-		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 
 // sizeOfVisit returns an upper bound for the size of a visit. Its running time does not depend on the number of steps

@@ -11,7 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -109,8 +111,16 @@ func TestLargeBeforeImageIsRejected(t *testing.T) {
 	s := x.send(0, "alpha/k0 delete", "beta/k0 Look")
 	x.rest()
 	wantTooLarge(t, s)
-	if err := x.engines["alpha"].engine.env.cfg.checkChange(&rkcyv1.Change{After: &rkcyv1.Instance{}, Before: make([]byte, x.sizes.limits.extras())}); err == nil {
-		t.Error("a large before-image was accepted")
+	def := enginetest.ListDefinition("alpha")
+	def.Before = true
+	remove, _ := mustModel(t, def).Command(txn.CommandDelete)
+	limits := x.engines["alpha"].engine.env.cfg.effectLimits()
+	stored := &rkcyv1.Instance{Version: 1, Value: marshal(&list{Value: make([]byte, limits.Extras)})}
+	var out seam.Effect
+	if err := remove.Execute(&seam.Call{
+		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}}, Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: limits,
+	}, &out); err != nil || out.Err == nil || !strings.Contains(out.Err.Message, "previous value") {
+		t.Errorf("a large before-image gives %v and %v", err, out.Err)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -48,8 +47,8 @@ type Input struct {
 	// these reports by leaving the field nil.
 	CutLog *CutLog
 
-	// Config is the current set of config instances for handlers. Pass it with every Step.
-	Config *concern.ConfigSet
+	// Config is passed on to each call; see seam.Call. Pass it with every Step.
+	Config any
 	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
 	// see docs/design/platform-topic.md. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
@@ -131,7 +130,7 @@ func (e *Engine) prefetch(messages []*message) {
 }
 
 // begin sets the time, and resumes the work that has waited for a load or for room in a batch.
-func (e *Engine) begin(now time.Time, config *concern.ConfigSet) {
+func (e *Engine) begin(now time.Time, config any) {
 	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
 	e.catchUp()
 }

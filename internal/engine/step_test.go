@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -50,12 +51,12 @@ func newStepper(tb testing.TB, batchRecords int) *stepper {
 }
 
 func newStepperWithCache(tb testing.TB, batchRecords int, cacheBytes int64) *stepper {
-	commands, err := NewCommandSet(enginetest.ListDefinition("alpha"))
+	commands, err := model.New(enginetest.ListDefinition("alpha"))
 	if err != nil {
 		tb.Fatal(err)
 	}
 	s := &stepper{tb: tb, tp: record.TopicPartition{Topic: processTopic("alpha")}, database: &fakeDatabase{}}
-	c := &Concern{Commands: commands, Topics: Topics{Process: s.tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
+	c := &Concern{Model: commands, Topics: Topics{Process: s.tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 	s.Engine = New(Config{
 		Concerns: map[string]*Concern{s.tp.Topic: c}, ResponseTopic: "response", Router: fixedRoute{},
 		Functions: scriptFunctions(), BatchRecords: batchRecords, CacheBytes: cacheBytes,

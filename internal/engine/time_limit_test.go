@@ -25,11 +25,11 @@ func (d *steppedWatchdog) BeginRun(txn.ID, string) uint64 {
 	return 1
 }
 
-func (d *steppedWatchdog) TimedOut() bool                     { return d.x.now.Sub(d.began) >= steppedTimeout }
-func (d *steppedWatchdog) Now() time.Time                     { return d.x.now }
-func (*steppedWatchdog) EndRun(uint64)                        {}
-func (*steppedWatchdog) Begin(concern.Context, string) uint64 { return 0 }
-func (*steppedWatchdog) End(uint64)                           {}
+func (d *steppedWatchdog) TimedOut() bool                  { return d.x.now.Sub(d.began) >= steppedTimeout }
+func (d *steppedWatchdog) Now() time.Time                  { return d.x.now }
+func (*steppedWatchdog) EndRun(uint64)                     {}
+func (*steppedWatchdog) Begin(txn.ID, *rkcyv1.Step) uint64 { return 0 }
+func (*steppedWatchdog) End(uint64)                        {}
 
 // newTimedTable returns a table in which each call of alpha's command Do takes 100 ms, and the number of those calls.
 func newTimedTable(t *testing.T) (x *table, calls *int) {

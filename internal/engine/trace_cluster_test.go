@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -87,11 +88,11 @@ func newTraceCluster(t *testing.T) *traceCluster {
 		t: t, now: time.UnixMilli(1_000_000), routes: map[string]int32{}, rows: map[string]*rkcyv1.Instance{},
 		log: map[record.TopicPartition][]record.Record{}, requests: map[int32]uint64{}, stateNames: map[string]string{}, reads: map[txn.ID]bool{},
 	}
-	commands, err := engine.NewCommandSet(traceDefinition())
+	commands, err := model.New(traceDefinition())
 	c.check(err)
 	c.functions, err = function.NewSet(traceFunctions()...)
 	c.check(err)
-	c.concern = &engine.Concern{Commands: commands, Topics: engine.Topics{
+	c.concern = &engine.Concern{Model: commands, Topics: engine.Topics{
 		Process: traceProcess, State: traceState, Storage: traceStorage, DeadLetter: traceDeadLetter,
 	}}
 	return c

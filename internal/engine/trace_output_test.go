@@ -40,7 +40,7 @@ func (c *traceCluster) Finished(e engine.Execution) {
 	switch name := e.Step.GetFunction(); {
 	case !c.calls:
 	case e.Command != nil:
-		c.printf("  call %s on %s", e.Command.Name, e.Step.GetKey())
+		c.printf("  call %s on %s", e.Step.GetCommand(), e.Step.GetKey())
 	case e.Suspended:
 		c.printf("  %s is suspended", name)
 	case e.Err != nil:

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -115,7 +116,7 @@ func TestHotKeysOnTwoWorkers(t *testing.T) {
 
 // runTrades runs n trades, and returns the engines' statistics and the number of batches. It calls ready after the setup.
 func runTrades(b testing.TB, n int, workers int32, hot int, ready func()) (total engine.Stats, batches uint64) {
-	commands, err := engine.NewCommandSet(traceDefinition())
+	commands, err := model.New(traceDefinition())
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -123,7 +124,7 @@ func runTrades(b testing.TB, n int, workers int32, hot int, ready func()) (total
 	if err != nil {
 		b.Fatal(err)
 	}
-	c := &engine.Concern{Commands: commands, Topics: engine.Topics{Process: traceProcess, State: traceState, Storage: traceStorage}}
+	c := &engine.Concern{Model: commands, Topics: engine.Topics{Process: traceProcess, State: traceState, Storage: traceStorage}}
 	engines, inputs := make([]*engine.Engine, workers), make([][]record.Record, workers)
 	for i := range engines {
 		engines[i] = engine.New(engine.Config{

@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -33,7 +34,7 @@ func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 		x.sagas.beginWait(p, v)
 	case unit.GetWait() != nil && unit.GetCommand() == "":
 		x.sagas.sleep(p, v)
-	case protocol.IsSaga(v.GetTxn()) && p.concern.Commands.external(v) != nil:
+	case protocol.IsSaga(v.GetTxn()) && p.external(v) != nil:
 		x.calls.begin(p, v)
 	case !p.hasTarget(v):
 		x.rejectUnloaded(p, v)
@@ -69,6 +70,9 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	}
 	out := r.runWatched()
 	x.crashes.endAttempt(out.State != function.Suspended)
+	if out.State != function.Returned || v.GetSaga() != nil {
+		r.detach(&out)
+	}
 	if out.State == function.Suspended && r.canReload() {
 		x.reload(r)
 		return
@@ -183,7 +187,7 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 	if !x.env.cfg.locksOff && e.part.locks.Conflicts(v, e.key, e.write) {
 		invariant.Fail(e.part.tp, "transaction %s has called instance %q, on which another transaction holds a conflicting lock", txn.ID(v.GetTxn().GetId()), e.key)
 	}
-	x.out.updateLock(e.part, e.part.locks.Acquire(v, e.visit, e.key, e.write, e.change))
+	x.out.updateLock(e.part, e.part.locks.Acquire(v, e.visit, e.key, e.write, codec.Clone(e.change)))
 	if !protocol.IsParticipant(v, e.part.tp.Topic, e.part.tp.Partition) {
 		v.Participants = append(v.Participants, e.part.self)
 	}

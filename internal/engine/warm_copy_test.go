@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -16,11 +17,11 @@ import (
 // warmCopyOf returns a copy that has read the given storage records, which start at offset 0.
 func warmCopyOf(t *testing.T, def concern.Definition, records []record.Record) *WarmCopy {
 	t.Helper()
-	set, err := NewCommandSet(def)
+	set, err := model.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := NewWarmCopy(record.TopicPartition{}, &Concern{Commands: set}, record.AppliedOffset{})
+	w := NewWarmCopy(record.TopicPartition{}, &Concern{Model: set}, record.AppliedOffset{})
 	for _, rec := range records {
 		if err := w.AddChange(rec); err != nil {
 			t.Fatal(err)

@@ -16,8 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -88,7 +88,7 @@ func (a Application) Types() admin.Types {
 	types := admin.Types{Concerns: map[string]admin.Messages{}, Functions: a.FunctionSet()}
 	for _, c := range a.AllConcerns() {
 		m := admin.Messages{Instance: c.New, Payload: map[string]func() proto.Message{}, Result: map[string]func() proto.Message{}}
-		for _, command := range slices.Concat(c.Commands, engine.IndexCommands(c)) {
+		for _, command := range slices.Concat(c.Commands, model.IndexCommands(c)) {
 			m.Payload[command.Name], m.Result[command.Name] = command.NewPayload, command.NewResult
 		}
 		types.Concerns[c.Name] = m

@@ -15,7 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -111,7 +111,7 @@ func (a Application) eventTopics() (topics []string) {
 		}
 		seen[f.Path()] = true
 		for i := range f.Messages().Len() {
-			if topic := engine.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
+			if topic := model.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
 				topics = append(topics, topic)
 			}
 		}

@@ -260,7 +260,7 @@ func (d *database) pollChanges(ctx context.Context) {
 	follower, ok := d.member.cfg.Loader.(Follower)
 	shared := false
 	for _, c := range d.member.p.served {
-		shared = shared || c.Commands.Definition.Keep != nil
+		shared = shared || c.Model.Traits().Shared
 	}
 	if !ok || !shared {
 		return

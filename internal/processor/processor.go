@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -258,7 +259,7 @@ type Processor struct {
 	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
 	// queues maps each external command to its call queue.
-	queues map[*engine.Command]*callQueue
+	queues map[*model.Command]*callQueue
 
 	assigner assigner
 
@@ -283,9 +284,9 @@ func New(cfg Config) (*Processor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("processor: %w", err)
 	}
-	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, queues: map[*engine.Command]*callQueue{}}
+	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, queues: map[*model.Command]*callQueue{}}
 	for _, s := range cfg.Concerns {
-		set, err := engine.NewCommandSet(s.Definition)
+		set, err := model.New(s.Definition)
 		if err != nil {
 			return nil, fmt.Errorf("processor: %w", err)
 		}
@@ -295,7 +296,7 @@ func New(cfg Config) (*Processor, error) {
 			}
 		}
 		p.served[s.Topics.Process] = &engine.Concern{
-			Commands: set, Topics: s.Topics, Generation: s.Generation, Partitions: s.Partitions, Partitioner: s.Partitioner,
+			Model: set, Topics: s.Topics, Generation: s.Generation, Partitions: s.Partitions, Partitioner: s.Partitioner,
 		}
 		p.addRetired(s, set)
 	}
@@ -371,10 +372,10 @@ type Retired struct {
 }
 
 // addRetired registers the retired topics of s.
-func (p *Processor) addRetired(s Served, set *engine.CommandSet) {
+func (p *Processor) addRetired(s Served, set *model.Concern) {
 	for _, r := range s.Retired {
 		p.served[r.Process] = &engine.Concern{
-			Commands: set, Topics: engine.Topics{Process: r.Process, State: r.State}, Partitioner: s.Partitioner,
+			Model: set, Topics: engine.Topics{Process: r.Process, State: r.State}, Partitioner: s.Partitioner,
 			Retired: &engine.Retirement{Concern: s.Definition.Name, Process: s.Topics.Process, Partitions: s.Partitions, Ends: r.Ends},
 		}
 	}

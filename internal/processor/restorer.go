@@ -132,7 +132,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition, warm
 	if err := rs.checkGenerations(ctx, c); err != nil {
 		return nil, c, err
 	}
-	if err := served.CheckIndexes(c); err != nil {
+	if err := served.CheckRevision(c); err != nil {
 		return nil, c, err
 	}
 	if old := served.Retired; old != nil && int(tp.Partition) < len(old.Ends) {

@@ -183,7 +183,7 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 		for _, tp := range owned {
 			conditions = append(conditions, observedCondition{since: since, Condition: engine.Condition{
 				Partition: tp, Reason: stallHandlerBlocked,
-				Cause:  fmt.Sprintf("the worker is blocked in %s (transaction %s)", h.name(), h.ctx.TxnID()),
+				Cause:  fmt.Sprintf("the worker is blocked in %s (transaction %s)", h.name(), h.id),
 				Remedy: "fix the handler or function: it must not block, loop or make many slow calls; the worker ends it after processor.handler_timeout",
 			}})
 		}

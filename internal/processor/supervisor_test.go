@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A handler that never returns is abandoned twice and then dead-lettered. The transactions around it take
@@ -163,7 +164,7 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 	p.mu.Lock()
 	w := &worker{p: p, member: p.workers[0].member}
 	p.mu.Unlock()
-	w.watchdog.Begin(concern.NewContext(txn.NewID(), "", "", time.Time{}), "test.Endless")
+	w.watchdog.Begin(txn.NewID(), &rkcyv1.Step{Function: "test.Endless"})
 	w.watchdog.late = w.watchdog.running
 	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Reason != stallHandlerBlocked || !strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
 		t.Errorf("got %+v", got)

@@ -12,6 +12,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
@@ -23,7 +25,7 @@ type processorTelemetry struct {
 	group                                  string
 	total, queue, execution, commit, kafka metric.Float64Histogram
 	calls, runs                            metric.Float64Histogram
-	commands                               map[*engine.Command]*commandTelemetry
+	commands                               map[seam.Command]*commandTelemetry
 	// functions holds the labels of each function, by name.
 	functions    map[string][]metric.RecordOption
 	done, failed []metric.RecordOption
@@ -42,7 +44,7 @@ func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*proc
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	t := &processorTelemetry{
-		group: cfg.Group, commands: map[*engine.Command]*commandTelemetry{},
+		group: cfg.Group, commands: map[seam.Command]*commandTelemetry{},
 		total: i.Histogram("rkcy.step.duration"), queue: i.Histogram("rkcy.step.queue.duration"),
 		execution: i.Histogram("rkcy.step.execution.duration"), commit: i.Histogram("rkcy.step.commit.duration"),
 		kafka: i.Histogram("rkcy.commit.duration"), calls: i.Histogram("rkcy.call.duration"),
@@ -57,7 +59,7 @@ func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*proc
 	for _, s := range served {
 		name := s.Name()
 		byConcern := recordOption(attribute.String(telemetry.LabelConcern, name))
-		for c := range s.Commands.All() {
+		for c := range s.Model.(*model.Concern).All() {
 			t.commands[c] = &commandTelemetry{
 				concern: name, command: c.Name, byConcern: byConcern,
 				byCommand: recordOption(attribute.String(telemetry.LabelConcern, name), attribute.String(telemetry.LabelCommand, c.Name)),

@@ -18,6 +18,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -28,11 +29,11 @@ import (
 
 func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, engine.Execution) {
 	t.Helper()
-	set, err := engine.NewCommandSet(enginetest.ListDefinition("list"))
+	set, err := model.New(enginetest.ListDefinition("list"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	served := &engine.Concern{Commands: set}
+	served := &engine.Concern{Model: set}
 	telemetry, err := newProcessorTelemetry(Config{
 		Group: "group", MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader())), TracerProvider: tracer,
 	}, map[string]*engine.Concern{"topic": served})
@@ -42,7 +43,7 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	id := txn.NewID()
 	return newStepRecorder(telemetry), engine.Execution{
 		Partition: record.TopicPartition{Topic: "topic", Partition: 3}, Command: slices.Collect(set.All())[0],
-		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(), ConfigVersion: 4,
+		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(), Config: &concern.ConfigSet{Version: 4},
 	}
 }
 

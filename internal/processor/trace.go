@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -44,8 +45,11 @@ func traceStep(s engine.Execution) *tracedStep {
 	t := &tracedStep{
 		parent: txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]), id: txn.ID(s.Visit.GetTxn().GetId()),
 		partition: s.Partition, offset: s.Offset, waited: s.Waited,
-		attempt: s.Visit.GetAttempt(), visit: s.Visit.GetVisit(), config: s.ConfigVersion, suspended: s.Suspended,
+		attempt: s.Visit.GetAttempt(), visit: s.Visit.GetVisit(), suspended: s.Suspended,
 		function: cmp.Or(s.Step.GetFunction(), protocol.Unit(s.Visit).GetFunction(), s.Visit.GetTxn().GetCall().GetFunction()),
+	}
+	if set, _ := s.Config.(*concern.ConfigSet); set != nil {
+		t.config = set.Version
 	}
 	if s.Err != nil {
 		t.err = txn.AsError(s.Err)

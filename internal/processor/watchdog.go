@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -9,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // slowHandlerAfter is the run time after which a handler is logged and reported as blocked. A
@@ -19,8 +20,9 @@ const slowHandlerAfter = 10 * time.Second
 
 // runningHandler is one call of a handler, or the code of a function up to its next call, or the whole run of a function.
 type runningHandler struct {
-	// ctx has no Concern if a function is running.
-	ctx concern.Context
+	id txn.ID
+	// concern and key are empty if a function is running.
+	concern, key string
 	// command is the name of the command or function.
 	command string
 	// sequence identifies the call. It is 0 if no handler is running.
@@ -62,7 +64,7 @@ func (d *watchdog) BeginRun(id txn.ID, function string) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.calls++
-	d.run = runningHandler{concern.NewContext(id, "", "", time.Time{}), function, d.calls}
+	d.run = runningHandler{id: id, command: function, sequence: d.calls}
 	d.runTimedOut.Store(false)
 	return d.calls
 }
@@ -91,11 +93,11 @@ func (d *watchdog) exited() runningHandler {
 }
 
 // Begin is called before a handler runs. Its result is passed to End.
-func (d *watchdog) Begin(ctx concern.Context, command string) uint64 {
+func (d *watchdog) Begin(id txn.ID, s *rkcyv1.Step) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.calls++
-	d.running = runningHandler{ctx, command, d.calls}
+	d.running = runningHandler{id, s.GetConcern(), s.GetKey(), cmp.Or(s.GetFunction(), s.GetCommand()), d.calls}
 	return d.calls
 }
 
@@ -177,16 +179,16 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 
 // describe returns the log attributes of h.
 func (h *runningHandler) describe() []any {
-	if h.ctx.Concern() == "" {
-		return []any{"txn_id", h.ctx.TxnID().String(), "function", h.command}
+	if h.concern == "" {
+		return []any{"txn_id", h.id.String(), "function", h.command}
 	}
-	return []any{"txn_id", h.ctx.TxnID().String(), "concern", h.ctx.Concern(), "key", h.ctx.Key(), "command", h.command}
+	return []any{"txn_id", h.id.String(), "concern", h.concern, "key", h.key, "command", h.command}
 }
 
 // name returns the name of h as it appears in the report of a stall.
 func (h *runningHandler) name() string {
-	if h.ctx.Concern() == "" {
+	if h.concern == "" {
 		return "function " + h.command
 	}
-	return fmt.Sprintf("handler %s of %s %q", h.command, h.ctx.Concern(), h.ctx.Key())
+	return fmt.Sprintf("handler %s of %s %q", h.command, h.concern, h.key)
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // lockedBuffer is written by the watchdog and read by the test.
@@ -45,7 +45,7 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 			}
 		}
 	}
-	call := d.Begin(concern.NewContext([16]byte{}, "c", "slow", time.Time{}), "Sleep")
+	call := d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: "slow", Command: "Sleep"})
 	until("the handler is reported", d.blocked.Load)
 	d.End(call)
 	until("the report is cleared", func() bool { return !d.blocked.Load() })
@@ -53,7 +53,7 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 	if !strings.Contains(log.String(), "is blocked") || !strings.Contains(log.String(), "key=slow command=Sleep") {
 		t.Errorf("the log is %s", log)
 	}
-	d.Begin(concern.NewContext([16]byte{}, "", "", time.Time{}), "bank.Pay")
+	d.Begin([16]byte{}, &rkcyv1.Step{Function: "bank.Pay"})
 	until("the function is logged", func() bool { return strings.Contains(log.String(), "function=bank.Pay") })
 }
 
@@ -66,7 +66,7 @@ func TestWatchdogReportsSlowRun(t *testing.T) {
 	defer wg.Wait()
 	defer cancel()
 	run := d.BeginRun([16]byte{}, "bank.Payroll")
-	d.End(d.Begin(concern.NewContext([16]byte{}, "c", "k", time.Time{}), "Credit"))
+	d.End(d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: "k", Command: "Credit"}))
 	await(t, "the run has timed out", d.TimedOut)
 	if h, _, ok := d.blockedHandler(); !ok || h.name() != "function bank.Payroll" {
 		t.Errorf("the status has %v, %v", h.name(), ok)

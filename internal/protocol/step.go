@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -58,6 +57,11 @@ func Delay(s txn.Step, now time.Time) time.Duration {
 
 // EncodeStep validates s and stores it in the empty message out. The saga argument is true if a saga makes the call.
 func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
+	return (*Arena)(nil).EncodeStep(out, s, saga)
+}
+
+// EncodeStep is like the function EncodeStep, but keeps the payload in a.
+func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
 	out.Access, out.Precondition, out.AsCaller = s.Access, s.Precondition, s.AsCaller
 	if s.Within > 0 {
@@ -68,7 +72,7 @@ func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
 	}
 	err := checkStep(out, s, saga)
 	if err == nil {
-		out.Payload, err = EncodePayload(s.Payload)
+		out.Payload, err = a.encodePayload(s.Payload)
 	}
 	if err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%s: %w", strings.ToValidUTF8(s.String(), "\uFFFD"), err)
@@ -102,16 +106,18 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 
 // EncodePayload serializes the payload of a step, which may be nil. It drops unknown fields, which a client may
 // have sent, and returns an error for text that cannot be stored.
-func EncodePayload(m proto.Message) ([]byte, error) {
+func EncodePayload(m proto.Message) ([]byte, error) { return (*Arena)(nil).encodePayload(m) }
+
+func (a *Arena) encodePayload(m proto.Message) ([]byte, error) {
 	switch invalid := m.(type) {
 	case nil:
 		return nil, nil
 	case interface{ PayloadError() error }:
 		return nil, invalid.PayloadError()
 	}
-	raw, report, err := codec.AppendReport(nil, m)
-	if report.Unknown() {
-		raw, report, err = codec.AppendReport(nil, txnlimit.WithoutUnknown(m))
+	raw, report, err := a.Encode(m)
+	if err == nil && report.Unknown() {
+		raw, report, err = a.Encode(txnlimit.WithoutUnknown(m))
 	}
 	if err != nil {
 		return nil, err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -100,11 +101,11 @@ func New(cfg Config) (*Rehearsal, error) {
 		}
 	}
 	for _, d := range all {
-		set, err := engine.NewCommandSet(d)
+		set, err := model.New(d)
 		if err != nil {
 			return nil, fmt.Errorf("rehearsal: %w", err)
 		}
-		c := &engine.Concern{Commands: set, Topics: engine.Topics{
+		c := &engine.Concern{Model: set, Topics: engine.Topics{
 			Process: d.Name + ".process", State: d.Name + ".state", Storage: d.Name + ".storage", DeadLetter: d.Name + ".error",
 		}}
 		if r.concerns[c.Topics.Process] != nil {

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -75,6 +76,6 @@ func (c Context) EffectiveTime() time.Time { return c.effective }
 // have the (rkcy.v1.event) option, which names its Kafka topic. Read-only commands cannot publish.
 func (c Context) Publish(event proto.Message) {
 	if c.events != nil {
-		*c.events = append(*c.events, proto.Clone(event))
+		*c.events = append(*c.events, codec.Clone(event))
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
@@ -70,7 +71,7 @@ type Saga interface {
 
 // RawFuture is the serialized result of a call.
 type RawFuture interface {
-	// Get implements Future.Get. The caller must not modify the result.
+	// Get implements Future.Get. The caller must neither modify the result, nor keep it after the function has returned.
 	Get() ([]byte, error)
 	// Take returns the result as a message that the caller then owns, or nil if the caller must decode it. It may be
 	// called only after Get has succeeded.
@@ -139,7 +140,7 @@ func decode[R proto.Message](raw []byte, err error, newResult func() R) (none R,
 		return none, err
 	}
 	out := newResult()
-	if err := proto.Unmarshal(raw, out); err != nil {
+	if err := codec.Unmarshal(raw, out); err != nil {
 		return none, Errorf(errcode.Internal, "the result is not a %s: %w", out.ProtoReflect().Descriptor().FullName(), err)
 	}
 	return out, nil

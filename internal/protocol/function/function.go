@@ -20,6 +20,7 @@ import (
 	"github.com/petermattis/goid"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -67,8 +68,10 @@ type Host interface {
 	Call(*rkcyv1.Step) error
 }
 
-// resultHost is a Host that can save a function the cost of decoding a result.
+// resultHost is a Host that can save a function the cost of allocating its calls, and of decoding their results.
 type resultHost interface {
+	// Arena returns the memory for the calls and the result of the run.
+	Arena() *protocol.Arena
 	// Take returns the result of a call as a message that the host no longer uses, or nil.
 	Take(*rkcyv1.Step) proto.Message
 }
@@ -124,7 +127,9 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 			t.scope++
 		}
 	}
-	t.results, _ = host.(resultHost)
+	if results, ok := host.(resultHost); ok {
+		t.results, t.arena = results, results.Arena()
+	}
 	replay := len(v.GetSteps()) > 0
 	t.remember(v.GetSteps())
 	out := s.run(t)
@@ -166,7 +171,7 @@ func (s Set) run(t *tx) (out Outcome) {
 		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Unimplemented, "function %s cannot change between a transaction and a saga; give it a new name", name)}
 	}
 	in := f.NewInput()
-	if err := proto.Unmarshal(t.call.GetPayload(), in); err != nil {
+	if err := codec.UnmarshalUntrusted(t.call.GetPayload(), in); err != nil {
 		return Outcome{State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the request of %s is not a %s: %w", name, in.ProtoReflect().Descriptor().FullName(), err)}
 	}
 	t.readOnly = f.ReadOnly || t.call.GetAccess() == rkcyv1.Access_ACCESS_READ

@@ -7,9 +7,6 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// commandScan is concern.CommandScan, which this package must not import.
-const commandScan = "scan"
-
 // checkScans returns out, the outcome of a replay, unless the replay has reordered a write and an index scan. steps
 // lists all recorded steps of the transaction.
 //
@@ -17,7 +14,7 @@ const commandScan = "scan"
 // listed instances. A replay that moves such a call from before the scan to after it, or vice versa, has therefore
 // diverged.
 func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
-	if !slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetCommand() == commandScan }) || t.isInOrder(steps) {
+	if !slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetCommand() == protocol.CommandScan }) || t.isInOrder(steps) {
 		return out
 	}
 	replayed := map[*rkcyv1.Step]int{} // the number of each call in this run, from 1
@@ -25,7 +22,7 @@ func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
 		replayed[c.step] = i + 1
 	}
 	for i, scan := range steps {
-		if scan.GetCommand() != commandScan || replayed[scan] == 0 {
+		if scan.GetCommand() != protocol.CommandScan || replayed[scan] == 0 {
 			continue
 		}
 		listed := map[string]bool{} // the instances whose entries in the scanned list have changed

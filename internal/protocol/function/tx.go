@@ -40,7 +40,9 @@ type tx struct {
 	// host is nil in a saga, whose new calls are added to collected instead.
 	host Host
 	// results is the host if it keeps decoded results, and otherwise nil.
-	results        resultHost
+	results resultHost
+	// arena is nil if the calls are allocated on the heap.
+	arena          *protocol.Arena
 	collected      []*rkcyv1.Step
 	saga, readOnly bool
 	version        int
@@ -237,8 +239,8 @@ func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
 	if !t.count() {
 		return c
 	}
-	step := &rkcyv1.Step{}
-	if err := protocol.EncodeStep(step, s, t.saga); err != nil {
+	step := t.arena.Step()
+	if err := t.arena.EncodeStep(step, s, t.saga); err != nil {
 		t.stop(Invalid, err)
 		return c
 	}
@@ -523,11 +525,11 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 	if outstanding {
 		return Outcome{State: Suspended}
 	}
-	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(response)
+	value, _, err := t.arena.Encode(response)
 	if err != nil {
 		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Internal, "the response of function %s cannot be serialized: %w", t.call.GetFunction(), err)}
 	}
-	return Outcome{State: Returned, Result: &rkcyv1.StepResult{Value: value, Version: t.subjectVersion()}}
+	return Outcome{State: Returned, Result: t.arena.Result(value, t.subjectVersion())}
 }
 
 // subjectVersion returns the version of the subject after the last call on it, or 0 if there is no subject.

@@ -1,4 +1,4 @@
-package engine
+package model
 
 import (
 	"fmt"
@@ -10,6 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -25,19 +27,26 @@ type Command struct {
 	// External is set if the command calls another service.
 	External *concern.External
 
+	concern  *Concern
 	readOnly bool
 	// opaqueResult is true if the result is not the Concern's message, so that it cannot be masked.
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
 	own concern.Command
-	// run executes the command, and returns the new instance and the result. A nil instance means
-	// that the instance does not exist.
-	run func(ctx concern.Context, instance proto.Message, raw []byte) (after, result proto.Message, err error)
+	run runFunc
 }
 
-// CommandSet holds the commands of a Concern. It is immutable, so engines can share it.
-type CommandSet struct {
+// runFunc executes a command, and returns the new instance and the result. A nil instance means that the instance does
+// not exist.
+type runFunc func(ctx concern.Context, instance proto.Message, payload []byte) (after, result proto.Message, err error)
+
+// ReadOnly implements seam.Command.
+func (c *Command) ReadOnly() bool { return c.readOnly }
+
+// Concern holds the commands of a Concern. It implements seam.Model.
+type Concern struct {
 	Definition concern.Definition
+	traits     seam.Traits
 	byName     map[string]*Command
 	// restore is the create command that undoes a delete.
 	restore *Command
@@ -45,10 +54,21 @@ type CommandSet struct {
 }
 
 // All returns the commands in any order.
-func (s *CommandSet) All() iter.Seq[*Command] { return maps.Values(s.byName) }
+func (s *Concern) All() iter.Seq[*Command] { return maps.Values(s.byName) }
 
-// NewCommandSet validates a definition and returns its commands.
-func NewCommandSet(def concern.Definition) (*CommandSet, error) {
+// Traits implements seam.Model.
+func (s *Concern) Traits() *seam.Traits { return &s.traits }
+
+// Command implements seam.Model.
+func (s *Concern) Command(name string) (seam.Command, *txn.Error) {
+	if c := s.byName[name]; c != nil {
+		return c, nil
+	}
+	return nil, s.unknown(name)
+}
+
+// New validates a definition and returns its commands.
+func New(def concern.Definition) (*Concern, error) {
 	if err := def.Validate(); err != nil {
 		return nil, err
 	}
@@ -56,7 +76,7 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &CommandSet{Definition: def, byName: map[string]*Command{}, rule: rule}
+	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule}
 	for _, c := range []*Command{
 		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
@@ -85,19 +105,31 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 		}
 		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
 	}
-	s.restore = &Command{Name: txn.CommandCreate, run: s.creator(nil)}
+	s.restore = &Command{Name: txn.CommandCreate, concern: s, run: s.creator(nil)}
+	for _, c := range s.byName {
+		c.concern = s
+	}
 	return s, nil
 }
 
-// misplaced returns the run function of an external command, which always fails. The external step of a
-// saga is handled by the caller component, and never reaches this function.
-func misplaced(name string) func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
-	return func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
-		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, so only a saga function can call it", name)
+func traitsOf(def concern.Definition) seam.Traits {
+	t := seam.Traits{Name: def.Name, Source: def.IndexOf, Shared: def.Keep != nil}
+	// A count suffices as the revision, because a node does not start unless it has exactly the published unique
+	// fields and indexes, and these cannot be removed.
+	for range def.Unique {
+		t.Revision++
 	}
+	for _, x := range def.Indexes {
+		t.Derived = append(t.Derived, x.Name)
+		t.Revision++
+		if x.Retired {
+			t.Revision++
+		}
+	}
+	return t
 }
 
-func (s *CommandSet) unknown(name string) error {
+func (s *Concern) unknown(name string) *txn.Error {
 	var known []string
 	for n := range s.byName {
 		if n != protocol.CommandRepair {
@@ -109,24 +141,24 @@ func (s *CommandSet) unknown(name string) error {
 }
 
 // errInsertOnly returns the error for any access to an insert-only Concern other than a create.
-func (s *CommandSet) errInsertOnly() *txn.Error {
+func (s *Concern) errInsertOnly() *txn.Error {
 	return txn.Errorf(errcode.FailedPrecondition, "instances of %s can only be created, because their table has no key; use SQL to read or change its rows", s.Definition.Name)
 }
 
-func (s *CommandSet) missing(key string) error {
+func (s *Concern) missing(key string) error {
 	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.Definition.Name, key)
 }
 
 // decodePayload unmarshals the payload of a step. part and command are used in error messages.
 func decodePayload(raw []byte, part, command string, into proto.Message) error {
-	if err := proto.Unmarshal(raw, into); err != nil {
+	if err := codec.UnmarshalUntrusted(raw, into); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w", part, command, into.ProtoReflect().Descriptor().FullName(), err)
 	}
 	return nil
 }
 
 // creator returns the run function of a create command. validate may be nil.
-func (s *CommandSet) creator(validate func(concern.Context, proto.Message) error) func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) creator(validate func(concern.Context, proto.Message) error) runFunc {
 	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
 		in, err := s.decodeNew(ctx, instance, raw)
 		if err == nil && validate != nil {
@@ -137,7 +169,7 @@ func (s *CommandSet) creator(validate func(concern.Context, proto.Message) error
 }
 
 // decodeNew returns the instance that a create command is to store.
-func (s *CommandSet) decodeNew(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, error) {
+func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, error) {
 	if instance != nil && s.Definition.Taken != nil {
 		return nil, s.Definition.Taken(ctx)
 	}
@@ -154,14 +186,14 @@ func (s *CommandSet) decodeNew(ctx concern.Context, instance proto.Message, raw 
 	return in, nil
 }
 
-func (s *CommandSet) read(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) read(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
 	return instance, instance, nil
 }
 
-func (s *CommandSet) update(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) update(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
@@ -173,7 +205,7 @@ func (s *CommandSet) update(ctx concern.Context, instance proto.Message, raw []b
 	if err := decodePayload(change.GetValue(), "value", txn.CommandUpdate, in); err != nil {
 		return nil, nil, err
 	}
-	after := proto.Clone(instance)
+	after := codec.Clone(instance)
 	if len(change.GetPaths()) == 0 {
 		after = in
 		if s.Definition.KeyOf(in) != ctx.Key() {
@@ -216,7 +248,7 @@ func setPath(dst, src protoreflect.Message, path string) error {
 	return nil
 }
 
-func (s *CommandSet) delete(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
@@ -229,7 +261,7 @@ func (s *CommandSet) delete(ctx concern.Context, instance proto.Message, _ []byt
 	return nil, instance, nil
 }
 
-func (s *CommandSet) own(own concern.Command) func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) own(own concern.Command) runFunc {
 	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
 		if instance == nil {
 			return nil, nil, s.missing(ctx.Key())
@@ -249,36 +281,4 @@ func (s *CommandSet) own(own concern.Command) func(concern.Context, proto.Messag
 		})
 		return instance, result, err
 	}
-}
-
-// writes reports whether a visit needs an exclusive lock on its instance.
-func (s *CommandSet) writes(v *rkcyv1.Visit) (write bool, err error) {
-	target, steps := protocol.Target(v), v.GetSteps()
-	if protocol.IsCommand(v) {
-		steps = []*rkcyv1.Step{target}
-	} else {
-		write = protocol.ExpectsWrite(v, target)
-	}
-	for _, step := range steps {
-		if step != target && (step.GetResult() != nil || !protocol.SameInstance(step, target)) {
-			continue
-		}
-		c := s.byName[step.GetCommand()]
-		if c == nil {
-			return false, protocol.StepError(s.unknown(step.GetCommand()), step)
-		}
-		write = write || !c.readOnly
-	}
-	return write, nil
-}
-
-// external returns the command of v if its unit is an external call, and nil otherwise.
-func (s *CommandSet) external(v *rkcyv1.Visit) *Command {
-	if !protocol.IsCommand(v) {
-		return nil
-	}
-	if c := s.byName[protocol.Unit(v).GetCommand()]; c != nil && c.External != nil {
-		return c
-	}
-	return nil
 }

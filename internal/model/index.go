@@ -1,10 +1,11 @@
-package engine
+package model
 
 import (
 	"bytes"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -15,19 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The commands that maintain a secondary index. Both are idempotent.
-const (
-	commandInsert = "insert"
-	commandRemove = "remove"
-)
-
 // commandRestrict fails unless a list is empty. It keeps a parent that has children from being deleted.
 const commandRestrict = "restrict"
-
-// isIndexUpdate reports whether s is a step created by updateIndexes.
-func isIndexUpdate(s *rkcyv1.Step) bool {
-	return s.GetOwner() != "" && (s.GetCommand() == commandInsert || s.GetCommand() == commandRemove)
-}
 
 // IndexCommands returns the names and message types of a Concern's built-in commands if it is a secondary index, and
 // otherwise nil.
@@ -37,48 +27,39 @@ func IndexCommands(d concern.Definition) []concern.Command {
 	}
 	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
 	return []concern.Command{
-		{Name: commandInsert, NewPayload: entry, NewResult: empty},
-		{Name: commandRemove, NewPayload: entry, NewResult: empty},
+		{Name: protocol.CommandInsert, NewPayload: entry, NewResult: empty},
+		{Name: protocol.CommandRemove, NewPayload: entry, NewResult: empty},
 		{Name: commandRestrict, NewPayload: empty, NewResult: empty},
 		{Name: concern.CommandScan, NewPayload: func() proto.Message { return &rkcyv1.IndexScan{} }, NewResult: func() proto.Message { return &rkcyv1.IndexKeys{} }},
 	}
 }
 
-// indexRevision returns a number that grows whenever an index of the Concern is added or retired; see
-// rkcyv1.Checkpoint. A count suffices, because a node does not start unless it has exactly the published unique fields
-// and indexes, and these cannot be removed.
-func (c *Concern) indexRevision() (revision uint32) {
-	for range c.Commands.Definition.Unique {
-		revision++
-	}
-	for _, x := range c.Commands.Definition.Indexes {
-		if revision++; x.Retired {
-			revision++
-		}
-	}
-	return revision
+// position is the place of an instance in an index; see concern.Index.Position.
+type position struct {
+	value string
+	order []byte
 }
 
-// CheckIndexes returns an error if an earlier owner of a partition has maintained an index that the Concern lacks.
-func (c *Concern) CheckIndexes(last Checkpoint) error {
-	if c.Retired == nil && last.IndexRevision > c.indexRevision() {
-		return txn.Errorf(errcode.FailedPrecondition,
-			"a program with newer indexes of %s has served the partition, and this program would not maintain them; replace this process with the new program", c.Name())
-	}
-	return nil
-}
-
-// updateIndexes returns the steps that update the secondary indexes of a changed instance. A nil message means that
-// the instance does not exist.
-func (s *CommandSet) updateIndexes(key string, before, after proto.Message) (out []*rkcyv1.Step, _ *txn.Error) {
+// positions appends the position of an instance, which may be nil, in each of the Concern's indexes.
+func (s *Concern) positions(to []position, instance proto.Message) []position {
 	for _, x := range s.Definition.Indexes {
-		was, oldOrder := x.Position(before)
+		value, order := x.Position(instance)
+		to = append(to, position{value, bytes.Clone(order)}) // the sort key may be a field that a handler then modifies
+	}
+	return to
+}
+
+// updateIndexes returns the steps that update the secondary indexes of a changed instance, given its earlier positions.
+// A nil message means that the instance does not exist.
+func (s *Concern) updateIndexes(key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
+	for i, x := range s.Definition.Indexes {
+		was, oldOrder := before[i].value, before[i].order
 		is, newOrder := x.Position(after)
 		if was == is && bytes.Equal(oldOrder, newOrder) {
 			continue
 		}
 		if txnlimit.CheckKey(was) == nil {
-			out = append(out, s.indexStep(x, key, commandRemove, was, oldOrder))
+			out = append(out, s.indexStep(x, key, protocol.CommandRemove, was, oldOrder))
 		}
 		if is == "" {
 			continue
@@ -86,26 +67,27 @@ func (s *CommandSet) updateIndexes(key string, before, after proto.Message) (out
 		if err := txnlimit.CheckKey(is); err != nil {
 			return nil, txn.Errorf(errcode.InvalidArgument, "the fields of index %s must form a valid key: %w", x.Name, err).With(errdetail.Constraint, x.Name)
 		}
-		out = append(out, s.indexStep(x, key, commandInsert, is, newOrder))
+		out = append(out, s.indexStep(x, key, protocol.CommandInsert, is, newOrder))
 	}
 	return out, nil
 }
 
 // indexStep returns the step that inserts the instance with the given key into a list of x, or removes it.
-func (s *CommandSet) indexStep(x concern.Index, key, command, value string, order []byte) *rkcyv1.Step {
+func (s *Concern) indexStep(x concern.Index, key, command, value string, order []byte) *rkcyv1.Step {
+	payload, _ := codec.Marshal(&rkcyv1.IndexEntry{Order: order, Key: key}) // cannot fail: the key is valid
 	return &rkcyv1.Step{
-		Concern: x.Name, Key: value, Command: command, Payload: marshal(&rkcyv1.IndexEntry{Order: order, Key: key}),
+		Concern: x.Name, Key: value, Command: command, Payload: payload,
 		Owner: protocol.OwnerOf(s.Definition.Name, key),
 	}
 }
 
 // indexCommands returns the commands of an index Concern, given its built-in read. An empty list does not exist as an
 // instance.
-func (s *CommandSet) indexCommands(read *Command) map[string]*Command {
+func (s *Concern) indexCommands(read *Command) map[string]*Command {
 	return map[string]*Command{
 		txn.CommandRead:        read,
-		commandInsert:          {Name: commandInsert, run: editIndex(commandInsert, indexlist.Insert)},
-		commandRemove:          {Name: commandRemove, run: editIndex(commandRemove, indexlist.Remove)},
+		protocol.CommandInsert: {Name: protocol.CommandInsert, run: editIndex(protocol.CommandInsert, indexlist.Insert)},
+		protocol.CommandRemove: {Name: protocol.CommandRemove, run: editIndex(protocol.CommandRemove, indexlist.Remove)},
 		commandRestrict:        {Name: commandRestrict, readOnly: true, run: s.restrict},
 		concern.CommandScan:    {Name: concern.CommandScan, readOnly: true, run: scanIndex},
 		protocol.CommandRepair: {Name: protocol.CommandRepair, run: misplacedRepair},
@@ -113,7 +95,7 @@ func (s *CommandSet) indexCommands(read *Command) map[string]*Command {
 }
 
 // editIndex returns the handler of a command that applies edit to a list.
-func editIndex(command string, edit func(list, order []byte, key string) []byte) func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+func editIndex(command string, edit func(list, order []byte, key string) []byte) runFunc {
 	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
 		in := &rkcyv1.IndexEntry{}
 		if err := decodePayload(raw, "payload", command, in); err != nil {
@@ -129,7 +111,7 @@ func editIndex(command string, edit func(list, order []byte, key string) []byte)
 }
 
 // checkList returns an error if instance is a list that is too long, given the size limit of an instance.
-func (s *CommandSet) checkList(instance proto.Message, limit int) *txn.Error {
+func (s *Concern) checkList(instance proto.Message, limit int) *txn.Error {
 	list, _ := instance.(*rkcyv1.IndexList)
 	if entries, limit := list.GetEntries(), indexlist.MaxBytes(limit); list != nil && len(entries) > limit {
 		return indexlist.TooLong(s.Definition.Name, list.GetValue(), indexlist.Len(entries), len(entries), limit)

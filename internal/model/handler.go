@@ -1,8 +1,9 @@
-package engine
+package model
 
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -12,7 +13,7 @@ import (
 // A change that a handler makes is either stored or fails the command. It is never dropped silently.
 
 // call runs a command on instance, the decoded value of stored. It returns the instance to store, and the result.
-func (s *CommandSet) call(
+func (s *Concern) call(
 	ctx concern.Context, c *Command, stored *rkcyv1.Instance, instance proto.Message, payload []byte,
 ) (after, result proto.Message, err error) {
 	after, result, err = c.run(ctx, instance, payload)
@@ -30,21 +31,21 @@ func (s *CommandSet) call(
 
 // reconcile determines the new instance if a handler that writes has returned another message of its instance's type.
 // given is the message that the handler was given, with any changes that it has made.
-func (s *CommandSet) reconcile(c *Command, stored *rkcyv1.Instance, given, result proto.Message) (after, _ proto.Message, _ error) {
-	if proto.Size(result) == 0 || result.ProtoReflect().Descriptor() != given.ProtoReflect().Descriptor() {
+func (s *Concern) reconcile(c *Command, stored *rkcyv1.Instance, given, result proto.Message) (after, _ proto.Message, _ error) {
+	if codec.Size(result) == 0 || result.ProtoReflect().Descriptor() != given.ProtoReflect().Descriptor() {
 		return given, result, nil
 	}
 	before, _ := s.decode(stored, "") // cannot fail: given was decoded from it
-	name, modified := s.Definition.Name, !proto.Equal(given, before)
+	name, modified := s.Definition.Name, !codec.Equal(given, before)
 	switch isCopy := s.Definition.KeyOf(result) == s.Definition.KeyOf(before); {
 	case !isCopy && !modified:
 		return nil, nil, txn.Errorf(errcode.Internal,
 			"the handler of %s changed nothing, and returned a %s without the key of its instance, which cannot be stored; keep the key, or modify the instance", c.Name, name)
 	case !isCopy: // the result is only a response
 	case !modified:
-		after = proto.Clone(result) // the handler may share the message, or parts of it
+		after = codec.Clone(result) // the handler may share the message, or parts of it
 		return after, after, nil
-	case !proto.Equal(result, given) && !proto.Equal(result, before):
+	case !codec.Equal(result, given) && !codec.Equal(result, before):
 		return nil, nil, txn.Errorf(errcode.Internal,
 			"the handler of %s modified its %s, but returned a copy with other changes; make all changes to one of them, and return that", c.Name, name)
 	}
@@ -53,11 +54,11 @@ func (s *CommandSet) reconcile(c *Command, stored *rkcyv1.Instance, given, resul
 
 // lend passes a copy of an instance to a handler whose changes cannot be stored, and fails if the handler makes any.
 func lend(name string, instance proto.Message, handler func(proto.Message) error) error {
-	given := proto.Clone(instance)
+	given := codec.Clone(instance)
 	if err := handler(given); err != nil {
 		return err
 	}
-	if !proto.Equal(given, instance) {
+	if !codec.Equal(given, instance) {
 		return txn.Errorf(errcode.Internal,
 			"%s modified an instance that it may only read, so the change would be lost; modify a copy, or use a command that writes", name)
 	}

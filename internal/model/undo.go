@@ -1,4 +1,4 @@
-package engine
+package model
 
 import (
 	"bytes"
@@ -12,7 +12,7 @@ import (
 // builtInUndo returns the command to run for a saga's call of c, given the committed instance. That is c itself, unless
 // the call undoes a delete. It returns an error if a built-in compensation would not restore exactly what its step has
 // changed, or would discard the change of another transaction.
-func (s *CommandSet) builtInUndo(v *rkcyv1.Visit, c *Command, call *rkcyv1.Step, committed *rkcyv1.Instance) (*Command, *txn.Error) {
+func (s *Concern) builtInUndo(v *rkcyv1.Visit, c *Command, call *rkcyv1.Step, committed *rkcyv1.Instance) (*Command, *txn.Error) {
 	undone := protocol.Compensates(v)
 	switch {
 	case call.GetOwner() != "": // the call maintains a constraint or an index

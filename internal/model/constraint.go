@@ -1,8 +1,9 @@
-package engine
+package model
 
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -13,21 +14,45 @@ import (
 )
 
 // isConstrained reports whether constrain can return any steps.
-func (s *CommandSet) isConstrained() bool {
+func (s *Concern) isConstrained() bool {
 	return len(s.Definition.Unique)+len(s.Definition.References)+len(s.Definition.ReferencedBy) > 0
 }
 
-// constrain returns the steps that enforce the constraints of a changed instance. For a changed
+// constrained appends the values that constraints depend on: the unique values of an instance, and then its references.
+// They are empty if the instance is nil.
+func (s *Concern) constrained(values []string, instance proto.Message) []string {
+	if instance == nil {
+		return append(values, make([]string, len(s.Definition.Unique)+len(s.Definition.References))...)
+	}
+	for _, u := range s.Definition.Unique {
+		values = append(values, u.Value(instance))
+	}
+	for _, r := range s.Definition.References {
+		values = append(values, r.Key(instance))
+	}
+	return values
+}
+
+// noteCommitted stores the constrained values of the committed instance in w.Notes. w must be decoded.
+func (s *Concern) noteCommitted(w *seam.Copy) {
+	if len(w.Notes) > 0 || len(s.Definition.Unique)+len(s.Definition.References) == 0 {
+		return
+	}
+	committed := w.Decoded
+	if w.Change != nil {
+		committed, _ = s.decode(w.Committed, "") // cannot fail: the transaction's first command has decoded it
+	}
+	w.Notes = s.constrained(w.Notes, committed)
+}
+
+// constrain returns the steps that enforce the constraints of a changed instance, given the constrained values of its
+// committed state. For a changed
 // unique field, they reserve the new value and release the old one. For a changed reference, a step
 // reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads
 // each list of its children, and fails unless that is empty. See docs/design/relations.md.
-func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcyv1.Step, *txn.Error) {
-	var out []*rkcyv1.Step
-	for _, u := range s.Definition.Unique {
-		var old, now string
-		if before != nil {
-			old = u.Value(before)
-		}
+func (s *Concern) constrain(key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
+	for i, u := range s.Definition.Unique {
+		old, now := before[i], ""
 		if after != nil {
 			now = u.Value(after)
 		}
@@ -58,8 +83,8 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 		}
 		return out, nil
 	}
-	for _, r := range s.Definition.References {
-		if now := r.Key(after); now != "" && (before == nil || r.Key(before) != now) {
+	for i, r := range s.Definition.References {
+		if now := r.Key(after); now != "" && now != before[len(s.Definition.Unique)+i] {
 			if err := txnlimit.CheckKey(now); err != nil {
 				return nil, txn.Errorf(errcode.InvalidArgument, "invalid key in a reference to %s: %w", r.Concern, err)
 			}
@@ -72,7 +97,7 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 }
 
 // restrict is the handler of commandRestrict. Its error names no child, so that an end user may see it.
-func (s *CommandSet) restrict(ctx concern.Context, list proto.Message, _ []byte) (after, result proto.Message, err error) {
+func (s *Concern) restrict(ctx concern.Context, list proto.Message, _ []byte) (after, result proto.Message, err error) {
 	if list == nil {
 		return nil, &rkcyv1.Empty{}, nil
 	}

@@ -1,8 +1,9 @@
-package engine
+package model
 
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -33,7 +34,7 @@ func needsPermit(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 }
 
 // permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist.
-func (s *CommandSet) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instance proto.Message) permit {
+func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instance proto.Message) permit {
 	caller, name := protocol.CallerOf(v.GetTxn()), s.Definition.Name
 	level := s.rule.Level(caller, instance)
 	p := permit{
@@ -62,7 +63,7 @@ func (s *CommandSet) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, inst
 }
 
 // prepareCreate returns the payload of an end user's create, with the owner and the tenant filled in.
-func (s *CommandSet) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
+func (s *Concern) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
 	in := s.Definition.New()
 	if err := decodePayload(raw, "payload", txn.CommandCreate, in); err != nil {
 		return nil, err
@@ -74,7 +75,7 @@ func (s *CommandSet) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error
 }
 
 // prepareUpdate returns the payload of an end user's update, which names only fields that the caller may set.
-func (s *CommandSet) prepareUpdate(instance proto.Message, raw []byte) (_ []byte, err error) {
+func (s *Concern) prepareUpdate(instance proto.Message, raw []byte) (_ []byte, err error) {
 	change := &rkcyv1.UpdatePayload{}
 	if err = decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, err
@@ -86,12 +87,12 @@ func (s *CommandSet) prepareUpdate(instance proto.Message, raw []byte) (_ []byte
 }
 
 // runRestricted is like call for a step with a restricted permit.
-func (s *CommandSet) runRestricted(ctx concern.Context, c *Command, w *workingCopy, p *permit) (after, result proto.Message, err error) {
-	instance := w.decoded
+func (s *Concern) runRestricted(ctx concern.Context, c *Command, w *seam.Copy, p *permit) (after, result proto.Message, err error) {
+	instance := w.Decoded
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields
 		instance = s.rule.Mask(instance)
 	}
-	if after, result, err = s.call(ctx, c, w.current, instance, p.payload); err != nil {
+	if after, result, err = s.call(ctx, c, w.Current, instance, p.payload); err != nil {
 		return nil, nil, err
 	}
 	if c.Name == txn.CommandCreate || c.Name == txn.CommandUpdate {
@@ -104,7 +105,7 @@ func (s *CommandSet) runRestricted(ctx concern.Context, c *Command, w *workingCo
 }
 
 // maskResult returns the result of a command as the step's caller may see it.
-func (s *CommandSet) maskResult(c *Command, result proto.Message, p *permit) proto.Message {
+func (s *Concern) maskResult(c *Command, result proto.Message, p *permit) proto.Message {
 	if !p.restricted || p.level == access.Full || p.keepResult || c.opaqueResult || result == nil {
 		return result
 	}
@@ -112,7 +113,7 @@ func (s *CommandSet) maskResult(c *Command, result proto.Message, p *permit) pro
 }
 
 // checkPrecondition checks the precondition of a step against a committed instance. An error aborts the transaction.
-func (s *CommandSet) checkPrecondition(v *rkcyv1.Visit, step *rkcyv1.Step, committed *rkcyv1.Instance, p *permit) *txn.Error {
+func (s *Concern) checkPrecondition(v *rkcyv1.Visit, step *rkcyv1.Step, committed *rkcyv1.Instance, p *permit) *txn.Error {
 	err := protocol.CheckPrecondition(step, committed.GetVersion())
 	if step.GetPrecondition() == nil || !v.GetTxn().GetEndUser() {
 		return err
@@ -132,7 +133,7 @@ func (s *CommandSet) checkPrecondition(v *rkcyv1.Visit, step *rkcyv1.Step, commi
 // The client chooses the precondition of a request, and could probe the instance with it before the function has checked
 // the caller. The instance therefore counts as missing. Trusted code must not act on that pretense, so its transaction
 // aborts even if the precondition holds for a missing instance.
-func (s *CommandSet) checkHidden(v *rkcyv1.Visit, step *rkcyv1.Step, actual *txn.Error) *txn.Error {
+func (s *Concern) checkHidden(v *rkcyv1.Visit, step *rkcyv1.Step, actual *txn.Error) *txn.Error {
 	asMissing := protocol.CheckPrecondition(step, 0)
 	switch fromRequest := proto.Equal(step.GetPrecondition(), v.GetTxn().GetCall().GetPrecondition()); {
 	case step.GetAsCaller(), fromRequest && asMissing != nil:
@@ -146,7 +147,7 @@ func (s *CommandSet) checkHidden(v *rkcyv1.Visit, step *rkcyv1.Step, actual *txn
 }
 
 // levelOf returns the level of the transaction's caller for a stored instance.
-func (s *CommandSet) levelOf(v *rkcyv1.Visit, stored *rkcyv1.Instance) access.Level {
+func (s *Concern) levelOf(v *rkcyv1.Visit, stored *rkcyv1.Instance) access.Level {
 	instance, _ := s.decode(stored, "") // nobody owns an instance that cannot be decoded
 	return s.rule.Level(protocol.CallerOf(v.GetTxn()), instance)
 }
@@ -154,7 +155,7 @@ func (s *CommandSet) levelOf(v *rkcyv1.Visit, stored *rkcyv1.Instance) access.Le
 // conceal returns the error of a command that has failed on the given instance, as the transaction's function and
 // caller may see it. A handler's message can quote any field, so an end user who does not see all fields gets only the
 // code. The error of a compensation is for operators, and never reaches an end user.
-func (s *CommandSet) conceal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance, err error) *txn.Error {
+func (s *Concern) conceal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance, err error) *txn.Error {
 	e := txn.AsError(err)
 	switch {
 	case !v.GetTxn().GetEndUser(), protocol.Undoing(v), e.Details[errdetail.Public] != "":
@@ -169,8 +170,8 @@ func errConcealed(code errcode.Code, step *rkcyv1.Step) *txn.Error {
 	return txn.Errorf(code, "%s failed; the reason involves data that the caller may not see", protocol.Describe(step))
 }
 
-// readBy returns a stored instance as the built-in read of a step returns it.
-func (s *CommandSet) readBy(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) (value []byte, version uint64) {
+// ReadBy returns a stored instance as the built-in read of a step returns it.
+func (s *Concern) ReadBy(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) (value []byte, version uint64) {
 	if !needsPermit(v, step) {
 		return stored.GetValue(), stored.GetVersion()
 	}
@@ -184,19 +185,4 @@ func (s *CommandSet) readBy(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.I
 	default:
 		return stored.GetValue(), stored.GetVersion()
 	}
-}
-
-// permit returns the permit for a step that is about to run on a working copy. An error must abort the transaction.
-func (r *runner) permit(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step) (p permit, abort *txn.Error) {
-	set := e.part.concern.Commands
-	if e.decoded == nil {
-		if e.decoded, abort = set.decode(e.current, e.key); abort != nil {
-			return p, abort
-		}
-	}
-	if !set.rule.Custom {
-		return set.permit(v, c, s, e.decoded), nil
-	}
-	abort = r.guard(e.part, v, s, r.env.handlerContext(e.part, v, e.key), func() { p = set.permit(v, c, s, e.decoded) })
-	return p, abort
 }

@@ -1,0 +1,57 @@
+package engine
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// writes reports whether a visit needs an exclusive lock on its instance.
+func (c *Concern) writes(v *rkcyv1.Visit) (write bool, err error) {
+	target, steps := protocol.Target(v), v.GetSteps()
+	if protocol.IsCommand(v) {
+		steps = []*rkcyv1.Step{target}
+	} else {
+		write = protocol.ExpectsWrite(v, target)
+	}
+	for _, step := range steps {
+		if step != target && (step.GetResult() != nil || !protocol.SameInstance(step, target)) {
+			continue
+		}
+		command, unknown := c.Model.Command(step.GetCommand())
+		if unknown != nil {
+			return false, protocol.StepError(unknown, step)
+		}
+		write = write || !command.ReadOnly()
+	}
+	return write, nil
+}
+
+// CheckRevision returns an error if an earlier owner of a partition has maintained derived data that the Concern lacks.
+func (c *Concern) CheckRevision(last Checkpoint) error {
+	if c.Retired == nil && last.IndexRevision > c.Model.Traits().Revision {
+		return txn.Errorf(errcode.FailedPrecondition,
+			"a program with newer indexes of %s has served the partition, and this program would not maintain them; replace this process with the new program", c.Name())
+	}
+	return nil
+}
+
+// refreshIntent copies the current values of the columns that other programs own into a write
+// intent that is about to be committed. The resulting value must not exceed limit bytes.
+func (p *partition) refreshIntent(l *locktable.Lock, limit int) {
+	if !p.concern.Model.Traits().Shared {
+		return
+	}
+	current := p.instances.Peek(l.Key)
+	switch intent := p.concern.Model.Merge(l.Intent(), current); {
+	case current == nil, intent != l.Intent() && len(intent.GetValue()) > limit:
+		// The write intent cannot be refreshed, and it is too late to reject the commit. The commit
+		// does not overwrite the columns that other programs own, so mark the instance stale in
+		// order to reload their values from the database.
+		p.instances.MarkStale(l.Key)
+	case intent != l.Intent():
+		l.SetIntent(intent)
+	}
+}

@@ -1,0 +1,107 @@
+// Package seam defines the boundary between the engine and the data model.
+//
+// The engine decides when a call may run, and what becomes of its effect. The model decides what the call means. The
+// engine asks one question, [Command.Execute]: run this call on this instance, and return a result, a new value, added
+// steps and events. See docs/design/kernel.md.
+//
+// The package must import neither the engine nor the model.
+package seam
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Model gives the instances of one Concern their meaning. It is immutable, so engines can share it.
+type Model interface {
+	// Traits returns the same value every time.
+	Traits() *Traits
+	// Command returns the command with the given name, or an error with errcode.Unimplemented.
+	Command(name string) (Command, *txn.Error)
+	// Merge returns the instance to, with the values that other programs own replaced by those of from. It modifies
+	// neither, and returns to itself if there is nothing to replace. It is needed only if Traits.Shared is set.
+	Merge(to, from *rkcyv1.Instance) *rkcyv1.Instance
+}
+
+// Traits is what the engine must know about a Concern in order to schedule and cache its calls.
+type Traits struct {
+	Name string
+	// Source is set if the instances are derived from another Concern, so that only its added steps write them.
+	Source string
+	// Derived lists the Concerns whose Source is this one.
+	Derived []string
+	// Revision grows whenever the Concern's writes begin or cease to add steps for another Concern. A program with
+	// a lower revision must not take over a partition; see rkcyv1.Checkpoint.
+	Revision uint32
+	// Shared is set if other programs write the table too, so that a cached instance can become stale.
+	Shared bool
+}
+
+// Command is an operation on one instance.
+type Command interface {
+	// ReadOnly reports whether a shared lock suffices.
+	ReadOnly() bool
+	// Execute runs a call, and describes its outcome in out, which is empty at first. It must be deterministic, and
+	// may panic. An error aborts the transaction, whereas a function may handle out.Err.
+	Execute(c *Call, out *Effect) (abort *txn.Error)
+}
+
+// Call is the input of Execute. It is valid only until Execute returns.
+type Call struct {
+	// Visit carries the transaction, and Step names the command and holds its payload. Both are read-only.
+	Visit *rkcyv1.Visit
+	Step  *rkcyv1.Step
+	// Instance is the instance that Step names.
+	Instance *Copy
+	// Config is the value of engine.Input.Config, which the engine only passes on.
+	Config any
+	Limits Limits
+	// Arena provides the memory for the Effect.
+	Arena *protocol.Arena
+}
+
+// Limits holds the size limits of an Effect, in bytes.
+type Limits struct {
+	// Instance limits the new value, Events the events of one call, and Extras the result of protocol.ExtrasSize.
+	Instance, Events, Extras int
+}
+
+// Copy is an instance as one run of a transaction sees it.
+type Copy struct {
+	// Committed is the state before the transaction, and Current the state after its calls so far. They are the
+	// same pointer until it writes. Version 0 means that the instance does not exist. The model modifies neither.
+	Committed, Current *rkcyv1.Instance
+	// Change is the uncommitted change that has led to Current, or nil. The model does not modify it.
+	Change *rkcyv1.Change
+
+	// The model uses the remaining fields to avoid repeating work. Both are empty before the first call of a run.
+
+	// Decoded is Current as a message, or nil. The engine may reset it between two calls.
+	Decoded proto.Message
+	// Notes may hold anything that follows from Committed.
+	Notes []string
+}
+
+// Effect is the outcome of a call.
+type Effect struct {
+	// Result is the serialized result, and Version the version of the instance that the caller is shown.
+	Result  []byte
+	Version uint64
+	// Err is set if the command has failed. It then has no effect, so the fields below are empty.
+	Err *txn.Error
+	// Returned is set if Copy.Decoded is equal to Result, so that the engine may pass it to the function instead.
+	Returned bool
+
+	// Change is set if the command has written. It replaces Copy.Change, so it includes the transaction's earlier
+	// events. The model sets After, Before, Events and Origin, and the engine sets the other fields.
+	Change *rkcyv1.Change
+	// Steps run before the next call of the transaction that depends on them. Each must have an Owner.
+	Steps []*rkcyv1.Step
+	// Deferred steps run once the function has returned. If Defers is set, they replace those of all earlier calls on
+	// the instance. Each must have an Owner, and must satisfy protocol.IsDeferred.
+	Deferred []*rkcyv1.Step
+	Defers   bool
+}

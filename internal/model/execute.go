@@ -1,0 +1,188 @@
+package model
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Execute implements seam.Command. It checks the caller's rights and the precondition, and then runs the command.
+func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) {
+	s, v, step, w := c.concern, call.Visit, call.Step, call.Instance
+	var p permit
+	if needsPermit(v, step) {
+		if abort = s.open(w, step.GetKey()); abort != nil {
+			return abort
+		}
+		p = s.permit(v, c, step, w.Decoded)
+	}
+	if abort = s.checkPrecondition(v, step, w.Committed, &p); abort != nil {
+		return abort
+	}
+	if v.GetSaga() != nil {
+		if c, abort = s.builtInUndo(v, c, step, w.Committed); abort != nil {
+			return abort
+		}
+	}
+	var err error
+	switch {
+	case p.denial != nil:
+		err = p.denial
+	case c.Name == txn.CommandRead && w.Current.GetVersion() > 0 && !s.Definition.Mapping.InsertOnly && (!p.restricted || p.level == access.Full):
+		out.Result = w.Current.GetValue() // the stored bytes need no decoding
+	case isRepair(v, step):
+		err = s.repair(call, out)
+	default:
+		if abort = s.open(w, step.GetKey()); abort != nil {
+			return abort
+		}
+		err = s.execute(c, call, &p, out)
+	}
+	if err == nil {
+		out.Version = cmp.Or(out.Change.GetAfter(), w.Current).GetVersion()
+		return nil
+	}
+	w.Decoded = nil // the handler may have modified it
+	*out = seam.Effect{Err: p.denial}
+	if p.denial == nil {
+		out.Err = s.conceal(v, step, w.Current, err)
+	}
+	if !p.restricted || p.level != access.None {
+		out.Version = w.Current.GetVersion()
+	}
+	return nil
+}
+
+// open decodes a working copy, unless an earlier call has left it decoded.
+func (s *Concern) open(w *seam.Copy, key string) (err *txn.Error) {
+	if w.Decoded == nil {
+		w.Decoded, err = s.decode(w.Current, key)
+	}
+	return err
+}
+
+// execute calls the handler of a command on a decoded working copy.
+func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effect) (err error) {
+	w, key := call.Instance, call.Step.GetKey()
+	var room [4]position
+	var listed []position
+	if !c.readOnly { // the handler modifies the instance in place, so this is the last chance to see its old state
+		s.noteCommitted(w)
+		listed = s.positions(room[:0], w.Decoded)
+	}
+	published := call.Arena.Messages()
+	ctx := s.Context(call.Visit, key, call.Config).WithEvents(published)
+	var after, result proto.Message
+	if p.restricted {
+		after, result, err = s.runRestricted(ctx, c, w, p)
+	} else {
+		after, result, err = s.call(ctx, c, w.Current, w.Decoded, call.Step.GetPayload())
+	}
+	if err != nil {
+		return txn.AsError(err)
+	}
+	events, err := s.events(c, *published)
+	if err != nil {
+		return err
+	}
+	out.Returned = !c.readOnly && after != nil && result == after && s.Definition.Keep == nil
+	if !out.Returned {
+		if out.Result, _, err = call.Arena.Encode(result); err != nil {
+			return txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
+		}
+	}
+	if c.readOnly {
+		return nil
+	}
+	if n := protocol.EventsSize(events); n > call.Limits.Events {
+		return protocol.ErrTooLarge("list of published events", n, call.Limits.Events)
+	}
+	w.Decoded = after
+	value, err := s.store(call, after)
+	if err != nil {
+		return err
+	}
+	if out.Returned {
+		out.Result = value
+	}
+	if out.Deferred, err = s.constrain(key, w.Notes, after); err != nil {
+		return err
+	}
+	if out.Steps, err = s.updateIndexes(key, listed, after); err != nil {
+		return err
+	}
+	return s.write(call, value, events, nil, out)
+}
+
+// store validates the instance that a handler has produced, and returns its encoding, or nil if it is deleted.
+func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, err error) {
+	w, key := call.Instance, call.Step.GetKey()
+	if s.Definition.Keep != nil {
+		var same proto.Message // stays nil if the transaction has deleted the committed instance
+		if sameIncarnation(w.Current, w.Committed) {
+			same, _ = s.decode(w.Committed, key) // cannot fail: the transaction's first command has decoded it
+		}
+		if err := s.Definition.Keep(instance, same); err != nil {
+			return nil, err
+		}
+	}
+	value, unknown, err := s.encode(call, instance)
+	// Compensations may introduce unknown fields, because they restore what their saga has removed.
+	if unknown && !protocol.Undoing(call.Visit) {
+		if before, _ := s.decode(w.Committed, key); !hasUnknown(before) {
+			return nil, txn.Errorf(errcode.InvalidArgument,
+				"%s %q cannot be stored because it would have an unknown field, one that this program's .proto files do not define",
+				s.Definition.Name, key)
+		}
+	}
+	return value, err
+}
+
+// write sets out.Change to the change that stores value, or deletes the instance if that is nil. repair is the payload
+// of the call if that is a repair, and otherwise nil.
+func (s *Concern) write(call *seam.Call, value []byte, events []*rkcyv1.Event, repair *rkcyv1.RepairPayload, out *seam.Effect) error {
+	w, change := call.Instance, call.Arena.Change()
+	after := change.GetAfter()
+	last := max(w.Committed.GetVersion(), w.Committed.GetDeletedVersion(), repair.GetAfter().GetVersion())
+	change.Origin = w.Change.GetOrigin()
+	if value != nil {
+		after.Value, after.Version = value, last+1 // the version increases only once per transaction
+		after.Incarnation = w.Current.GetIncarnation()
+		if w.Current.GetVersion() == 0 && repair == nil {
+			change.Origin, after.Incarnation = s.begin(call.Visit, w.Committed)
+		}
+	} else if s.Definition.Mapping.Index == nil {
+		after.DeletedVersion = last
+	}
+	change.Events = events
+	switch before := cmp.Or(repair.GetBefore(), w.Committed); {
+	case w.Change != nil:
+		change.Before, change.Events = w.Change.Before, append(slices.Clip(w.Change.GetEvents()), events...)
+	case s.Definition.Before && before.GetVersion() > 0:
+		change.Before = append([]byte{}, before.GetValue()...)
+	}
+	if n := protocol.ExtrasSize(change); n > call.Limits.Extras {
+		return protocol.ErrTooLarge("previous value of the instance with its events", n, call.Limits.Extras)
+	}
+	out.Change, out.Defers = change, s.isConstrained()
+	return nil
+}
+
+// Context returns the context for the handlers that a visit runs on the instance with the given key. config is nil or
+// a *concern.ConfigSet.
+func (s *Concern) Context(v *rkcyv1.Visit, key string, config any) concern.Context {
+	set, _ := config.(*concern.ConfigSet)
+	effective := time.UnixMilli(protocol.EffectiveTimeMs(v)).UTC()
+	return concern.NewContext(txn.ID(v.GetTxn().GetId()), s.Definition.Name, key, effective).
+		WithConfig(set).WithCaller(protocol.CallerOf(v.GetTxn()))
+}

@@ -1,0 +1,49 @@
+package protocol
+
+import (
+	"strconv"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The commands of a derived Concern, such as a secondary index. Added steps insert and remove, and functions scan.
+const (
+	CommandInsert = "insert"
+	CommandRemove = "remove"
+	CommandScan   = "scan"
+)
+
+// IsDeferred reports whether s is an added step that runs only once the function has returned.
+func IsDeferred(s *rkcyv1.Step) bool {
+	return s.GetOwner() != "" && s.GetCommand() != CommandInsert && s.GetCommand() != CommandRemove
+}
+
+// FieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of
+// the enclosing lengths.
+const FieldOverhead = 16
+
+// ExtrasSize returns an upper bound for the size of the before-image and the events of a change.
+func ExtrasSize(c *rkcyv1.Change) int {
+	n := EventsSize(c.GetEvents())
+	if c.GetBefore() != nil {
+		n += len(c.GetBefore()) + FieldOverhead
+	}
+	return n
+}
+
+// EventsSize returns an upper bound for the size of events.
+func EventsSize(events []*rkcyv1.Event) (n int) {
+	for _, e := range events {
+		n += len(e.GetType()) + len(e.GetTopic()) + len(e.GetValue()) + FieldOverhead
+	}
+	return n
+}
+
+// ErrTooLarge returns the error for something that has n bytes, and thus exceeds its limit.
+func ErrTooLarge(what string, n, limit int) *txn.Error {
+	return txn.Errorf(errcode.ResourceExhausted, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
+		With(errdetail.LimitBytes, strconv.Itoa(limit))
+}
