@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -10,10 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/accesslog"
@@ -56,14 +54,13 @@ func (l *accessLog) shouldLog(failed bool) bool {
 	return l.mode.Every > 0 && (l.seen.Add(1)-1)%l.mode.Every == 0
 }
 
-// logEntry collects the fields of a request's log line while the request runs. Its setters do
+// logEntry collects the fields of an HTTP request's log line while the request runs. Its setters do
 // nothing on a nil entry; the entry is nil when logging is off.
 type logEntry struct {
 	mu        sync.Mutex
 	protocol  string // protocol of a request to the connectServer, which is logged like a gRPC call
 	txnID     string
 	principal string
-	bytes     int
 	end       codes.Code // final status of a stream or of a request to the connectServer, which the HTTP status does not show
 }
 
@@ -90,7 +87,6 @@ func (e *logEntry) set(change func()) {
 	}
 }
 
-func (e *logEntry) setBytes(n int)                { e.set(func() { e.bytes = n }) }
 func (e *logEntry) setProtocol(name string)       { e.set(func() { e.protocol = name }) }
 func (e *logEntry) setEnd(code codes.Code)        { e.set(func() { e.end = code }) }
 func (e *logEntry) setPrincipal(p auth.Principal) { e.set(func() { e.principal = p.ID() }) }
@@ -111,37 +107,22 @@ func traceIDIn(traceparent string) string {
 	return ""
 }
 
-// intercept logs a gRPC request.
-func (l *accessLog) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	start, ctx := time.Now(), l.begin(stream.Context())
-	setContext(stream, ctx)
-	err := next(srv, stream)
-	traceID := ""
-	if sc := trace.SpanContextFromContext(ctx); sc.HasTraceID() {
-		traceID = sc.TraceID().String()
-	}
-	l.call(ctx, "grpc", info.FullMethod, status.Convert(err), start, traceID)
-	return err
-}
-
-// call logs a method call that arrived over gRPC, in a WebSocket frame or in a batch.
-func (l *accessLog) call(ctx context.Context, protocol, method string, st *status.Status, start time.Time, traceID string) {
-	e := entryOf(ctx)
-	if e == nil || !l.shouldLog(st.Code() != codes.OK) {
+// call logs a finished call, unless it is logged as an HTTP request.
+func (l *accessLog) call(r *RequestCtx) {
+	conn := r.conn
+	if conn.protocol == "" || !l.enabled(conn.ctx) || !l.shouldLog(r.Status != nil) {
 		return
 	}
-	from := ""
-	if p, ok := peer.FromContext(ctx); ok {
-		from = p.Addr.String()
+	e, name := &logEntry{txnID: lastValue(r.ResponseHeader, TxnIDKey)}, "/"+strings.TrimPrefix(r.Method, "/")
+	if r.method != nil {
+		name = r.method.name
 	}
-	if p, ok := auth.PrincipalFrom(ctx); ok {
-		e.setPrincipal(p)
+	if who := cmp.Or(r.client, conn.client); who != nil {
+		e.setPrincipal(who.principal)
 	}
-	e.setTransaction(txnIDIn(st))
-	e.mu.Lock()
-	bytes := e.bytes
-	e.mu.Unlock()
-	l.write(ctx, e, bytes, start, from, traceID, slog.String("protocol", protocol), slog.String("method", method), slog.String("code", st.Code().String()))
+	e.setTransaction(txnIDIn(r.Status))
+	l.write(conn.ctx, e, len(r.Response), r.start, conn.from, traceIDIn(lastValue(r.ResponseHeader, txnctx.HeaderTraceparent)),
+		slog.String("protocol", conn.protocol), slog.String("method", name), slog.String("code", r.Status.Code().String()))
 }
 
 // http logs an HTTP request.

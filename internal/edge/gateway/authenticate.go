@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"math"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -12,11 +13,10 @@ import (
 	"github.com/coder/websocket"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,8 +33,11 @@ type Authenticator interface {
 	Now() time.Time
 }
 
-// apiKeyKey is the gRPC metadata key, and the HTTP header, that carries an API key.
-const apiKeyKey = "x-api-key"
+// These gRPC metadata keys, which are also HTTP headers, carry credentials.
+const (
+	authorizationKey = "authorization"
+	apiKeyKey        = "x-api-key"
+)
 
 // bearerProtocol prefixes a bearer token that is passed as a WebSocket subprotocol. Browsers cannot
 // set an Authorization header on a WebSocket handshake.
@@ -52,7 +55,6 @@ var (
 // identity authenticates and authorizes callers. Without an Authenticator, it allows every request.
 type identity struct {
 	Authenticator
-	methods     methodTable
 	errorMapper errorMapper
 	// recheck is the interval at which the credentials of a stream or WebSocket are verified again.
 	recheck time.Duration
@@ -60,8 +62,45 @@ type identity struct {
 
 type credentialsKey struct{}
 
-// identify returns a context with the caller's credentials, and the principal that they identify.
-func (i *identity) identify(ctx context.Context, presented auth.Credentials) (context.Context, error) {
+// client is the one who makes a call. It is immutable, so calls can share it.
+type client struct {
+	principal auth.Principal
+	// identified is false if the edge does not authenticate its callers.
+	identified bool
+	caller     txn.Caller
+	account    account
+	// name is the principal's ID or, if there is none, the IP address. The history records it.
+	name string
+	// presented has the credentials, unless they were checked for an enclosing request or connection.
+	presented *auth.Credentials
+	// credential is the call's own header that identified the client, if any.
+	credential Field
+}
+
+// clientOf returns the client of the request with the context ctx, which has come from the given address.
+func clientOf(ctx context.Context, from string) *client {
+	p, ok := auth.PrincipalFrom(ctx)
+	return newClient(p, ok, access.CallerFrom(ctx), from)
+}
+
+func newClient(p auth.Principal, identified bool, caller txn.Caller, from string) *client {
+	c := &client{principal: p, identified: identified, caller: caller, account: accountFor(p, from), name: p.ID()}
+	if c.name == "" {
+		c.name, _, _ = net.SplitHostPort(from) // empty if the address is unknown
+	}
+	return c
+}
+
+// attach returns a context with the client's credentials and principal, unless ctx already has them.
+func (c *client) attach(ctx context.Context) context.Context {
+	if c.presented == nil {
+		return ctx
+	}
+	return auth.WithPrincipal(context.WithValue(ctx, credentialsKey{}, *c.presented), c.principal)
+}
+
+// identify returns the client that has presented the given credentials from the given address.
+func (i *identity) identify(ctx context.Context, presented auth.Credentials, from string) (*client, error) {
 	p, err := i.Authenticate(ctx, presented)
 	if err != nil {
 		return nil, err
@@ -69,45 +108,80 @@ func (i *identity) identify(ctx context.Context, presented auth.Credentials) (co
 	if p.EndUser() && p.Name == "" { // such callers would share their idempotency keys and limits
 		return nil, txn.Errorf(errcode.Unauthenticated, "the credentials do not name a user")
 	}
-	entryOf(ctx).setPrincipal(p)
-	return auth.WithPrincipal(context.WithValue(ctx, credentialsKey{}, presented), p), nil
+	c := newClient(p, true, p.Caller(), from)
+	c.presented = &presented
+	return c, nil
 }
 
-// authenticate is the interceptor that identifies gRPC callers.
-func (i *identity) authenticate(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if i.Authenticator == nil {
-		return next(srv, stream)
+func isCredential(header string) bool { return header == authorizationKey || header == apiKeyKey }
+
+// credential returns how many of the call's own headers are credentials, and the last of them.
+func (r *RequestCtx) credential() (last Field, n int) {
+	for _, f := range r.Header {
+		if isCredential(f.Name) {
+			last, n = f, n+1
+		}
 	}
-	ctx, err := i.identify(stream.Context(), rpcCredentials(stream.Context()))
-	if err != nil {
-		return err
-	}
-	setContext(stream, ctx)
-	return next(srv, stream)
+	return last, n
 }
 
-// authorize is the interceptor that rejects an end user unless the method is open to end users, and a member of
-// staff whose role is too low for the method.
-func (i *identity) authorize(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if i.Authenticator == nil {
-		return next(srv, stream)
+// identifyCall returns the client of a call. Its own credentials take precedence over those of its connection.
+func (i *identity) identifyCall(ctx context.Context, r *RequestCtx) (*client, error) {
+	credential, n := r.credential()
+	if r.conn.client != nil && (n == 0 || i.Authenticator == nil) {
+		return r.conn.client, nil
 	}
-	p, ok := auth.PrincipalFrom(stream.Context())
-	switch m := i.methods[info.FullMethod]; {
-	case !ok:
-		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing").Err()
-	case !p.Expires.IsZero() && i.Now().After(p.Expires): // a batch or WebSocket has outlived its token
-		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired).Err()
-	case m == nil:
-		return i.methods.unknown(info.FullMethod).Err()
+	header := r.conn.header
+	if n > 0 {
+		header = toMetadata(r.Header)
+	}
+	c, err := i.identify(ctx, auth.Credentials{
+		Authorization: header[authorizationKey], APIKey: header[apiKeyKey], Certificate: r.conn.certificate,
+	}, r.conn.from)
+	if err == nil {
+		c.credential = credential
+	}
+	return c, err
+}
+
+// recognize is like identifyCall, but returns nil instead of waiting or failing. previous is the client of an earlier
+// call in the same frame, or nil.
+func (i *identity) recognize(r *RequestCtx, previous *client) *client {
+	switch credential, n := r.credential(); {
+	case r.conn.client != nil && (n == 0 || i.Authenticator == nil):
+		return r.conn.client
+	case previous != nil && n <= 1 && credential == previous.credential:
+		return previous
+	}
+	switch i.Authenticator.(type) {
+	case *auth.Authenticator, *devtoken.Issuer: // they wait only for an issuer's keys, and only until the context ends
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		c, _ := i.identifyCall(ctx, r)
+		return c
+	}
+	return nil
+}
+
+// authorize rejects an end user unless the method is open to end users, and a member of staff whose role is too low
+// for the method.
+func (i *identity) authorize(m *method, c *client) *status.Status {
+	if i.Authenticator == nil {
+		return nil
+	}
+	switch p := &c.principal; {
+	case !c.identified:
+		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing")
+	case !p.Expires.IsZero() && i.Now().After(p.Expires): // a WebSocket has outlived its token
+		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired)
 	case p.EndUser() && !m.endUsers:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
-			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users", m.name[1:], p.ID(), m.role).Err()
+			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users", m.name[1:], p.ID(), m.role)
 	case !p.EndUser() && p.Role < m.role:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
-			"%s requires the role %s; %s has the role %s", m.name[1:], m.role, p.ID(), p.Role).Err()
+			"%s requires the role %s; %s has the role %s", m.name[1:], m.role, p.ID(), p.Role)
 	}
-	return next(srv, stream)
+	return nil
 }
 
 // whileValid returns a context that is canceled when the caller's credentials expire, are revoked, or come to
@@ -192,19 +266,6 @@ func (s *authenticatedStream) RecvMsg(m any) error {
 	return credentialsError(s.ctx)
 }
 
-// rpcCredentials extracts the credentials of a gRPC request.
-func rpcCredentials(ctx context.Context) auth.Credentials {
-	c := auth.Credentials{
-		Authorization: metadata.ValueFromIncomingContext(ctx, "authorization"), APIKey: metadata.ValueFromIncomingContext(ctx, apiKeyKey),
-	}
-	if p, ok := peer.FromContext(ctx); ok {
-		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
-			c.Certificate = leaf(info.State.VerifiedChains)
-		}
-	}
-	return c
-}
-
 // httpCredentials extracts the credentials of an HTTP request, including a token in the
 // subprotocols of a WebSocket handshake.
 func httpCredentials(r *http.Request) auth.Credentials {
@@ -235,11 +296,12 @@ func (i *identity) authenticated(r *http.Request) (*http.Request, *status.Status
 	if i.Authenticator == nil {
 		return r, nil
 	}
-	ctx, err := i.identify(r.Context(), httpCredentials(r))
+	c, err := i.identify(r.Context(), httpCredentials(r), r.RemoteAddr)
 	if err != nil {
 		return nil, i.errorMapper.clientStatus(r.Context(), r.URL.Path, err)
 	}
-	return r.WithContext(ctx), nil
+	entryOf(r.Context()).setPrincipal(c.principal)
+	return r.WithContext(c.attach(r.Context())), nil
 }
 
 // authenticating rejects unauthenticated requests before their body is read.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -27,17 +28,28 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 		return "", true, full.Err()
 	}
 	defer c.limit.callers.leave(c.limit.pool, own)
-	o := origin{protocol: caller.Kind, codec: frame.Proto}
+	r := &RequestCtx{conn: enclosedConn(ctx), start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(), Key: e.GetIdempotencyKey()}
+	r.conn.protocol, r.conn.codec, r.conn.header = caller.Kind, frame.Proto, nil
 	if asJSON {
-		o.codec = frame.JSON
+		r.conn.codec = frame.JSON
 	}
-	response := c.dispatch(ctx, o, e)
-	txnIDs = response.GetHeaders()[strings.ToLower(returnedHeaders[TxnIDKey])]
-	if response.GetError() == nil {
-		return txnIDs, false, nil
+	for name, value := range e.GetHeaders() {
+		r.Header = append(r.Header, Field{name, value})
 	}
-	st := status.FromProto(response.GetError())
-	return txnIDs, repeatable(st), st.Err()
+	var st *status.Status
+	if r.Timeout, st = timeoutOf(e.GetTimeout(), 0); st == nil {
+		st = c.resolve(r)
+	}
+	if _, n := r.credential(); st == nil && n > 0 {
+		st = newStatus(codes.InvalidArgument, "", nil, "the request of a schedule or source cannot have credentials; remove the header")
+	}
+	if st != nil {
+		c.finish(r, st)
+	} else if c.enter(r) {
+		c.runHandler(r) // the values in ctx, such as a redrive, must reach the transaction
+	}
+	txnIDs = strings.Join(toMetadata(r.ResponseHeader)[TxnIDKey], ", ")
+	return txnIDs, r.Status != nil && repeatable(r.Status), r.Status.Err()
 }
 
 // repeatable reports whether a failed request may succeed if it is retried with the same

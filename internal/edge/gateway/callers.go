@@ -193,15 +193,15 @@ func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 	defer c.mu.Unlock()
 	now := c.now()
 	own := c.of(who, now)
+	if p.taken >= p.max { // first, because an overloaded edge must not spend time on a message
+		p.shed++
+		return own, p.full
+	}
 	limited, st := own, own.admissionError(p, now)
 	if st == nil && own.tenant != nil {
 		limited, st = own.tenant, own.tenant.admissionError(p, now)
 	}
-	switch {
-	case p.taken >= p.max:
-		p.shed++
-		return own, p.full
-	case st != nil:
+	if st != nil {
 		limited.rejected.add(1, now)
 		c.rejected[limited.limit.GetCaller()]++
 		return own, st
@@ -364,8 +364,14 @@ func (s *Gateway) LimitCallers(limits []*platformv1.CallerLimit) { s.calls.limit
 // cannot use up the limits of its tenant alone. For other callers, the account is the tenant, else the principal,
 // else the address. IPv6 addresses are grouped by /64, because a customer typically has a whole one.
 func accountOf(ctx context.Context, from string) account {
-	switch p, ok := auth.PrincipalFrom(ctx); {
-	case !ok || p.Name == "":
+	p, _ := auth.PrincipalFrom(ctx)
+	return accountFor(p, from)
+}
+
+// accountFor is like accountOf for a principal, which may be the zero value.
+func accountFor(p auth.Principal, from string) account {
+	switch {
+	case p.Name == "":
 	case p.EndUser():
 		return account{name: kindUser + ":" + p.Name, tenant: p.Tenant}
 	case p.Tenant != "":

@@ -16,10 +16,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
-// codec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
+// serverCodec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
 // Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
 // the error in request.decodeErr instead.
-type codec struct{ encoding.CodecV2 }
+type serverCodec struct{ encoding.CodecV2 }
 
 // request is the value that remoteStream passes to gRPC for decoding.
 type request struct {
@@ -27,12 +27,19 @@ type request struct {
 	decodeErr error
 }
 
-func newCodec() codec { return codec{grpccodec.New()} }
+// rawMessage is an encoded message, which the codec passes through.
+type rawMessage []byte
 
-func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+func newCodec() serverCodec { return serverCodec{grpccodec.New()} }
+
+func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	r, ours := v.(*request)
 	if !ours {
 		return c.CodecV2.Unmarshal(data, v)
+	}
+	if raw, ok := r.target.(*rawMessage); ok {
+		*raw = data.Materialize()
+		return nil
 	}
 	if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
 		r.decodeErr = explain(data, r.target, err).Err()
@@ -41,7 +48,10 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 }
 
 // Marshal implements encoding.CodecV2.
-func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+func (c serverCodec) Marshal(v any) (mem.BufferSlice, error) {
+	if raw, ok := v.(*rawMessage); ok {
+		return mem.BufferSlice{mem.SliceBuffer(*raw)}, nil
+	}
 	p, ok := v.(*Prepared)
 	if !ok {
 		return c.CodecV2.Marshal(v)
@@ -101,10 +111,13 @@ func encodeBody(codec frame.Codec, m proto.Message) ([]byte, error) {
 	return proto.Marshal(m)
 }
 
-// encodeAny encodes a stream message, which is a proto.Message or a *Prepared.
+// encodeAny encodes a proto.Message, a *Prepared, or a *rawMessage that is already in the codec.
 func encodeAny(codec frame.Codec, v any) ([]byte, error) {
-	if p, ok := v.(*Prepared); ok {
-		return p.encoded(codec)
+	switch v := v.(type) {
+	case *Prepared:
+		return v.encoded(codec)
+	case *rawMessage:
+		return *v, nil
 	}
 	m, ok := v.(proto.Message)
 	if !ok {

@@ -164,11 +164,9 @@ func (s *connectServer) handle(c *connectCall) {
 // asynchronously.
 func (s *connectServer) unary(ctx context.Context, in *connect.Request[connectRequest]) (*connect.Response[connectResponse], error) {
 	c := connectCallOf(ctx)
-	call := c.newStream(ctx, func(v any) error { return s.decode(c.method, in.Msg, v) })
-	err := awaitMethod(ctx, c.method, call)
-	c.setHeaders(call)
-	if err != nil {
-		st := StatusOf(err)
+	call := s.web.serveWeb(ctx, c.request, c.method, c.codec(), func(v any) error { return s.decode(c.method, in.Msg, v) })
+	setReturned(c.Header(), toMetadata(call.ResponseHeader))
+	if st := call.Status; st != nil {
 		if c.request.Method == http.MethodGet && reasonOf(st) == errreason.NotModified {
 			c.Header().Set("Cache-Control", cachePolicy)
 			return nil, connect.NewNotModifiedError(nil)
@@ -178,7 +176,7 @@ func (s *connectServer) unary(ctx context.Context, in *connect.Request[connectRe
 	if c.request.Method == http.MethodGet && c.Header().Get("Etag") != "" {
 		c.Header().Set("Cache-Control", cachePolicy)
 	}
-	return connect.NewResponse(&connectResponse{call.response}), nil
+	return connect.NewResponse(&connectResponse{(*rawMessage)(&call.Response)}), nil
 }
 
 // decode decodes a request for m into v.
@@ -215,11 +213,16 @@ func (c *connectCall) newStream(ctx context.Context, decode func(any) error) *lo
 	return newLocalStream(ctx, httpOrigin("connect", frame.Proto, c.request), metadataOf(c.request.Header, true), c.method, decode)
 }
 
-// setHeaders copies the headers that the method has set to the response.
-func (c *connectCall) setHeaders(call *localStream) {
-	for name, values := range call.responseHeaders() {
-		c.Header()[name] = values
+// codec returns the encoding of the call's messages. connect-go has already rejected any other than the two.
+func (c *connectCall) codec() frame.Codec {
+	name := c.request.Header.Get("Content-Type")
+	if c.request.Method == http.MethodGet {
+		name = c.request.URL.Query().Get("encoding")
 	}
+	if strings.Contains(strings.ToLower(name), "json") {
+		return frame.JSON
+	}
+	return frame.Proto
 }
 
 // failure records st as the outcome of the call, and returns it as an error for connect-go.

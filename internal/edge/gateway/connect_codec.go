@@ -19,7 +19,7 @@ type connectRequest struct {
 	body  []byte
 }
 
-// connectResponse is a response message: a proto.Message or a *Prepared.
+// connectResponse is a response message, in any form that encodeAny accepts.
 type connectResponse struct{ message any }
 
 // connectCodec gives connect-go the encodings that the other protocols use.

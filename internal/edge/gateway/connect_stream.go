@@ -40,7 +40,7 @@ func (s *connectServer) stream(ctx context.Context, conn connect.StreamingHandle
 	defer out.setWriteDeadline() // limits the writes that connect-go and net/http make after we return
 	err := c.method.inProcess(c.method.impl, out)
 	if !c.wroteHeader {
-		c.setHeaders(out.localStream)
+		out.setHeaders(c.Header())
 	}
 	if err != nil {
 		return c.failure(StatusOf(err))
@@ -127,7 +127,7 @@ func (s *connectStream) send(m any) error {
 		if err := s.readBody(); err != nil { // over HTTP/1.1, net/http discards the body once the response starts
 			return err
 		}
-		s.call.setHeaders(s.localStream)
+		s.setHeaders(s.call.Header())
 	}
 	s.setWriteDeadline()
 	err := s.conn.Send(m)

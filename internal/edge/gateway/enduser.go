@@ -26,33 +26,15 @@ func (c *calls) allowedTimeout(ctx context.Context, timeout time.Duration) time.
 	return timeout
 }
 
-// endUserDeadline is the interceptor that limits each call of an end user, other than a watch, to the default
-// timeout.
-func (c *calls) endUserDeadline(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	ctx := stream.Context()
-	if !access.CallerFrom(ctx).EndUser {
-		return next(srv, stream)
+// mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
+func (c *calls) mask(r *RequestCtx, response proto.Message) proto.Message {
+	if r.method.appliesRules {
+		return response
 	}
-	if at, ok := ctx.Deadline(); !ok || time.Until(at) > c.cfg.DefaultTimeout {
-		ctx, cancel := context.WithTimeout(ctx, c.cfg.DefaultTimeout)
-		defer cancel()
-		setContext(stream, ctx)
-	}
-	return next(srv, stream)
+	return c.cfg.Rules.Filter(r.client.caller, response)
 }
 
-// filterResponse is the interceptor that applies the visibility rules to the response of a unary method. It
-// runs outside the application's interceptors, which can replace the response, and inside requestOptions,
-// because an ETag contains a hash of the response.
-func (c *calls) filterResponse(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	out, err := next(ctx, in)
-	if response, ok := out.(proto.Message); ok && err == nil {
-		out = c.cfg.Rules.Filter(access.CallerFrom(ctx), response)
-	}
-	return out, err
-}
-
-// filterStream is like filterResponse for the messages of a stream.
+// filterStream is like mask for the messages of a stream.
 func (c *calls) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if access.CallerFrom(stream.Context()).EndUser {
 		stream = &filteredStream{stream, c.cfg.Rules}

@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -60,62 +59,48 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 
 // dispatch runs the request in an envelope and always returns a response. The caller must hold a
 // request permit.
-func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (response *edgev1.Response) {
-	ctx = c.access.begin(ctx)
-	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
-	defer func() {
-		if p := recover(); p != nil { // a panic here comes from encoding, because an interceptor recovers the method's own panics
-			response = failed(e.GetRequestId(), c.errorMapper.panicked(ctx, name, p))
-		}
-		traceID := ""
-		if call != nil {
-			response.Headers = call.envelopeHeaders()
-			traceID = traceIDIn(response.GetHeaders()[txnctx.HeaderTraceparent])
-		}
-		entryOf(ctx).setBytes(proto.Size(response))
-		c.access.call(ctx, o.protocol, name, status.FromProto(response.GetError()), start, traceID)
-	}()
+func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) *edgev1.Response {
 	if o.peer != nil {
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: o.peer})
 	}
-	m, md, timeout, st := c.checkEnvelope(o, e)
-	if st != nil {
-		return failed(e.GetRequestId(), st)
+	r := &RequestCtx{conn: enclosedConn(ctx), start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(), Key: e.GetIdempotencyKey()}
+	r.conn.protocol, r.conn.codec, r.conn.header = o.protocol, o.codec, o.header
+	for name, value := range e.GetHeaders() {
+		r.Header = append(r.Header, Field{name, value})
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	call = newLocalStream(ctx, o, md, m, func(v any) error { return decodeBody(o.codec, m, e.GetBody(), v) })
-	if err := m.inProcess(m.impl, call); err != nil {
-		return failed(e.GetRequestId(), status.Convert(err))
-	}
-	if pending := call.pending(); pending != nil {
-		return &edgev1.Response{RequestId: e.GetRequestId(), Outcome: &edgev1.Response_Pending{Pending: pending}}
-	}
-	body, err := encodeBody(o.codec, call.response)
-	if err != nil {
-		c.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", name, "error", err)
-		return failed(e.GetRequestId(), newStatus(codes.Internal, "", nil, "internal error"))
-	}
-	return &edgev1.Response{RequestId: e.GetRequestId(), Outcome: &edgev1.Response_Body{Body: body}}
-}
-
-func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.MD, time.Duration, *status.Status) {
-	m, st := c.methods.find(e.GetMethod())
-	if st == nil {
-		st = checkRequestID(e.GetRequestId())
-	}
+	st := checkRequestID(e.GetRequestId())
 	if st == nil && e.GetAccepted() { // conn.withAcceptedFrame has already cleared the flag if it is valid for this request
 		st = newStatus(codes.InvalidArgument, "", nil, "the field \"accepted\" is valid only for a WebSocket request outside a batch")
 	}
-	if st != nil {
-		return nil, nil, 0, st
+	if st == nil {
+		_, st = headersOf(o, e)
 	}
-	md, st := headersOf(o, e)
-	if st != nil {
-		return nil, nil, 0, st
+	if st == nil {
+		r.Timeout, st = timeoutOf(e.GetTimeout(), 0)
 	}
-	timeout, st := timeoutOf(e.GetTimeout(), c.cfg.DefaultTimeout)
-	return m, md, timeout, st
+	if st == nil {
+		st = c.resolve(r)
+	}
+	if st != nil {
+		c.finish(r, st)
+	} else if c.enter(r) {
+		c.runHandler(r)
+	}
+	response := &edgev1.Response{RequestId: e.GetRequestId(), Outcome: &edgev1.Response_Body{Body: r.Response}}
+	if pending := r.Pending(); pending != nil {
+		response.Outcome = &edgev1.Response_Pending{Pending: pending}
+	} else if r.Status != nil {
+		response = failed(e.GetRequestId(), r.Status)
+	}
+	returned := http.Header{}
+	setReturned(returned, toMetadata(r.ResponseHeader))
+	for name, values := range returned {
+		if response.Headers == nil {
+			response.Headers = map[string]string{}
+		}
+		response.Headers[strings.ToLower(name)] = strings.Join(values, ", ")
+	}
+	return response
 }
 
 // decodeBody decodes the request body of an envelope into v.

@@ -48,14 +48,17 @@ type Gateway struct {
 // New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
 func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	c := &calls{
-		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules}, limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight), telemetry: newTelemetry(cfg),
+		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules}, limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
 	}
-	c.identity = &identity{Authenticator: cfg.Authenticator, methods: c.methods, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
+	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
 	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
 	if c.proxies, err = parseProxies(cfg.TrustedProxies); err != nil {
 		return nil, err
 	}
 	if c.access, err = newAccessLog(cfg.AccessLog, cfg.Logger); err != nil {
+		return nil, err
+	}
+	if c.observer, err = newObserver(cfg); err != nil {
 		return nil, err
 	}
 	c.cutOff = make(chan struct{})
@@ -102,12 +105,18 @@ func (s *Gateway) register(list []Service) error {
 	healthv1.RegisterHealthServer(builtin, s.health)
 	edgev1.RegisterClockServiceServer(builtin, Clock{Now: s.calls.cfg.Clock})
 	for _, m := range services.methods {
-		s.calls.intercept(m)
+		s.calls.prepare(m)
 	}
 	for _, m := range builtin.methods { // they need no credentials or permit
 		m.overGRPC = m.stream
 		if m.unary != nil {
-			m.overGRPC = s.calls.unary(m)
+			m.overGRPC = func(srv any, stream grpc.ServerStream) error {
+				out, err := m.unary(srv, stream.Context(), stream.RecvMsg, nil)
+				if err != nil {
+					return err
+				}
+				return stream.SendMsg(out)
+			}
 		}
 	}
 	for _, r := range []*registrar{services, builtin} {

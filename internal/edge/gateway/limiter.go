@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"sync"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -53,25 +52,6 @@ func (l *limiter) end() {
 		close(l.idle)
 		l.idle = nil
 	}
-}
-
-// intercept counts the method as running until it returns.
-func (l *limiter) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	l.begin()
-	defer l.end()
-	return next(srv, stream)
-}
-
-// interceptClient is the interceptor that applies the request limits to a gRPC client. It takes an in-flight
-// permit for the request, or rejects the request if a limit is reached, and counts the method as running until
-// it returns.
-func (l *limiter) interceptClient(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	own, st := l.callers.enter(l.pool, accountOf(stream.Context(), connectionOf(stream.Context())))
-	if st != nil {
-		return st.Err()
-	}
-	defer l.callers.leave(l.pool, own)
-	return l.intercept(srv, stream, info, next)
 }
 
 // count returns the number of requests in flight, including those still being read or written.

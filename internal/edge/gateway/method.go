@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"go.opentelemetry.io/otel/metric"
+	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -44,10 +46,14 @@ type method struct {
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
 
-	// overGRPC calls the method through the interceptors for gRPC; see calls.intercept.
+	bare bool // neither the request's options nor the application's interceptors apply
+
+	spanOptions []trace.SpanStartOption
+	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
+
+	// overGRPC serves a gRPC call of the method.
 	overGRPC grpc.StreamHandler
-	// inProcess calls the method through the interceptors for requests that do not arrive as gRPC calls: HTTP
-	// requests, and envelopes (single requests within a batch or on a WebSocket).
+	// inProcess serves a call of a streaming method within an HTTP request or on a WebSocket.
 	inProcess grpc.StreamHandler
 }
 
@@ -131,6 +137,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
+	m.bare = m.name == edgev1.BatchService_Batch_FullMethodName // its items are intercepted
 	m.manyWrites = !m.readOnly && !m.appliesRules && !isGenerated(d)
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	for _, r := range m.rules {

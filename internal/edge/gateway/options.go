@@ -3,14 +3,12 @@ package gateway
 import (
 	"context"
 	"crypto/sha256"
-	"net"
 	"strings"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -51,9 +49,7 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	id := result.ID.String()
-	entryOf(ctx).setTransaction(id)
-	md := metadata.Pairs(TxnIDKey, id)
+	md := metadata.Pairs(TxnIDKey, result.ID.String())
 	if result.Repeated {
 		md.Set(ReplayedKey, "true")
 	}
@@ -127,9 +123,9 @@ type requestOptions struct {
 
 type requestOptionsKey struct{}
 
-// requestOptions is the interceptor that parses the request's options from its metadata and sets
-// the matching response headers.
-func (c *calls) requestOptions(ctx context.Context, m *method, in any, next grpc.UnaryHandler) (any, error) {
+// withOptions calls next with the options in the request's headers, and sets the matching response headers.
+func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
+	m := r.method
 	ctx, err := withIdempotency(ctx, m, in)
 	if err != nil {
 		return nil, err
@@ -149,7 +145,7 @@ func (c *calls) requestOptions(ctx context.Context, m *method, in any, next grpc
 		defer release()
 		ctx = o.method
 	}
-	ctx = txnctx.WithRequest(ctx, m.name[strings.LastIndexByte(m.name, '/')+1:], callerOf(ctx))
+	ctx = txnctx.WithRequest(ctx, m.name[strings.LastIndexByte(m.name, '/')+1:], r.client.name)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnclient.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
@@ -164,22 +160,6 @@ func (c *calls) requestOptions(ctx context.Context, m *method, in any, next grpc
 		err = o.tag(ctx, response)
 	}
 	return out, err
-}
-
-// callerOf returns the caller's principal ID or, if there is none, its IP address.
-func callerOf(ctx context.Context) string {
-	if p, ok := auth.PrincipalFrom(ctx); ok && p.ID() != "" {
-		return p.ID()
-	}
-	from, ok := peer.FromContext(ctx)
-	if !ok || from.Addr == nil {
-		return ""
-	}
-	host, _, err := net.SplitHostPort(from.Addr.String())
-	if err != nil {
-		return ""
-	}
-	return host
 }
 
 func readRequestOptions(ctx context.Context) (o *requestOptions, err error) {

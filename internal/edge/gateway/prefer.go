@@ -6,13 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/metadata"
-
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // Preferences (RFC 7240) use these names as gRPC metadata keys, envelope headers and HTTP headers.
@@ -97,22 +94,10 @@ func (o *requestOptions) reportApplied(ctx context.Context) bool {
 		setHeader(ctx, preferenceAppliedKey, strings.Join(names, ", "))
 	}
 	if left {
-		entryOf(ctx).setTransaction(o.asyncID.String())
 		setHeader(ctx, TxnIDKey, o.asyncID.String())
 		setHeader(ctx, LocationKey, transactionPath+o.asyncID.String())
 	}
 	return left
-}
-
-// pendingIn returns a Pending message if the response metadata describes an asynchronous
-// transaction, and nil otherwise. gRPC clients get no Pending message: they receive the metadata
-// and an empty response.
-func pendingIn(md metadata.MD) *edgev1.Pending {
-	applied, location, id := md.Get(preferenceAppliedKey), md.Get(LocationKey), md.Get(TxnIDKey)
-	if len(applied) == 0 || len(location) == 0 || len(id) == 0 || !strings.HasPrefix(applied[0], respondAsync) {
-		return nil
-	}
-	return &edgev1.Pending{TxnId: id[len(id)-1], Location: location[0]} // only the request's last transaction can be pending
 }
 
 const respondAsync = "respond-async"

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 )
 
@@ -78,18 +76,16 @@ func (p proxies) address(r *http.Request) {
 	r.Header.Del(forwardedFor)
 }
 
-// intercept replaces the peer address of a gRPC call with the client's address.
-func (p proxies) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	ctx := stream.Context()
-	hops := metadata.ValueFromIncomingContext(ctx, forwardedFor)
-	from, ok := peer.FromContext(ctx)
-	if !ok || len(hops) == 0 {
-		return next(srv, stream)
+// peer returns the client of a gRPC call, given its peer and its X-Forwarded-For values.
+func (p proxies) peer(from *peer.Peer, hops []string) *peer.Peer {
+	if len(hops) == 0 {
+		return from
 	}
-	if addr, err := netip.ParseAddrPort(p.client(from.Addr.String(), hops)); err == nil {
-		client := *from
-		client.Addr = net.TCPAddrFromAddrPort(addr)
-		setContext(stream, peer.NewContext(ctx, &client))
+	addr, err := netip.ParseAddrPort(p.client(from.Addr.String(), hops))
+	if err != nil {
+		return from
 	}
-	return next(srv, stream)
+	client := *from
+	client.Addr = net.TCPAddrFromAddrPort(addr)
+	return &client
 }

@@ -161,50 +161,27 @@ func (g *httpHandler) route(m *method, rule *httprule.Rule) runtime.HandlerFunc 
 	}
 }
 
-// awaitMethod calls a unary method. If the method has not returned when ctx ends, awaitMethod gives up after
-// the grace period.
-func awaitMethod(ctx context.Context, m *method, call *localStream) error {
-	done := make(chan error, 1)
-	go func() { done <- m.inProcess(m.impl, call) }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-	}
-	select {
-	case err := <-done:
-		return err
-	case <-time.After(grace):
-		return StatusOf(ctx.Err()).Err()
-	}
-}
-
 // serveMethod calls a unary method and writes its response.
 func (g *httpHandler) serveMethod(w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, timeout time.Duration, decode func(any) error) {
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	o := httpOrigin("http", frame.JSON, r)
-	call := newLocalStream(ctx, o, metadataOf(r.Header, true), m, decode)
-	err := awaitMethod(ctx, m, call)
-	for name, values := range call.responseHeaders() {
-		w.Header()[name] = values
-	}
+	call := g.serveWeb(ctx, r, m, frame.JSON, decode)
+	setReturned(w.Header(), toMetadata(call.ResponseHeader))
 	safe := r.Method == http.MethodGet || r.Method == http.MethodHead
-	switch st := status.Convert(err); {
-	case err != nil && safe && reasonOf(st) == errreason.NotModified:
+	switch st := call.Status; {
+	case st != nil && safe && reasonOf(st) == errreason.NotModified:
 		w.Header().Set("Cache-Control", cachePolicy)
 		w.WriteHeader(http.StatusNotModified)
 		return
-	case err != nil:
+	case st != nil:
 		fail(w, st)
 		return
 	}
-	code, response := http.StatusOK, call.response
-	if pending := call.pending(); pending != nil {
-		code, response = http.StatusAccepted, pending
-	}
-	body, err := marshalJSON(response)
-	if err == nil && code == http.StatusOK {
+	code, body, err := http.StatusOK, call.Response, error(nil)
+	if pending := call.Pending(); pending != nil {
+		code = http.StatusAccepted
+		body, err = marshalJSON(pending)
+	} else {
 		body, err = rule.AnswerBody(body)
 	}
 	if err != nil {

@@ -3,7 +3,7 @@ package gateway
 import (
 	"context"
 	"io"
-	"strings"
+	"net/http"
 	"sync"
 	"time"
 
@@ -12,9 +12,6 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
-
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // setContext replaces the context of a call. Only the edge's own interceptors may use it, because
@@ -66,14 +63,13 @@ func (s *remoteStream) receive(r *request) error {
 	return err
 }
 
-// localStream is an in-process call for an HTTP request or an envelope. It is not safe for
-// concurrent use.
+// localStream is a call of a streaming method within an HTTP request or on a WebSocket, except for its SendMsg
+// method. It is not safe for concurrent use.
 type localStream struct {
 	*headerStream
-	ctx      context.Context //nolint:containedctx // the stream's Context method returns this field
-	decode   func(any) error // decodes the request
-	read     bool
-	response proto.Message
+	ctx    context.Context //nolint:containedctx // the stream's Context method returns this field
+	decode func(any) error // decodes the request
+	read   bool
 }
 
 // newLocalStream returns an in-process call of m with the incoming metadata md.
@@ -103,16 +99,6 @@ func (s *localStream) RecvMsg(v any) error {
 	return s.decode(v)
 }
 
-// SendMsg implements grpc.ServerStream.
-func (s *localStream) SendMsg(v any) error {
-	m, ok := v.(proto.Message)
-	if !ok {
-		return errNoMessage
-	}
-	s.response = m
-	return nil
-}
-
 // headerStream collects the response headers that a method sets.
 type headerStream struct {
 	method string
@@ -140,38 +126,21 @@ func (h *headerStream) SendHeader(md metadata.MD) error { return h.SetHeader(md)
 // SetTrailer implements grpc.ServerTransportStream.
 func (h *headerStream) SetTrailer(metadata.MD) error { return nil }
 
-// pending returns the Pending message if the call's transaction continues asynchronously, or nil.
-func (h *headerStream) pending() *edgev1.Pending {
+// setHeaders adds the headers that the method has set to an HTTP response.
+func (h *headerStream) setHeaders(to http.Header) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return pendingIn(h.header)
+	setReturned(to, h.header)
 }
 
-// responseHeaders returns the response headers that are passed to clients, keyed by HTTP header name.
-func (h *headerStream) responseHeaders() map[string][]string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	out := map[string][]string{}
-	for key, name := range returnedHeaders {
-		if v := h.header.Get(key); len(v) > 0 {
+// setReturned copies the response headers that are passed to HTTP clients.
+func setReturned(to http.Header, from metadata.MD) {
+	for key, values := range from {
+		if name := returnedHeaders[key]; name != "" && len(values) > 0 {
 			if key != TxnIDKey { // a request may run several transactions
-				v = v[:1]
+				values = values[:1]
 			}
-			out[name] = v
+			to[name] = values
 		}
 	}
-	return out
-}
-
-// envelopeHeaders returns the response headers for an envelope, with lowercase names and
-// comma-separated values.
-func (h *headerStream) envelopeHeaders() map[string]string {
-	var out map[string]string
-	for name, values := range h.responseHeaders() {
-		if out == nil {
-			out = map[string]string{}
-		}
-		out[strings.ToLower(name)] = strings.Join(values, ", ")
-	}
-	return out
 }

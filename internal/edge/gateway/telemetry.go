@@ -5,56 +5,100 @@ import (
 	"net/http"
 	"time"
 
-	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
-	metricnoop "go.opentelemetry.io/otel/metric/noop"
+	"go.opentelemetry.io/otel/attribute"
+	otelcodes "go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 	tracenoop "go.opentelemetry.io/otel/trace/noop"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/stats"
+	rpccode "google.golang.org/genproto/googleapis/rpc/code"
+	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
-// telemetry traces and measures requests with otelgrpc. It calls the stats handler directly,
-// because gRPC would do so only for requests that arrive over gRPC.
-type telemetry struct {
-	handler stats.Handler
-	// off is set if there is neither a tracer nor a meter. Only a request with a trace then needs the handler.
-	off bool
+// observer traces and measures calls, following OpenTelemetry's conventions for RPC servers.
+type observer struct {
+	tracer trace.Tracer
+	// traces is false if the tracer only passes on the traces of clients.
+	traces   bool
+	duration metric.Float64Histogram // nil without a meter
 }
 
-func newTelemetry(cfg Config) telemetry {
-	tracer, meter := cfg.TracerProvider, cfg.MeterProvider
-	if tracer == nil {
-		tracer = tracenoop.NewTracerProvider() // still propagates the client's trace
+func newObserver(cfg Config) (o observer, err error) {
+	provider := cfg.TracerProvider
+	if o.traces = provider != nil; !o.traces {
+		provider = tracenoop.NewTracerProvider()
 	}
-	if meter == nil {
-		meter = metricnoop.NewMeterProvider()
+	o.tracer = provider.Tracer(telemetry.Scope)
+	if cfg.MeterProvider != nil {
+		instruments := telemetry.New(cfg.MeterProvider)
+		o.duration = instruments.Histogram("rpc.server.call.duration")
+		err = instruments.Err()
 	}
-	return telemetry{otelgrpc.NewServerHandler(
-		otelgrpc.WithTracerProvider(tracer), otelgrpc.WithMeterProvider(meter), otelgrpc.WithPropagators(propagation.TraceContext{})),
-		cfg.TracerProvider == nil && cfg.MeterProvider == nil}
+	return o, err
 }
 
-// intercept continues the request's trace or starts a new one, and returns its traceparent to the
-// client.
-func (t telemetry) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
-	if t.off && len(metadata.ValueFromIncomingContext(stream.Context(), txnctx.HeaderTraceparent)) == 0 {
-		return next(srv, stream)
+// prepare computes the attributes of a method's spans and measurements, so that a call need not.
+func (o observer) prepare(m *method) {
+	m.spanOptions = []trace.SpanStartOption{
+		trace.WithSpanKind(trace.SpanKindServer),
+		trace.WithAttributes(attribute.String("rpc.method", m.name[1:]), attribute.String("rpc.system.name", "grpc")),
 	}
-	ctx := t.handler.TagRPC(stream.Context(), &stats.RPCTagInfo{FullMethodName: info.FullMethod})
-	begin := time.Now()
-	t.handler.HandleRPC(ctx, &stats.Begin{BeginTime: begin, IsClientStream: info.IsClientStream, IsServerStream: info.IsServerStream})
-	defer func() { t.handler.HandleRPC(ctx, &stats.End{BeginTime: begin, EndTime: time.Now(), Error: err}) }()
-	if trace.SpanContextFromContext(ctx).IsValid() {
-		carrier := propagation.MapCarrier{}
-		propagation.TraceContext{}.Inject(ctx, carrier)
-		setHeader(ctx, txnctx.HeaderTraceparent, carrier[txnctx.HeaderTraceparent])
+	if o.duration == nil || m.lasting {
+		return
 	}
-	setContext(stream, ctx)
-	return next(srv, stream)
+	for code := range codes.Unauthenticated + 1 {
+		labels := attribute.NewSet(attribute.String(telemetry.LabelMethod, m.name[1:]), attribute.String(telemetry.LabelStatus, codeName(code)))
+		m.labels = append(m.labels, []metric.RecordOption{metric.WithAttributeSet(labels)})
+	}
+}
+
+func codeName(c codes.Code) string { return rpccode.Code(c).String() } //nolint:gosec // codes are small
+
+// begin continues the call's trace or starts a new one, and returns its traceparent to the client.
+func (o observer) begin(r *RequestCtx) {
+	parent := r.values(txnctx.HeaderTraceparent)
+	if !o.traces && len(parent) == 0 {
+		return
+	}
+	ctx := r.conn.ctx
+	if len(parent) > 0 {
+		carrier := propagation.MapCarrier{txnctx.HeaderTraceparent: parent[0]}
+		if state := r.values(txnctx.HeaderTracestate); len(state) > 0 {
+			carrier[txnctx.HeaderTracestate] = state[0]
+		}
+		ctx = propagation.TraceContext{}.Extract(ctx, carrier)
+	}
+	_, r.span = o.tracer.Start(ctx, r.method.name[1:], r.method.spanOptions...) //nolint:spancheck // observer.end ends it
+	if sc := r.span.SpanContext(); sc.IsValid() {
+		r.setHeader(txnctx.HeaderTraceparent, "00-"+sc.TraceID().String()+"-"+sc.SpanID().String()+"-"+sc.TraceFlags().String())
+	}
+}
+
+// end ends the span of a finished call, and records its duration.
+func (o observer) end(r *RequestCtx) {
+	ctx, code := context.Background(), r.Status.Code()
+	if code > codes.Unauthenticated { // a method can return any number
+		code = codes.Unknown
+	}
+	if r.span != nil && r.span.IsRecording() {
+		ctx = trace.ContextWithSpan(ctx, r.span) // for an exemplar
+		if isServerFault(code) {
+			r.span.SetStatus(otelcodes.Error, r.Status.Message())
+		}
+		r.span.SetAttributes(attribute.String("rpc.response.status_code", codeName(code)))
+		r.span.End()
+	}
+	if r.method != nil && r.method.labels != nil {
+		o.duration.Record(ctx, time.Since(r.start).Seconds(), r.method.labels[code]...)
+	}
+}
+
+func isServerFault(c codes.Code) bool {
+	return c == codes.Unknown || c == codes.DeadlineExceeded || c == codes.Unimplemented || c == codes.Internal ||
+		c == codes.Unavailable || c == codes.DataLoss
 }
 
 // traceparentOf returns the traceparent of a request, if it is valid.

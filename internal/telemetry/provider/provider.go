@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,7 +30,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -134,7 +132,7 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "metrics address: %w; choose another one, or port 0 for a free one", err)
 	}
-	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter), sdkmetric.WithResource(about), sdkmetric.WithView(requestDuration()))
+	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter), sdkmetric.WithResource(about))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{
 		EnableOpenMetrics:   true, // required for exemplars
@@ -163,17 +161,6 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 		return err
 	}, provider.Shutdown)
 	return nil
-}
-
-// requestDuration gives otelgrpc's duration metric the description, buckets and attributes of our
-// metric catalog.
-func requestDuration() sdkmetric.View {
-	i := slices.IndexFunc(telemetry.Catalogue(), func(m telemetry.Metric) bool { return m.Name == "rpc.server.call.duration" })
-	return sdkmetric.NewView(sdkmetric.Instrument{Name: "rpc.server.call.duration"}, sdkmetric.Stream{
-		Description:     telemetry.Catalogue()[i].Help,
-		Aggregation:     sdkmetric.AggregationExplicitBucketHistogram{Boundaries: telemetry.Buckets()},
-		AttributeFilter: attribute.NewAllowKeysFilter("rpc.method", "rpc.response.status_code"),
-	})
 }
 
 // forThisMachine protects a loopback listener from DNS rebinding, as the edge and the portal do, by

@@ -1,0 +1,268 @@
+package gateway
+
+import (
+	"context"
+	"net/http"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// maxTimeout is the maximum timeout that a client may request.
+const maxTimeout = 24 * time.Hour
+
+// calls runs the services' methods for all protocols. Each call is a RequestCtx, which passes through begin,
+// authenticate, admit, its method, and finish. See docs/design/edge-path.md.
+type calls struct {
+	cfg         Config
+	methods     methodTable
+	errorMapper errorMapper
+	identity    *identity
+	limit       *limiter
+	watches     *watches
+	proxies     proxies
+	observer    observer
+	access      *accessLog
+	// cutOff is closed when the server cancels the requests that are still running.
+	cutOff chan struct{}
+}
+
+// dispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.
+func (c *calls) dispatchFrame(d *DispatchCtx) {
+	now := time.Now()
+	var previous *client
+	for _, r := range d.Requests {
+		r.conn, r.start = d.Conn, now
+		if st := c.resolve(r); st != nil {
+			c.finish(r, st)
+			continue
+		}
+		c.observer.begin(r)
+		if r.client = c.identity.recognize(r, previous); r.client != nil {
+			previous = r.client
+			c.launch(r)
+			continue
+		}
+		go func() {
+			if st := c.authenticate(r); st != nil {
+				c.finish(r, st)
+				return
+			}
+			c.launch(r)
+		}()
+	}
+}
+
+// launch admits an authenticated call of a frame and starts its method.
+func (c *calls) launch(r *RequestCtx) {
+	if st := c.admit(r); st != nil {
+		c.finish(r, st)
+		return
+	}
+	go c.runHandler(r)
+}
+
+// resolve validates the request of a call in a frame, finds its method and sets its deadline.
+func (c *calls) resolve(r *RequestCtx) (st *status.Status) {
+	if r.method = c.methods[r.Method]; r.method == nil || r.method.unary == nil || r.method.bare {
+		if r.method, st = c.methods.find(r.Method); st != nil {
+			return st
+		}
+	}
+	timeout := r.Timeout
+	switch {
+	case len(r.Body) > c.cfg.MaxRequestBytes:
+		return tooLarge(int64(c.cfg.MaxRequestBytes))
+	case timeout < 0:
+		return newStatus(codes.InvalidArgument, "", nil, "timeout is not valid; it must be greater than 0")
+	case timeout > maxTimeout:
+		return newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", timeout, maxTimeout)
+	case timeout == 0:
+		timeout = c.cfg.DefaultTimeout
+	case !r.conn.web:
+		timeout = beforeClient(timeout)
+	}
+	r.deadline = r.start.Add(timeout)
+	return checkHeader(r)
+}
+
+// checkHeader validates r.Header, and converts its names to lower case.
+func checkHeader(r *RequestCtx) *status.Status {
+	if slices.ContainsFunc(r.Header, func(f Field) bool { return f.Name != strings.ToLower(f.Name) }) {
+		r.Header = slices.Clone(r.Header)
+		for i := range r.Header {
+			r.Header[i].Name = strings.ToLower(r.Header[i].Name)
+		}
+	}
+	size := 0
+	for _, f := range r.Header {
+		switch size += len(f.Name) + len(f.Value); {
+		case size > maxHeaderBytes:
+			return newStatus(codes.InvalidArgument, "", nil, "the headers have more than %d bytes, the limit of a request", maxHeaderBytes)
+		case f.Name == IdempotencyKey:
+			return newStatus(codes.InvalidArgument, "", nil, "the header %q is not allowed in an envelope; use the field idempotency_key", f.Name)
+		case r.conn.web && !isCredential(f.Name) && forwardedHeaders[http.CanonicalHeaderKey(f.Name)] == "":
+			return newStatus(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", f.Name)
+		case !printable(f.Value) && !strings.HasSuffix(f.Name, "-bin"):
+			return notPrintable(f.Name)
+		}
+	}
+	return nil
+}
+
+// enter is the counterpart of dispatchFrame for a call that has a goroutine of its own. It reports whether the method
+// may run. If not, the call has finished.
+func (c *calls) enter(r *RequestCtx) bool {
+	r.start = time.Now()
+	if !r.method.lasting {
+		c.observer.begin(r)
+	}
+	st := c.authenticate(r)
+	if st == nil {
+		st = c.admit(r)
+	}
+	if st != nil {
+		c.finish(r, st)
+	}
+	return st == nil
+}
+
+// authenticate sets r.client. It may block.
+func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
+	defer c.guard(r, &st)
+	var err error
+	if r.client, err = c.identity.identifyCall(r.conn.ctx, r); err != nil {
+		return c.errorMapper.clientStatus(r.conn.ctx, r.method.name, err)
+	}
+	return nil
+}
+
+// admit checks the role and the limits of an authenticated call, and takes its permit. A watch has limits of its own.
+func (c *calls) admit(r *RequestCtx) *status.Status {
+	if st := c.identity.authorize(r.method, r.client); st != nil {
+		return st
+	}
+	if r.method.internal {
+		return r.method.internalError()
+	}
+	if r.method.lasting {
+		return nil
+	}
+	if !r.conn.enclosed {
+		own, st := c.limit.callers.enter(c.limit.pool, r.client.account)
+		if st != nil {
+			return st
+		}
+		r.permit = own
+	}
+	c.limit.begin()
+	r.running = true
+	// An end user gets at most the default timeout, because a request holds a permit, and its transaction may hold locks.
+	if latest := r.start.Add(c.cfg.DefaultTimeout); r.client.caller.EndUser && (r.deadline.IsZero() || r.deadline.After(latest)) {
+		r.deadline = latest
+	}
+	return nil
+}
+
+// finish ends a call with st, which is nil or safe to send to the client. It is called exactly once for each call.
+func (c *calls) finish(r *RequestCtx, st *status.Status) {
+	r.mu.Lock()
+	r.ended = true
+	r.mu.Unlock()
+	if r.Status = st; st != nil {
+		r.Response = nil
+	}
+	if r.permit != nil {
+		c.limit.callers.leave(c.limit.pool, r.permit)
+	}
+	c.observer.end(r)
+	c.access.call(r)
+	if r.running {
+		c.limit.end()
+	}
+	if r.finished != nil {
+		close(r.finished)
+	} else if r.conn.done != nil {
+		r.conn.done(r)
+	}
+}
+
+// guard, when deferred, turns a panic into a status.
+func (c *calls) guard(r *RequestCtx, st **status.Status) {
+	if p := recover(); p != nil {
+		*st = c.errorMapper.panicked(r.conn.ctx, r.method.name, p)
+	}
+}
+
+func (f errorMapper) panicked(ctx context.Context, what string, p any) *status.Status {
+	id := txn.NewID().String()
+	f.logger.ErrorContext(ctx, "panic", "method", what, errdetail.ErrorID, id, "panic", p, "stack", string(debug.Stack()))
+	return newStatus(codes.Internal, "", map[string]string{errdetail.ErrorID: id}, "internal error")
+}
+
+// beforeClient shortens a client's timeout slightly, so that the method times out first and the client still
+// receives the error with the transaction ID.
+func beforeClient(timeout time.Duration) time.Duration {
+	return timeout - min(timeout/20, 50*time.Millisecond)
+}
+
+// serveUnary serves a unary gRPC call. It reads the request only once the call is admitted.
+func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
+	timeout := c.cfg.DefaultTimeout
+	if at, ok := stream.Context().Deadline(); ok {
+		timeout = min(beforeClient(time.Until(at)), maxTimeout)
+	}
+	r := &RequestCtx{conn: c.remoteConn(stream.Context()), method: m, deadline: time.Now().Add(timeout)}
+	if c.enter(r) {
+		if err := stream.RecvMsg((*rawMessage)(&r.Body)); err != nil {
+			c.finish(r, StatusOf(err))
+		} else {
+			c.runHandler(r)
+		}
+	}
+	if len(r.ResponseHeader) > 0 {
+		_ = stream.SetHeader(toMetadata(r.ResponseHeader)) // fails only if the call has ended
+	}
+	if len(r.Trailer) > 0 {
+		stream.SetTrailer(toMetadata(r.Trailer))
+	}
+	if r.Status != nil {
+		return r.Status.Err()
+	}
+	return stream.SendMsg((*rawMessage)(&r.Response))
+}
+
+// serveWeb serves the unary call of an HTTP request that holds a permit, and returns its results. ctx must have a
+// deadline. If the method has not returned when ctx ends, serveWeb gives up after the grace period.
+func (c *calls) serveWeb(ctx context.Context, request *http.Request, m *method, codec frame.Codec, decode func(any) error) *RequestCtx {
+	conn := c.httpConn(ctx, "", codec, request, nil)
+	conn.header, conn.enclosed = metadataOf(request.Header, true), true
+	r := &RequestCtx{conn: conn, method: m, decode: decode, finished: make(chan struct{})}
+	r.deadline, _ = ctx.Deadline()
+	if !c.enter(r) {
+		return r
+	}
+	go c.runHandler(r)
+	select {
+	case <-r.finished:
+		return r
+	case <-ctx.Done():
+	}
+	select {
+	case <-r.finished:
+		return r
+	case <-time.After(grace):
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return &RequestCtx{Status: StatusOf(ctx.Err()), ResponseHeader: slices.Clone(r.ResponseHeader)}
+	}
+}

@@ -1,0 +1,271 @@
+package gateway
+
+import (
+	"context"
+	"crypto/x509"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// ConnCtx is what the calls on one connection have in common. A plain gRPC call or an HTTP request has its own.
+// It does not change once a call has been dispatched.
+type ConnCtx struct {
+	// ctx is the parent of the context of each hand-written method.
+	ctx      context.Context //nolint:containedctx // the calls of a frame have no context of their own
+	protocol string          // for the access log
+	codec    frame.Codec
+	// header has the defaults for the headers of each call.
+	header      metadata.MD
+	peer        *peer.Peer // the client, behind any trusted proxies; nil if it is unknown
+	from        string     // the address of peer, or ""
+	certificate *x509.Certificate
+	// client makes the calls that have no credentials of their own. If it is nil, they are authenticated with those
+	// in header.
+	client *client
+	// web restricts the headers of calls to those that an HTTP request can pass on.
+	web bool
+	// enclosed is true if the call is part of a request that already holds a permit.
+	enclosed bool
+	// done, if not nil, is called once with each finished call, on any goroutine. It must not block.
+	done func(*RequestCtx)
+}
+
+// remoteConn returns the connection of the gRPC call with the context ctx.
+func (c *calls) remoteConn(ctx context.Context) *ConnCtx {
+	conn := &ConnCtx{ctx: ctx, protocol: "grpc", codec: frame.Proto}
+	conn.header, _ = metadata.FromIncomingContext(ctx)
+	if p, ok := peer.FromContext(ctx); ok {
+		conn.peer = c.proxies.peer(p, conn.header[forwardedFor])
+		conn.from = conn.peer.Addr.String()
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
+			conn.certificate = leaf(info.State.VerifiedChains)
+		}
+	}
+	if c.identity.Authenticator == nil {
+		conn.client = clientOf(ctx, conn.from)
+	}
+	return conn
+}
+
+// grpcConn returns the connection for the frames on the gRPC stream with the context ctx.
+func (c *calls) grpcConn(ctx context.Context, protocol string, done func(*RequestCtx)) *ConnCtx {
+	conn := c.remoteConn(ctx)
+	conn.protocol, conn.done = protocol, done
+	maps.DeleteFunc(conn.header, func(key string, _ []string) bool { return perRequestKeys[key] || key == ExplainKey })
+	return conn
+}
+
+// httpConn returns the connection for the calls that r carries. ctx has the principal of r.
+func (c *calls) httpConn(ctx context.Context, protocol string, codec frame.Codec, r *http.Request, done func(*RequestCtx)) *ConnCtx {
+	conn := &ConnCtx{
+		ctx: ctx, protocol: protocol, codec: codec, header: metadataOf(r.Header, false), from: r.RemoteAddr,
+		client: clientOf(ctx, r.RemoteAddr), web: true, done: done,
+	}
+	if addr, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
+		conn.peer = &peer.Peer{Addr: net.TCPAddrFromAddrPort(addr)}
+	}
+	return conn
+}
+
+// enclosedConn returns the connection for a call within a request that is already authenticated and admitted.
+func enclosedConn(ctx context.Context) *ConnCtx {
+	conn := &ConnCtx{ctx: ctx, from: connectionOf(ctx), web: true, enclosed: true}
+	conn.header, _ = metadata.FromIncomingContext(ctx)
+	conn.peer, _ = peer.FromContext(ctx)
+	conn.client = clientOf(ctx, conn.from)
+	return conn
+}
+
+// DispatchCtx is a frame: calls that have arrived together on one connection.
+type DispatchCtx struct {
+	Conn     *ConnCtx
+	Requests []*RequestCtx
+}
+
+// Field is a header or a trailer.
+type Field struct{ Name, Value string }
+
+// RequestCtx is one call. A protocol fills in the request, and reads the results once the call has finished. It must
+// not copy or reuse a RequestCtx.
+type RequestCtx struct {
+	// ID and Tag are for the protocol.
+	ID  uint64
+	Tag any
+	// Method has the form "/package.Service/Method". The first slash is optional.
+	Method string
+	// Body is the request in the codec of the connection. It must not change until the call has finished.
+	Body []byte
+	// Key is the idempotency key, or "".
+	Key string
+	// Header has the other headers. Calls may share it.
+	Header []Field
+	// Timeout is 0 for the default.
+	Timeout time.Duration
+	// Submitted, if not nil, is called with the ID of each transaction once it is in the log. It must not block.
+	Submitted func(txn.ID)
+
+	// Status is nil if the call has succeeded. Calls may share it.
+	Status *status.Status
+	// Response is in the codec of the connection. It must not be modified.
+	Response                []byte
+	ResponseHeader, Trailer []Field
+
+	conn   *ConnCtx
+	method *method
+	client *client
+	// decode, if not nil, decodes the request in place of Body.
+	decode          func(any) error
+	start, deadline time.Time
+	span            trace.Span // nil if the call has no trace
+	permit          *caller    // nil if the call holds none
+	running         bool       // the limiter counts the call
+	// finished, if not nil, is closed when the call has finished.
+	finished chan struct{}
+
+	// mu guards the following fields, and ResponseHeader and Trailer until ended is set.
+	mu       sync.Mutex
+	ended    bool
+	canceled error              // why the caller has stopped waiting, or nil
+	cancel   context.CancelFunc // ends the context of a hand-written method
+	// headerRoom is the initial storage of ResponseHeader.
+	headerRoom [2]Field
+}
+
+// Cancel tells the call that its caller has stopped waiting. The call finishes soon, possibly before Cancel returns.
+// A transaction that was already submitted continues to run. Cancel is safe for concurrent use.
+func (r *RequestCtx) Cancel() { r.abandon(context.Canceled) }
+
+// abandon is like Cancel. cause is the error of the caller's context.
+func (r *RequestCtx) abandon(cause error) {
+	r.mu.Lock()
+	r.canceled = cause
+	cancel := r.cancel
+	r.mu.Unlock()
+	if cancel != nil {
+		cancel()
+	}
+}
+
+// Pending describes the transaction of a finished call if it continues asynchronously, and is nil otherwise. Response
+// is then an empty message.
+func (r *RequestCtx) Pending() *edgev1.Pending {
+	location := lastValue(r.ResponseHeader, LocationKey)
+	if r.Status != nil || location == "" || !strings.HasPrefix(lastValue(r.ResponseHeader, preferenceAppliedKey), respondAsync) {
+		return nil
+	}
+	return &edgev1.Pending{TxnId: lastValue(r.ResponseHeader, TxnIDKey), Location: location} // only the last one can be pending
+}
+
+func lastValue(fields []Field, name string) string {
+	for _, f := range slices.Backward(fields) {
+		if f.Name == name {
+			return f.Value
+		}
+	}
+	return ""
+}
+
+// values returns the values of a request header other than the idempotency key. The result must not be modified.
+func (r *RequestCtx) values(name string) (values []string) {
+	for _, f := range r.Header {
+		if f.Name == name {
+			values = append(values, f.Value)
+		}
+	}
+	if values == nil {
+		return r.conn.header[name]
+	}
+	return values
+}
+
+// metadata returns all request headers. The result must not be modified.
+func (r *RequestCtx) metadata() metadata.MD {
+	if len(r.Header) == 0 && r.Key == "" {
+		return r.conn.header
+	}
+	md := metadata.MD{}
+	for _, f := range r.Header {
+		md[f.Name] = append(md[f.Name], f.Value)
+	}
+	_, own := r.credential()
+	for name, values := range r.conn.header {
+		if md[name] == nil && (own == 0 || !isCredential(name)) {
+			md[name] = values
+		}
+	}
+	if r.Key != "" {
+		md[IdempotencyKey] = []string{r.Key}
+	}
+	return md
+}
+
+// setHeader adds a response header, unless the call has finished.
+func (r *RequestCtx) setHeader(name, value string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ended {
+		return
+	}
+	if r.ResponseHeader == nil {
+		r.ResponseHeader = r.headerRoom[:0]
+	}
+	r.ResponseHeader = append(r.ResponseHeader, Field{name, value})
+}
+
+// transportStream is a RequestCtx as a grpc.ServerTransportStream, through which a hand-written method sets headers.
+type transportStream struct{ r *RequestCtx }
+
+// Method implements grpc.ServerTransportStream.
+func (s transportStream) Method() string { return s.r.method.name }
+
+// SetHeader implements grpc.ServerTransportStream.
+func (s transportStream) SetHeader(md metadata.MD) error {
+	for name, values := range md {
+		for _, v := range values {
+			s.r.setHeader(name, v)
+		}
+	}
+	return nil
+}
+
+// SendHeader implements grpc.ServerTransportStream. The headers are sent with the response.
+func (s transportStream) SendHeader(md metadata.MD) error { return s.SetHeader(md) }
+
+// SetTrailer implements grpc.ServerTransportStream.
+func (s transportStream) SetTrailer(md metadata.MD) error {
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	if s.r.ended {
+		return nil
+	}
+	for name, values := range md {
+		for _, v := range values {
+			s.r.Trailer = append(s.r.Trailer, Field{name, v})
+		}
+	}
+	return nil
+}
+
+func toMetadata(fields []Field) metadata.MD {
+	md := make(metadata.MD, len(fields))
+	for _, f := range fields {
+		md[f.Name] = append(md[f.Name], f.Value)
+	}
+	return md
+}
