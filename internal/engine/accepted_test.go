@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -125,7 +126,7 @@ func TestSlowAcceptedWorkGetsMoreTime(t *testing.T) {
 			x.work("alpha")
 			reported = slices.ContainsFunc(alpha.Conditions(), func(c Condition) bool { return c.Reason == ReasonLockOverdue })
 			x.work("beta")
-			x.now = x.now.Add(maxRetryPauseMs * time.Millisecond)
+			x.now = x.now.Add(driver.MaxRetryPauseMs * time.Millisecond)
 		}
 		if latency < txn.MaxTimeout {
 			wantCode(t, s, 0)

@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -19,10 +20,10 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	// Release any locks left by an earlier attempt of this transaction. That attempt has aborted,
-	// but a visit forwarded in memory can arrive before the abort marker. An earlier attempt of a saga may
-	// have committed, so a saga waits for the marker instead.
+	// but a visit forwarded in memory can arrive before the abort marker. In a transaction of several
+	// units, an earlier attempt may have committed, so the visit waits for the marker instead.
 	for _, l := range p.locks.Of(txn.ID(v.GetTxn().GetId())) {
-		if l.Age.Attempt < v.GetAttempt() && !protocol.IsSaga(v.GetTxn()) {
+		if l.Age.Attempt < v.GetAttempt() && protocol.IsIsolated(v.GetTxn()) {
 			x.resolveLocks(p, &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: l.Age.Attempt})
 			break
 		}
@@ -38,7 +39,7 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	env := x.env
 	if v.GetVisit() == 0 && (isDelayed(v) || protocol.IsAccepted(v) && protocol.DeadlineMs(v) < env.nowMs) {
-		startAt(v, env.nowMs)
+		driver.StartAt(v, env.nowMs)
 	}
 	var write bool
 	var err error
@@ -49,11 +50,11 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	switch _, key := protocol.Instance(v); {
 	case err != nil:
 		x.rejectUnlessOutdated(p, v, txn.AsError(err))
-	case p.cancels.applies(v, env.nowMs):
-		x.reject(p, v, errCancelled(v))
+	case p.site.Cancelled(v):
+		x.reject(p, v, protocol.ErrCancelled(v))
 	case protocol.DeadlineMs(v) < env.nowMs:
-		x.failTransient(p, v, errDeadline(v))
-	case mayWrite && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
+		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
+	case mayWrite && protocol.CanShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
 	case mayWrite && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && yieldsToOutcomeLimit(p, v):
 		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later", env.cfg.IdempotencyBytes>>20)
@@ -85,7 +86,7 @@ func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, n
 		f.forVisit = true
 	}
 	switch limit := x.env.cfg.waitingBytes; {
-	case p.loads.bytes <= limit || !canShed(v):
+	case p.loads.bytes <= limit || !protocol.CanShed(v):
 		x.loads.add(p, v, fetches, needed)
 	case v.GetCheckIdempotency():
 		x.env.stats.Shed++
@@ -116,7 +117,7 @@ func (x *executor) resumeLoaded(w *loadWaiter) {
 // rejectOverdue fails a visit whose deadline has passed while it waited for the database.
 func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
 	if !v.GetCheckIdempotency() {
-		x.failTransient(p, v, errDeadline(v))
+		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		return
 	}
 	x.keys.respondError(p, v, txn.Errorf(errcode.Unavailable,
@@ -124,15 +125,11 @@ func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
 		v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 }
 
-// canShed reports whether the transaction of v has neither locks nor effects, so that rejecting it
-// under load wastes no work.
-func canShed(v *rkcyv1.Visit) bool { return len(v.GetParticipants()) == 0 && !protocol.HasEffects(v) }
-
 // yieldsToOutcomeLimit reports whether v is rejected while p has too many outcome records. Holding locks does not exempt
 // it, because the record goes to the last partition of a transaction, and the first one may have none. A deletion that has
 // begun continues; see deletesUnflushed.
 func yieldsToOutcomeLimit(p *partition, v *rkcyv1.Visit) bool {
-	if canShed(v) {
+	if protocol.CanShed(v) {
 		return !deletesUnflushed(p, v)
 	}
 	return !protocol.HasEffects(v) && v.GetTxn().GetCall().GetCommand() != txn.CommandDelete
@@ -148,8 +145,7 @@ func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
 
 // shed rejects a visit because a memory limit is reached.
 func (x *executor) shed(p *partition, v *rkcyv1.Visit, format string, args ...any) {
-	x.env.stats.Shed++
-	x.failTransient(p, v, txn.Errorf(errcode.ResourceExhausted, format, args...))
+	x.fail(p, v, driver.Shed, txn.Errorf(errcode.ResourceExhausted, format, args...))
 }
 
 // requestLock applies wait-die to a visit.
@@ -158,7 +154,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 	switch decision := p.locks.Ask(v, key, write); {
 	case decision == locktable.Granted:
 		x.visit(p, v)
-	case write && x.fillsEdge(p, v, key):
+	case write && x.env.fillsEdge(p, v, key):
 		x.env.stats.Shed++
 		x.reject(p, v, protocol.StepError(txn.Errorf(errcode.ResourceExhausted,
 			"%d transactions of this edge are waiting to write %s %q, which is the limit for one instance; try again later",
@@ -175,9 +171,9 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		// The transaction has died and released its locks. Queue its restart placeholder, and check at once
 		// whether its turn has come: it may have been blocked only by the locks that were just released.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: restart, Key: key, Write: write, Placeholder: true}))
-	case canShed(v) && p.locks.WaiterBytes() > limit:
+	case protocol.CanShed(v) && p.locks.WaiterBytes() > limit:
 		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
-	case canShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // leave room for waiters on other instances
+	case protocol.CanShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // leave room for waiters on other instances
 		x.shed(p, v, "more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later", limit/4>>20, p.concern.Name(), key)
 	default:
 		x.env.stats.LockWaits++
@@ -189,8 +185,8 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 
 // fillsEdge reports whether the edge of v already waits for as many writers of an instance as it may. Unlike other
 // limits, this one applies to transactions that hold locks too, because they reach a hot instance last.
-func (x *executor) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
-	limit, edge := x.env.cfg.EdgeWaiters, v.GetTxn().GetReplyTo().GetEdge()
+func (env *environment) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
+	limit, edge := env.cfg.EdgeWaiters, v.GetTxn().GetReplyTo().GetEdge()
 	return limit > 0 && !protocol.IsAccepted(v) && !protocol.HasEffects(v) && p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
 		return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
 	})
@@ -233,7 +229,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 		case w.Placeholder:
 			x.start(p, v)
 		case protocol.DeadlineMs(v) < x.env.nowMs:
-			x.failTransient(p, v, errDeadline(v))
+			x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		case accessChanged(p, w):
 			x.admit(p, v)
 		default:
@@ -260,30 +256,9 @@ func (x *executor) expireWaiters(p *partition) {
 		if w.Err != nil {
 			x.rejectInvalid(p, w.Visit, w.Err)
 		} else {
-			x.failTransient(p, w.Visit, errDeadline(w.Visit))
+			x.fail(p, w.Visit, driver.Transient, protocol.ErrDeadline(w.Visit))
 		}
 		x.env.stats.Expired++
 		x.scheduleWake(p, s)
 	})
-}
-
-func errDeadline(v *rkcyv1.Visit) *txn.Error {
-	next := v.GetTxn().GetCall()
-	if len(v.GetSteps()) > 0 {
-		next = protocol.Target(v)
-	} else if unit := protocol.Unit(v); unit != nil {
-		next = unit
-	}
-	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before %s could run%s", protocol.Describe(next), describeRollback(v))
-}
-
-// describeRollback returns the end of an error message, which tells the client what happened to the steps before v.
-func describeRollback(v *rkcyv1.Visit) string {
-	switch {
-	case protocol.IsIrreversible(v): // see sagaDriver.halt
-		return ""
-	case protocol.HasEffects(v):
-		return "; its earlier steps were undone"
-	}
-	return "; nothing took effect"
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -52,7 +53,7 @@ type Effects struct {
 	// Submission. Like Responses, they must not be sent before the Messages are delivered.
 	Replies []Reply
 
-	calls []*Call
+	calls []*driver.Call
 }
 
 // Reply is a serialized rkcyv1.Response for an edge.

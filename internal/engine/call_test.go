@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -153,7 +154,7 @@ func TestExternalResultIsTooLarge(t *testing.T) {
 	c := x.engines["beta"].calls[0]
 	x.engines["beta"].calls = nil
 	x.payment(c.Context, c.Context.IdempotencyKey()).paid = true
-	x.engines["beta"].engine.executor.calls.finish(&CallResult{Call: c, value: make([]byte, txnlimit.MaxRecordBytes)})
+	x.engines["beta"].engine.executor.finishCall(&driver.CallResult{Call: c.Call, Value: make([]byte, txnlimit.MaxRecordBytes)})
 	x.restAll()
 	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaCompensated)
 	x.wantPaid(s, false)

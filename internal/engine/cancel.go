@@ -7,7 +7,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -54,33 +53,28 @@ func (s *cancelSet) dropOldest(beforeMs int64) bool {
 	return true
 }
 
-// applies reports whether a visit must be rejected because its transaction was cancelled. A visit
-// that undoes a saga, or that an operator has resumed since, is never rejected. A cancel request normally has no effect after it expires.
-// Accepted work (an asynchronous, delayed or redriven transaction) can restart after its deadline,
-// however, so a request to cancel such work applies for as long as the request is in the set.
+// applies reports whether an earlier request to cancel the transaction of v is still in force. A cancel request normally
+// has no effect after it expires. Accepted work (an asynchronous, delayed or redriven transaction) can restart after its
+// deadline, however, so a request to cancel such work applies for as long as the request is in the set.
 func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 	expiresMs, ok := s.expiresMs[txn.ID(v.GetTxn().GetId())]
-	return ok && !protocol.Undoing(v) && !v.GetSaga().GetResumed() && (expiresMs >= nowMs || protocol.IsAccepted(v))
+	return ok && (expiresMs >= nowMs || protocol.IsAccepted(v))
 }
 
 // cancel rejects a transaction if it is waiting in p, and records the request in case the
 // transaction arrives later. It has no effect on a transaction that has passed its commit point.
 func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	id, nowMs := txn.ID(c.GetTxnId()), x.env.nowMs
-	p.locks.Cancel(id, func(w *locktable.Waiter, s *locktable.Entry) {
-		x.reject(p, w.Visit, errCancelled(w.Visit))
+	matches := func(w *locktable.Waiter) bool {
+		return txn.ID(w.Visit.GetTxn().GetId()) == id && x.env.cfg.driverOf(w.Visit).Cancellable(w.Visit, false)
+	}
+	p.locks.Cancel(matches, func(w *locktable.Waiter, s *locktable.Entry) {
+		x.reject(p, w.Visit, protocol.ErrCancelled(w.Visit))
 		x.scheduleWake(p, s)
 	})
-	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, errCancelled(v)) })
+	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, protocol.ErrCancelled(v)) })
 	for _, t := range p.timers.Of(id) {
-		switch {
-		case protocol.Undoing(t.Visit), protocol.IsHalted(t.Visit), t.Calling: // a call in progress is undone when it returns
-		case t.Call != nil:
-			x.calls.reject(p, t, errCancelled(t.Visit), nil)
-		default:
-			p.timers.Remove(t)
-			x.reject(p, t.Visit, errCancelled(t.Visit))
-		}
+		x.follow(p, x.env.cfg.driverOf(t.Visit).Cancel(p.site, t))
 	}
 	if m := x.env.current; m != nil && !m.record.Time.IsZero() {
 		// Extend the expiry by the time that the cancel request spent in the log. Accepted work
@@ -90,21 +84,17 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	}
 	if c.GetExpiresMs() >= nowMs {
 		p.cancels.add(c)
-		x.expireCancels(p)
+		x.out.expireCancels(p)
 	}
 }
 
 // expireCancels drops expired and excess cancel requests, until the batch is full.
-func (x *executor) expireCancels(p *partition) {
-	beforeMs := x.env.nowMs
+func (o *output) expireCancels(p *partition) {
+	beforeMs := o.env.nowMs
 	if p.hasBacklog() { // the backlog may contain the cancelled transactions
 		beforeMs = math.MinInt64
 	}
-	for more := true; more && !x.out.isFull(); {
+	for more := true; more && !o.isFull(); {
 		more = p.cancels.dropOldest(beforeMs)
 	}
-}
-
-func errCancelled(v *rkcyv1.Visit) *txn.Error {
-	return txn.Errorf(errcode.Cancelled, "the transaction was cancelled%s", describeRollback(v))
 }

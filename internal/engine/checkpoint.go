@@ -46,7 +46,7 @@ type JournalPosition struct {
 func (c Checkpoint) Record(state record.TopicPartition) record.Record {
 	suspects := make([]*rkcyv1.Suspect, len(c.suspects))
 	for i, s := range c.suspects {
-		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Undo: s.undo, Attempts: s.attempts, LastMs: s.lastMs}
+		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Attempts: s.attempts, LastMs: s.lastMs}
 	}
 	value := serialized(proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: &rkcyv1.Checkpoint{
 		Epoch: c.Epoch, Sequence: c.Sequence, Next: c.Next, Changes: c.Changes, StorageEnd: c.StorageEnd, Announcement: c.Announcement,
@@ -76,7 +76,7 @@ func (c *Checkpoint) Read(r record.Record) error {
 			Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(), IndexRevision: m.GetIndexRevision(),
 		}
 		for _, s := range m.GetSuspects() {
-			id := suspectID{visit: s.GetVisit(), undo: s.GetUndo()}
+			id := suspectID{visit: s.GetVisit()}
 			copy(id.txn[:], s.GetTxnId())
 			c.suspects = append(c.suspects, suspect{suspectID: id, attempts: s.GetAttempts(), lastMs: s.GetLastMs()})
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -38,10 +39,12 @@ type Concern struct {
 // Name returns the name of the Concern.
 func (c *Concern) Name() string { return c.Model.Traits().Name }
 
-// Config configures an Engine. Concerns, ResponseTopic and Router are required.
+// Config configures an Engine. Concerns, Sequencer, ResponseTopic and Router are required.
 type Config struct {
 	// Concerns maps each process topic to its Concern, including those of retired generations.
 	Concerns map[string]*Concern
+	// Sequencer drives the transactions that are not isolated.
+	Sequencer driver.Sequencer
 	// Functions holds the application's functions.
 	Functions     function.Set
 	ResponseTopic string
@@ -124,6 +127,14 @@ func (c Config) withDefaults() Config {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	return c
+}
+
+// driverOf returns the driver of a visit's transaction.
+func (c *Config) driverOf(v *rkcyv1.Visit) driver.Driver {
+	if protocol.IsIsolated(v.GetTxn()) {
+		return driver.Isolated{}
+	}
+	return c.Sequencer
 }
 
 // Database reads the primary storage target for Load.Run. Each call must return within a bounded time.

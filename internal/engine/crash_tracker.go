@@ -47,11 +47,10 @@ const (
 type suspectID struct {
 	txn   txn.ID
 	visit uint32
-	undo  bool
 }
 
 func suspectOf(v *rkcyv1.Visit) suspectID {
-	return suspectID{txn.ID(v.GetTxn().GetId()), v.GetVisit(), protocol.Undoing(v)}
+	return suspectID{txn.ID(v.GetTxn().GetId()), v.GetVisit()}
 }
 
 // suspect is a visit that may have crashed its process: its handler was started, but is not known

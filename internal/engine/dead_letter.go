@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -54,15 +55,9 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 			letter.Calls = append(letter.Calls, h)
 		}
 	}
-	switch {
-	case protocol.Undoing(v), protocol.IsIrreversible(v):
-		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNFINISHED
-	case protocol.NeedsUndo(v):
-		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNDOING
-	case protocol.HasEffects(v): // the completed steps have no compensation
-		letter.Disposition = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-	default:
-		letter.Disposition, letter.Txn = rkcyv1.Disposition_DISPOSITION_ABORTED, v.GetTxn()
+	letter.Disposition = o.env.cfg.driverOf(v).Disposition(v)
+	if letter.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED {
+		letter.Txn = v.GetTxn()
 	}
 	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // drop the step's payload; the transaction determines it
 		s = &rkcyv1.Step{Function: s.GetFunction(), Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess()}
@@ -93,8 +88,7 @@ func (x *executor) beginAttempt(p *partition, v *rkcyv1.Visit) bool {
 }
 
 // deadLetterSuspect dead-letters and rejects a visit that has repeatedly crashed its process, as if
-// its unit had panicked. If the visit is a compensation, it is not retried, and its saga
-// becomes stuck immediately.
+// its unit had panicked.
 func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) {
 	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
 	code := "handler"
@@ -111,8 +105,5 @@ func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) 
 func deadLetterVisit(x *executor, p *partition, v *rkcyv1.Visit, reason string) {
 	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
 	x.out.deadLetterStep(p, v, step, reason)
-	if protocol.Undoing(v) {
-		v.Tries = sagaTries
-	}
-	x.reject(p, v, protocol.StepError(txn.Errorf(errcode.Internal, "the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
+	x.fail(p, v, driver.Fatal, protocol.StepError(txn.Errorf(errcode.Internal, "the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
 }

@@ -104,7 +104,7 @@ func (d *decoder) decodeValue(m *message) error {
 func (d *decoder) checkVisit(m *message) error {
 	v := m.visit
 	if err := checkWire(v.GetTxn()); err != nil {
-		if !isFirstVisit(v) {
+		if !protocol.IsFirstVisit(v) {
 			m.visit = nil // don't abort the transaction: this program version cannot interpret the effects of its earlier visits
 		}
 		return err
@@ -137,10 +137,4 @@ func checkWire(t *rkcyv1.Transaction) error {
 		return err
 	}
 	return nil
-}
-
-// isFirstVisit reports whether v is the very first visit of its transaction, so that no step has
-// run yet.
-func isFirstVisit(v *rkcyv1.Visit) bool {
-	return v.GetVisit() == 0 && v.GetAttempt() <= 1 && len(v.GetParticipants()) == 0 && len(v.GetSteps()) == 0 && v.GetSaga() == nil
 }

@@ -205,7 +205,7 @@ func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done boo
 	case *rkcyv1.ProcessRecord_Cancel:
 		d.executor.cancel(p, k.Cancel)
 	case *rkcyv1.ProcessRecord_Retry:
-		d.executor.sagas.retryStuck(p, k.Retry)
+		d.executor.retryStuck(p, k.Retry)
 	case *rkcyv1.ProcessRecord_End:
 		d.out.endPending(p, k.End.GetTxnId())
 	case *rkcyv1.ProcessRecord_PositionRequest:

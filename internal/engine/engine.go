@@ -112,8 +112,6 @@ func New(cfg Config) *Engine {
 		env: env, out: out, loader: e.loader, keys: e.keys, crashes: e.crashes, runner: &runner{env: env, out: out},
 	}
 	e.executor.loads = &loadWaiters{env: env, out: out, loader: e.loader}
-	e.executor.sagas = &sagaDriver{env, out, e.executor}
-	e.executor.calls = &caller{env: env, out: out, loader: e.loader, crashes: e.crashes, executor: e.executor}
 	e.dispatcher = &dispatcher{env: env, out: out, decoder: e.decoder, keys: e.keys, executor: e.executor}
 	return e
 }
@@ -154,6 +152,7 @@ func (e *Engine) add(p *partition) {
 		invariant.Fail(p.tp, "the partition is adopted twice")
 	}
 	e.crashes.adopt(p)
+	p.site = &site{env: env, out: e.out, loader: e.loader, crashes: e.crashes, p: p}
 	p.state.Meter(&e.out.bytes)
 	env.cache.Attach(p.instances)
 	env.partitions[p.tp], env.sorted = p, append(env.sorted, p)

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -640,7 +641,7 @@ func FuzzEngine(f *testing.F) {
 		x.served[processTopic("alpha")] = &Concern{Model: set, Topics: Topics{
 			Process: processTopic("alpha"), State: "state", Storage: "storage", DeadLetter: "error",
 		}}
-		e := New(Config{Concerns: x.served, Functions: scriptFunctions(), ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10, Logger: slog.New(slog.DiscardHandler)})
+		e := New(Config{Sequencer: saga.Driver{}, Concerns: x.served, Functions: scriptFunctions(), ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10, Logger: slog.New(slog.DiscardHandler)})
 		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		newRestorer(newPartition(tp, x.served[tp.Topic]), 0).finish(e, 0)
 		for offset := range int64(2) { // the second time it is a duplicate

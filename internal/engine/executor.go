@@ -3,7 +3,7 @@ package engine
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -27,8 +27,6 @@ type executor struct {
 	keys    *keyCoordinator
 	crashes *crashTracker
 	runner  *runner
-	calls   *caller
-	sagas   *sagaDriver
 	loads   *loadWaiters
 
 	// run is the current run. Runs never overlap, so each one reuses this value.
@@ -37,6 +35,10 @@ type executor struct {
 	local []localVisit
 	// wakeups lists the lock entries whose waiters may be able to proceed.
 	wakeups []wakeup
+	// results holds the results of calls that have yet to be processed, because the batch was full.
+	results []*driver.CallResult
+	// sent is the buffer for the result of release.
+	sent []driver.SentMarker
 }
 
 type localVisit struct {
@@ -57,7 +59,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	concern, key := protocol.Instance(v)
 	topic, partition, err := x.env.cfg.Router.Route(concern, key)
 	if err != nil {
-		x.rejectUnroutable(p, v, txn.AsError(err).With(errdetail.Concern, concern))
+		x.fail(p, v, driver.Unroutable, txn.AsError(err).With(errdetail.Concern, concern))
 		return
 	}
 	to := x.env.partition(topic, partition)
@@ -75,7 +77,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	x.env.stats.LocalVisits++
 	next := localVisit{part: to, visit: v}
 	if len(x.local) > 0 { // reserve room in the batch; sizeLimits already allows for the first local visit
-		if next.reserved = sizeOfVisit(v); protocol.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
+		if next.reserved = protocol.VisitSize(v); protocol.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
 			next.reserved *= 2
 		}
 		x.out.reserved += next.reserved
@@ -118,14 +120,6 @@ func (x *executor) drain() {
 		default:
 			return
 		}
-	}
-}
-
-// assertDrained asserts that the batch can end. A local visit is in no record, so a crash would lose it.
-func (x *executor) assertDrained() {
-	if len(x.local) > 0 {
-		l := x.local[0]
-		invariant.Fail(l.part.tp, "the batch ends before a visit of transaction %s has run", txn.ID(l.visit.GetTxn().GetId()))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -152,7 +153,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 		return nil
 	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
-		k.respondError(p, v, errDeadline(v))
+		k.respondError(p, v, protocol.ErrDeadline(v))
 		return nil
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
@@ -175,13 +176,13 @@ func runningRecord(v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
 	key := v.GetTxn().GetIdempotency()
 	return &rkcyv1.IdempotencyRecord{
 		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(), Accepted: protocol.IsAccepted(v),
-		Saga: v.GetTxn().GetMode() == rkcyv1.Mode_MODE_SAGA, Redrive: key.GetRedrive().GetNumber(),
+		Saga: !protocol.IsIsolated(v.GetTxn()), Redrive: key.GetRedrive().GetNumber(),
 	}
 }
 
 // isAwaited returns idempotency.IsAwaited(runningRecord(v)), without building the record.
 func isAwaited(v *rkcyv1.Visit) bool {
-	return !protocol.IsAccepted(v) && v.GetTxn().GetMode() != rkcyv1.Mode_MODE_SAGA
+	return !protocol.IsAccepted(v) && protocol.IsIsolated(v.GetTxn())
 }
 
 // repeat handles a request whose idempotency key already has the record rec. A retry receives the stored
@@ -243,12 +244,12 @@ func (k *keyCoordinator) recordOf(p *partition, v *rkcyv1.Visit) *record.Record 
 
 // checkLater makes accepted work check its key again after a pause.
 func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
-	if p.cancels.applies(v, k.env.nowMs) {
-		k.respondError(p, v, errCancelled(v))
+	if p.site.Cancelled(v) {
+		k.respondError(p, v, protocol.ErrCancelled(v))
 		return
 	}
 	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Target: v.GetTarget(), CheckIdempotency: true, Tries: v.GetTries() + 1}
-	k.out.suspend(p, &timers.Timer{Visit: again, DueMs: k.env.retryTime(again.GetTries())})
+	k.out.suspend(p, &timers.Timer{Visit: again, DueMs: driver.RetryTime(k.env.nowMs, again.GetTries())})
 }
 
 // mayHaveExpired reports whether t took more than half of the idempotency window to reach its
@@ -339,7 +340,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		return true, false
 	}
 	stored := storedOutcome(response)
-	if isStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
+	if protocol.IsStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
 		running.Replace(&rkcyv1.IdempotencyRecord{
 			Key: key, Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Redrive: rec.GetRedrive(), Outcome: stored,
 		})
@@ -364,10 +365,6 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 func (k *keyCoordinator) flush(p *partition) {
 	p.keys.running.SaveFresh()
 	k.out.finishBlock(p)
-}
-
-func isStuck(r *rkcyv1.Response) bool {
-	return r.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck
 }
 
 // storedOutcome returns the response that later retries get instead of r. It is r itself unless that is too large.

@@ -140,9 +140,9 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit) (fetches []*fetch,
 	// A function that has not begun waits for the prefetches of its hints, because its run would only be discarded. One
 	// that has begun holds locks, so it waits only if it cannot continue, and then for all its outstanding calls at once.
 	begun := len(v.GetSteps()) > 0
-	hinted := !begun && l.fetches > 0 && v.GetReloads() < maxReloads && !protocol.IsSaga(v.GetTxn()) && !protocol.IsCommand(v)
+	hinted := !begun && l.fetches > 0 && v.GetReloads() < maxReloads && protocol.IsIsolated(v.GetTxn()) && !protocol.IsCommand(v)
 	if own := len(fetches); hinted || begun && own > 0 {
-		for _, steps := range upcoming(v) {
+		for _, steps := range protocol.Upcoming(v) {
 			for _, s := range steps {
 				at := lw.env.ownerOfCall(v, s, target)
 				if at == nil {
@@ -232,11 +232,12 @@ func (lw *loadWaiters) drop(p *partition) {
 	}
 }
 
-// cancel removes the visits of a transaction that wait for instances in p, except compensations, and calls end for
+// cancel removes the visits of a transaction that wait for instances in p, if they can be cancelled, and calls end for
 // each. The check of an idempotency key continues, because it may belong to the retry of a request that has taken effect.
 func (lw *loadWaiters) cancel(p *partition, id txn.ID, end func(*rkcyv1.Visit)) {
 	for _, w := range p.loads.matching(func(w *loadWaiter) bool {
-		return w.err == nil && txn.ID(w.visit.GetTxn().GetId()) == id && !w.visit.GetCheckIdempotency() && !protocol.Undoing(w.visit)
+		return w.err == nil && txn.ID(w.visit.GetTxn().GetId()) == id && !w.visit.GetCheckIdempotency() &&
+			lw.env.cfg.driverOf(w.visit).Cancellable(w.visit, false)
 	}) {
 		w.remove()
 		end(w.visit)

@@ -18,8 +18,6 @@ const (
 	refreshPause = time.Second
 	// maxPrefetches is the number of queued fetches above which the loader adds none that no visit waits for.
 	maxPrefetches = 10_000
-	// maxPrefetchedSteps limits the queued steps of a saga that are prefetched.
-	maxPrefetchedSteps = 256
 )
 
 // instanceRef names an instance, or an idempotency key, in a partition that the engine owns.
@@ -177,7 +175,7 @@ func (l *loader) prefetch(m *message) {
 	if target != nil && l.needsLoad(m.part, v, target) {
 		l.request(m.part, target.GetKey())
 	}
-	for _, steps := range upcoming(v) {
+	for _, steps := range protocol.Upcoming(v) {
 		for _, s := range steps {
 			if p := l.env.ownerOfCall(v, s, target); p != nil && l.needsLoad(p, v, s) {
 				l.request(p, s.GetKey())
@@ -189,26 +187,10 @@ func (l *loader) prefetch(m *message) {
 // ownerOfCall returns the partition of a call that has yet to run and needs its instance. It returns nil for any other
 // step, for a call on the instance of except, and if the engine does not own the instance.
 func (env *environment) ownerOfCall(v *rkcyv1.Visit, s, except *rkcyv1.Step) *partition {
-	if s.GetResult() != nil || isUnusedKey(v, s) || s.GetCommand() == "" || protocol.SameInstance(s, except) {
+	if s.GetResult() != nil || protocol.IsUnusedKey(v, s) || s.GetCommand() == "" || protocol.SameInstance(s, except) {
 		return nil
 	}
 	return env.ownerOf(s.GetConcern(), s.GetKey())
-}
-
-// upcoming returns lists of the calls that a visit is expected to make.
-func upcoming(v *rkcyv1.Visit) [2][]*rkcyv1.Step {
-	switch saga := v.GetSaga(); {
-	case len(v.GetSteps()) > 0:
-		return [2][]*rkcyv1.Step{v.GetSteps()}
-	case saga != nil && protocol.Undoing(v):
-		return [2][]*rkcyv1.Step{v.GetUpgrades()}
-	case saga != nil:
-		queued := saga.GetSteps()[saga.GetPosition():]
-		return [2][]*rkcyv1.Step{v.GetUpgrades(), queued[:min(len(queued), maxPrefetchedSteps)]}
-	case v.GetTxn().GetCall().GetFunction() == "":
-		return [2][]*rkcyv1.Step{{v.GetTxn().GetCall()}}
-	}
-	return [2][]*rkcyv1.Step{v.GetUpgrades(), v.GetHints()}
 }
 
 // hasTarget reports whether a visit to p can run without a load.
@@ -218,19 +200,7 @@ func (p *partition) hasTarget(v *rkcyv1.Visit) bool {
 
 // has reports whether a call of v can run without a load: its instance is cached, or is known not to exist.
 func (p *partition) has(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return isUnusedKey(v, s) || p.instances.Has(s.GetKey()) || p.cacheAbsence(s)
-}
-
-// isUnusedKey reports whether a call of v has a generated key that no other transaction can have used. An end user who
-// knows such a key can create the instance first, and may have learned it from its own transaction, or from a write of a
-// saga.
-func isUnusedKey(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	if !s.GetNewKey() || v.GetTxn().GetEndUser() || protocol.Undoing(v) {
-		return false
-	}
-	done := v.GetSaga().GetSteps()
-	done = done[:min(len(done), int(v.GetSaga().GetPosition()))]
-	return !slices.ContainsFunc(done, func(step *rkcyv1.Step) bool { return step.GetAccess() != rkcyv1.Access_ACCESS_READ })
+	return protocol.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) || p.cacheAbsence(s)
 }
 
 // apply ends a fetch with the result of its Load.

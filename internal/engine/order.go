@@ -29,7 +29,7 @@ func hintsOf(v *rkcyv1.Visit) (hints []*rkcyv1.Step, hot int) {
 // the run should be discarded, so that the attempt can start at a better instance. The run holds no locks yet.
 func (r *run) learn(out function.Outcome) (discard bool) {
 	v, heat := r.v, &r.x.env.heat
-	if r.resumed || len(v.GetHints()) > 0 || protocol.IsSaga(v.GetTxn()) {
+	if r.resumed || len(v.GetHints()) > 0 || !protocol.IsIsolated(v.GetTxn()) {
 		return false
 	}
 	if r.unit.GetFunction() == "" {
@@ -111,7 +111,7 @@ func (x *executor) start(p *partition, v *rkcyv1.Visit) {
 // instance of another worker.
 //
 // An attempt that has already chosen a target moves only to an earlier hint, so it cannot move forever.
-func (x *executor) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.Step {
+func (env *environment) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.Step {
 	hints, hot := hintsOf(v)
 	if len(hints) < 2 || len(v.GetSteps()) > 0 {
 		return nil
@@ -122,7 +122,7 @@ func (x *executor) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.Step {
 		others, fromHot = hints[:at], at >= hot
 	}
 	for _, h := range others {
-		if p := x.env.reach(from, x.env.ownerOf(h.GetConcern(), h.GetKey())); p == nil && fromHot || p != nil && p.isBusy(v, h) {
+		if p := env.reach(from, env.ownerOf(h.GetConcern(), h.GetKey())); p == nil && fromHot || p != nil && p.isBusy(v, h) {
 			return h
 		}
 	}

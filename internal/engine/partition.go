@@ -54,6 +54,8 @@ type partition struct {
 	checkpoints checkpointState
 	reports     partitionReports
 	suspects    suspectList
+	// site is the partition as drivers see it. It is nil until an engine adopts the partition.
+	site *site
 }
 
 func newPartition(tp record.TopicPartition, c *Concern) *partition {

@@ -24,6 +24,7 @@ func (o *output) suspend(p *partition, t *timers.Timer) {
 		_, t.Key = protocol.Instance(t.Visit)
 		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})
 	}
+	o.env.cfg.driverOf(t.Visit).Classify(t, false)
 	p.timers.Add(t)
 }
 
@@ -46,7 +47,7 @@ func (o *output) savePending(p *partition, next *rkcyv1.SuspendedVisit) {
 // partition. If cuts do not wait for the response (see idempotency.IsAwaited), a cut could otherwise have the changes
 // of a transaction, but no trace of its idempotency key.
 func isPendingOutcome(awaited bool, r *rkcyv1.Response) bool {
-	return !awaited && !protocol.MayRunAgain(r.GetError()) && !isStuck(r)
+	return !awaited && !protocol.MayRunAgain(r.GetError()) && !protocol.IsStuck(r)
 }
 
 // saveOutcome writes the Pending record of a transaction that has ended. The coordinator partition of its idempotency

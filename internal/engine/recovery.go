@@ -109,9 +109,7 @@ func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
 	}
 	v = proto.CloneOf(v)
 	v.CutNumber, v.Txn.Accepted = 0, true
-	if v.GetSaga() != nil { // the locks and cut numbers of the old log do not exist in the new one
-		v.Saga.Commits = nil
-	}
+	protocol.ForgetMarkers(v) // the locks and cut numbers of the old log do not exist in the new one
 	if to := v.GetTxn().GetReplyTo(); to != nil {
 		to.Partition %= r.ResponsePartitions
 	}

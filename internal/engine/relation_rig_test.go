@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -180,7 +181,7 @@ func (k *relationRig) takeOver(concerns ...string) {
 		if fresh[shared] == nil {
 			// With CacheBytes 0, only pinned instances stay in memory.
 			fresh[shared] = New(Config{
-				Concerns: k.served, Functions: k.functions, ResponseTopic: "response", Router: k, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
+				Sequencer: saga.Driver{}, Concerns: k.served, Functions: k.functions, ResponseTopic: "response", Router: k, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
 				StrictReplay: k.strict, Logger: slog.New(slog.DiscardHandler),
 			})
 		}

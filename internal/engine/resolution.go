@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -10,8 +11,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// release commits or aborts the locks of a visit's attempt.
-func (x *executor) release(v *rkcyv1.Visit, commit bool) {
+// maxReroutes is the number of tries after which a visit that arrives at the wrong partition fails.
+const maxReroutes = 10
+
+// release commits or aborts the locks of a visit's attempt. It returns the markers that it has sent as messages, which are
+// valid until the next release.
+func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
+	x.sent = x.sent[:0]
 	x.out.origin.Follow(v)
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, CutNumber: x.out.cutNumber}
@@ -22,11 +28,9 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) {
 		}
 		m := marker()
 		x.out.sendMarker(at, m)
-		if saga := v.GetSaga(); saga != nil && commit {
-			saga.Commits = append(saga.Commits, &rkcyv1.SentMarker{To: at, Marker: m})
-			saga.Bytes += int64(len(at.GetTopic()) + sentMarkerBytes)
-		}
+		x.sent = append(x.sent, driver.SentMarker{To: at, Marker: m})
 	}
+	return x.sent
 }
 
 // end ends the transaction of a visit to p, whose locks have been released, with a response.
@@ -44,7 +48,13 @@ func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 // reports whether the latter takes a message.
 func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (sent bool) {
 	x.out.origin.Follow(v)
-	x.sagas.resendMarkers(v)
+	// Another worker may have sent the markers of earlier units, and nothing else would keep the response from
+	// overtaking them.
+	for _, c := range protocol.EarlierMarkers(v) {
+		if to := x.env.cfg.Concerns[c.GetTo().GetTopic()]; to != nil && to.Retired == nil {
+			x.out.sendMarker(c.GetTo(), c.GetMarker())
+		}
+	}
 	x.env.stats.countEnd(r)
 	x.out.replyTo(v, r)
 	return x.keys.end(p, v, r)
@@ -68,20 +78,20 @@ func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
 	})
 }
 
-// reject aborts the transaction of a visit to p. A saga first undoes its completed steps, or halts if it cannot undo
-// all of them.
-func (x *executor) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+// fail aborts the unit of a visit to p, and asks its driver what follows.
+func (x *executor) fail(p *partition, v *rkcyv1.Visit, cause driver.Cause, err *txn.Error) {
 	p.touched = true
-	if protocol.Undoing(v) {
-		x.sagas.retry(p, v, err)
-		return
+	if cause == driver.Shed {
+		x.env.stats.Shed++
+		cause = driver.Transient
 	}
 	x.release(v, false)
-	if protocol.IsIrreversible(v) {
-		x.sagas.halt(p, v, err)
-		return
-	}
-	x.sagas.rollBack(p, v, err)
+	x.follow(p, x.env.cfg.driverOf(v).Failed(p.site, v, cause, err))
+}
+
+// reject fails a visit whose transaction must stop.
+func (x *executor) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	x.fail(p, v, driver.Rejected, err)
 }
 
 // abort ends a transaction that has failed, and whose locks have been released.
@@ -91,14 +101,20 @@ func (x *executor) abort(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 }
 
 // rejectInvalid aborts the transaction of a visit that failed validation, using the fields that are still readable.
-// Without the abort, its locks would never be released. A saga continues if its visit is well-formed.
+// Without the abort, its locks would never be released. A transaction that has effects is routed again if its
+// visit is well-formed, and has only arrived at the wrong partition.
 func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	if _, err := protocol.IDFromBytes(v.GetTxn().GetId()); err != nil {
 		return
 	}
 	p.touched = true
 	if protocol.HasEffects(v) && protocol.CheckVisit(v) == nil {
-		x.sagas.reroute(p, v, txn.Errorf(errcode.Internal, "invalid visit: %w", cause))
+		v.Tries++
+		if v.GetTries() < maxReroutes {
+			x.forward(p, v)
+		} else {
+			x.fail(p, v, driver.Persistent, txn.Errorf(errcode.Internal, "invalid visit: %w", cause))
+		}
 		return
 	}
 	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {
@@ -113,17 +129,4 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	}
 	x.release(v, false)
 	x.abort(p, v, protocol.Failure(v, err))
-}
-
-// rejectUnroutable handles a visit for which the router has no partition.
-func (x *executor) rejectUnroutable(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	home := protocol.Home(v.GetTxn(), x.env.cfg.Router)
-	if protocol.Undoing(v) && protocol.Unit(v).GetFunction() != "" && !protocol.SameInstance(home, v.GetTarget()) {
-		x.release(v, false) // a function can start anywhere
-		next := protocol.Restart(v)
-		next.Target = home
-		x.forward(p, next)
-		return
-	}
-	x.sagas.failPersistent(p, v, err)
 }

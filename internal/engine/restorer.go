@@ -241,11 +241,7 @@ func (x *executor) restoreVisit(p *partition, stateKey string, s *rkcyv1.Suspend
 			Sequence: s.GetSequence(), Visit: s.GetVisit(), Key: s.GetKey(), DueMs: s.GetDueMs(), Stuck: s.GetStuck(),
 			Call: s.GetCall(), Inherited: s.GetCall() != nil, Err: err,
 		}
-		// Check at once whether an awaited instance has changed, and whether this version of the program can replay
-		// a saga that is stuck.
-		if t.Awaits() || t.Stuck && err == nil && !protocol.Undoing(t.Visit) && !protocol.IsHalted(t.Visit) {
-			t.Stuck, t.DueMs = false, 1
-		}
+		x.env.cfg.driverOf(t.Visit).Classify(t, true)
 		p.timers.Restore(t)
 		return
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -56,7 +57,7 @@ func FuzzRestore(f *testing.F) {
 		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		served := &Concern{Model: set, Topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 		e := New(Config{
-			Concerns: map[string]*Concern{tp.Topic: served}, ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10,
+			Sequencer: saga.Driver{}, Concerns: map[string]*Concern{tp.Topic: served}, ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10,
 			Logger: slog.New(slog.DiscardHandler),
 		})
 		r := newRestorer(newPartition(tp, served), 0)

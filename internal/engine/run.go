@@ -54,7 +54,7 @@ type run struct {
 	outstanding int
 	// failed is set if a call has failed since the function last ran.
 	failed bool
-	// callBytes is sizeOfCalls(v). changeBytes is the size that the changes would have as locks.
+	// callBytes is protocol.CallsSize(v). changeBytes is the size that the changes would have as locks.
 	callBytes, changeBytes int
 	// hits counts the opened instances that needed no load.
 	hits uint64
@@ -115,7 +115,7 @@ type entry struct {
 func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) *run {
 	r := &x.run
 	spare := r.recycle()
-	*r = run{x: x, p: p, v: v, unit: unit, resumed: len(v.GetSteps()) > 0, callBytes: sizeOfCalls(v)}
+	*r = run{x: x, p: p, v: v, unit: unit, resumed: len(v.GetSteps()) > 0, callBytes: protocol.CallsSize(v)}
 	r.spare, r.entries, r.opened = spare, spare.entries, spare.opened
 	x.runner.arena.Reset()
 	if !r.resumed {
@@ -450,7 +450,7 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 	}
 	// A transaction that already has access to an instance is ahead of its waiters.
 	admitted := e.Committed != nil || protocol.SameInstance(s, r.target)
-	if !admitted && (p.cancels.applies(r.v, x.env.nowMs) || r.postpones(s)) {
+	if !admitted && (p.site.Cancelled(r.v) || r.postpones(s)) {
 		return false
 	}
 	if e.Committed == nil && !p.has(r.v, s) {

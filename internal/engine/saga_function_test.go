@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -398,7 +399,7 @@ func TestChangedSagaIsStuck(t *testing.T) {
 				x.deploy("alpha", f, changed)
 				x.restAll()
 				wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
-				if why := s.response.GetError().GetDetails()[errdetail.ReplayError]; !strings.Contains(why, `alpha "k0" Append`) || x.stats("alpha").Mismatches != sagaTries {
+				if why := s.response.GetError().GetDetails()[errdetail.ReplayError]; !strings.Contains(why, `alpha "k0" Append`) || x.stats("alpha").Mismatches != saga.MaxTries {
 					t.Errorf("stuck after %d replays with %q", x.stats("alpha").Mismatches, why)
 				}
 				x.wantPaths(s, 1, "alpha/k0")

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -250,7 +251,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 // An unavailable database does not use up the tries of a compensation.
 func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	x := newTable(t)
-	unavailable := 3 * sagaTries
+	unavailable := 3 * saga.MaxTries
 	x.rejectUndo = func(txn.ID) error {
 		if unavailable--; unavailable >= 0 {
 			return txn.Errorf(errcode.Unavailable, "unavailable")
@@ -328,7 +329,7 @@ func TestSagaIsStuck(t *testing.T) {
 	if want := []int64{100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000}; !slices.Equal(pauses, want) {
 		t.Errorf("pauses of %v ms, want %v", pauses, want)
 	}
-	if len(x.undos) != sagaTries {
+	if len(x.undos) != saga.MaxTries {
 		t.Errorf("tried %d times", len(x.undos))
 	}
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
@@ -351,7 +352,7 @@ func TestSagaIsStuck(t *testing.T) {
 	x.undos = nil
 	x.retry(s)
 	x.restAll()
-	if len(x.undos) != sagaTries || s.responses != 2 {
+	if len(x.undos) != saga.MaxTries || s.responses != 2 {
 		t.Errorf("%d tries, %d responses", len(x.undos), s.responses)
 	}
 	willing = true

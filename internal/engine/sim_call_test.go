@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -110,7 +111,7 @@ func (cl *simCluster) call(w *simWorker, calm bool) {
 		r := c.Run(cl.sim.t.Context(), c.Command.External.Timeout)
 		cl.sim.say("call %s: %v", c.Context.IdempotencyKey(), r.Err)
 		cl.sim.killInCall(c)
-		w.engine.executor.calls.finish(r)
+		w.engine.executor.finishCall(r)
 	}
 	cl.recordAttempts(w.engine)
 }
@@ -169,4 +170,12 @@ func (ch *simChecker) undidPayment(id txn.ID) bool {
 		}
 	}
 	return false
+}
+
+// requestsOf returns the external calls of a batch.
+func requestsOf(b *Batch) (calls []*saga.Call) {
+	for _, c := range b.calls {
+		calls = append(calls, saga.CallOf(c))
+	}
+	return calls
 }

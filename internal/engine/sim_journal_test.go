@@ -53,7 +53,7 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 	b := w.flight
 	w.flight = nil
 	if cl.sim.bugs.earlyCalls {
-		cl.strays = append(cl.strays, b.calls...)
+		cl.strays = append(cl.strays, requestsOf(b)...)
 		cl.stray(true)
 	}
 	if !calm && cl.sim.crashes(12) {
@@ -91,7 +91,7 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 	cl.sim.checker.checkDirect(b.Responses)
 	w.engine.commit()
 	cl.sim.edge.acknowledge(b)
-	w.calls = append(w.calls, b.calls...)
+	w.calls = append(w.calls, requestsOf(b)...)
 	cl.dispatch(w, b)
 	if calm {
 		cl.deliver(w.out, w, -1)

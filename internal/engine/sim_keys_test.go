@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -77,7 +78,7 @@ func (s *sim) outcomeOf(x *simTxn) *rkcyv1.Response {
 	if len(all) == 0 {
 		s.fail("%v has no outcome record", x.id)
 	}
-	return all[max(slices.IndexFunc(all, func(r *rkcyv1.Response) bool { return !isStuck(r) }), 0)]
+	return all[max(slices.IndexFunc(all, func(r *rkcyv1.Response) bool { return !protocol.IsStuck(r) }), 0)]
 }
 
 // checkOutcomes fails unless the database has exactly one record of the success of each transaction that has

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -66,7 +67,7 @@ func (s *sim) kill(id txn.ID) error {
 }
 
 // killInCall lets some external calls kill the process, after they have reached the other service.
-func (s *sim) killInCall(c *Call) {
+func (s *sim) killInCall(c *saga.Call) {
 	if id := c.Context.TxnID(); s.lethal.kills != nil && c.Command.Name == "Pay" && id[15]%8 == 0 {
 		_ = s.kill(id)
 	}

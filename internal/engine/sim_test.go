@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -171,7 +172,7 @@ type simCluster struct {
 	// zombies holds the effects that a worker has abandoned, but that will still reach the log.
 	zombies []*simOutbox
 	// strays lists the external calls that are still running although their workers have crashed.
-	strays []*Call
+	strays []*saga.Call
 	// stateRecords is Config.StateRecords.
 	stateRecords int
 	// stats is the sum over the discarded engines.
@@ -290,7 +291,7 @@ type simWorker struct {
 	direct []record.Record
 	taken  []*Submission
 	// calls lists the external calls in progress.
-	calls []*Call
+	calls []*saga.Call
 	// journal, writer and next are the worker's journal partition, writer id and next offset.
 	// writer is 0 if the worker has no journal.
 	journal record.TopicPartition
@@ -492,7 +493,7 @@ func (cl *simCluster) newEngine() *Engine {
 		unflushedBytes = int64(cl.sim.rng.IntN(6000) / 2)
 	}
 	e := New(Config{
-		History: true, TraceCalls: true,
+		Sequencer: saga.Driver{}, History: true, TraceCalls: true,
 		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
 		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000) / 3),
 		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,

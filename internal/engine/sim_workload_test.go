@@ -222,7 +222,7 @@ func (p *simPrograms) forgetWakes(e *Engine) {
 	}
 	for _, part := range e.env.sorted {
 		for t := range part.timers.All() {
-			if t.Awaits() {
+			if t.Awaits {
 				part.timers.Schedule(t, protocol.Unit(t.Visit).GetWait().GetUntilMs())
 			}
 		}

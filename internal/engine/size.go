@@ -2,10 +2,7 @@ package engine
 
 import (
 	"math"
-	"slices"
 	"strconv"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -33,10 +30,7 @@ import (
 //	the Pending record with that outcome                                 1 R
 //	the rest of its aggregated input record, put aside                   1 R
 //
-// The 3 R for the response also cover what a saga can do instead after a commit. It writes up to three copies of
-// itself: a dead letter, a visit or timer, and a Pending record (see savePending). Or it ends, and sends the
-// markers of its steps again, for which it has set aside room in its own size (see sentMarkerBytes). The remainder
-// of the 17 R leaves room for four copies of a saga that is being undone.
+// The 3 R for the response also cover what a driver can do instead after a commit; see driver.Rules.SizeLimit.
 //
 // No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R. The journal splits a larger batch.
 // R is at least 400,000, so records with fixed limits, such as aggregated records and blocks of idempotency
@@ -63,9 +57,6 @@ func (l sizeLimits) extras() int { return l.record }
 // message is the limit for an input record and a logged response. It leaves room for the error in an undo visit.
 func (l sizeLimits) message() int { return 2 * l.record }
 
-// undo is the limit for a saga that is being undone, with its error and the calls of its compensation.
-func (l sizeLimits) undo() int { return l.record + 3*l.instance() }
-
 // locks is the limit for the write intents of a transaction in one partition.
 func (l sizeLimits) locks() int { return 8 * l.record }
 
@@ -73,10 +64,6 @@ func (l sizeLimits) locks() int { return 8 * l.record }
 func (l sizeLimits) commit() int { return 17 * l.record }
 
 const fieldOverhead = protocol.FieldOverhead
-
-// sentMarkerBytes is the amount, besides the topic name, by which a marker increases the size of its saga. It covers
-// the record in which the marker is sent again, and its copies in the response and the outcome.
-const sentMarkerBytes = 10 * fieldOverhead
 
 // maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
 const maxReasonBytes = 8 << 10
@@ -117,84 +104,15 @@ func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 
-// checkSize returns an error if n bytes exceed the size limit for the transaction of v. A compensation has a higher
-// limit, because it adds to a saga that may have reached the limit, and rejecting it would leave the saga stuck.
+// checkSize returns an error if n bytes exceed the size limit for the transaction of v.
 func (cfg *Config) checkSize(v *rkcyv1.Visit, n int) *txn.Error {
-	limit := cfg.limits.record
-	if protocol.Undoing(v) {
-		limit = cfg.limits.undo()
-	}
-	if n > limit {
+	if limit := cfg.driverOf(v).SizeLimit(v, cfg.limits.record); n > limit {
 		return protocol.ErrTooLarge("transaction", n, limit)
 	}
 	return nil
 }
 
 // checkVisit returns an error if a visit is too large to be sent or suspended.
-func (cfg *Config) checkVisit(v *rkcyv1.Visit) *txn.Error { return cfg.checkSize(v, sizeOfVisit(v)) }
-
-// checkResult returns an error if the result of a unit would make its response or its saga too large.
-func (cfg *Config) checkResult(v *rkcyv1.Visit, result *rkcyv1.StepResult) *txn.Error {
-	switch {
-	case !protocol.IsSaga(v.GetTxn()):
-		return cfg.checkResponse(result)
-	case protocol.Undoing(v): // the result of a compensation is discarded
-		return nil
-	}
-	n := sizeOfCalls(&rkcyv1.Visit{Txn: v.GetTxn(), Saga: v.GetSaga()}) + len(result.GetValue())
-	for _, s := range protocol.InnerCalls(v) {
-		n += protocol.StepSize(s)
-	}
-	for _, at := range v.GetParticipants() {
-		n += len(at.GetTopic()) + sentMarkerBytes
-	}
-	return cfg.checkSize(v, n)
-}
-
-// checkResponse returns an error if the result of a transaction is too large for its response.
-func (cfg *Config) checkResponse(result *rkcyv1.StepResult) *txn.Error {
-	if n := len(result.GetValue()); n > cfg.limits.record {
-		return protocol.ErrTooLarge("response", n, cfg.limits.record)
-	}
-	return nil
-}
-
-// sizeOfVisit returns an upper bound for the size of a visit. Its running time does not depend on the number of steps
-// in a saga.
-func sizeOfVisit(v *rkcyv1.Visit) int {
-	n := sizeOfCalls(v) + protocol.StepSize(v.GetTarget())
-	for _, s := range slices.Concat(v.GetConstraints(), v.GetHints(), v.GetUpgrades()) {
-		n += protocol.StepSize(s)
-	}
-	for _, at := range v.GetParticipants() {
-		n += len(at.GetTopic()) + fieldOverhead
-	}
-	return n
-}
-
-// sizeOfCalls returns an upper bound for the size of a transaction with its calls and their results. Unlike
-// sizeOfVisit, the result does not depend on which processors own the instances.
-func sizeOfCalls(v *rkcyv1.Visit) int {
-	const fixed = 192 // the id and the numeric fields of the visit, the transaction and the saga
-	t, key := v.GetTxn(), v.GetTxn().GetIdempotency()
-	n := fixed + protocol.StepSize(t.GetCall()) + len(t.GetRequest()) + len(t.GetCaller()) + len(t.ProtoReflect().GetUnknown()) + int(v.GetSaga().GetBytes())
-	if caller := len(t.GetCallerName()) + len(t.GetCallerTenant()); caller > 0 {
-		n += caller + 2*fieldOverhead
-	}
-	if secret := len(t.GetSecret()); secret > 0 {
-		n += secret + fieldOverhead
-	}
-	if key != nil {
-		n += len(key.GetKey()) + len(key.GetFingerprint()) + len(key.GetSignature()) + len(key.GetCoordinator().GetTopic()) + 2*fieldOverhead
-	}
-	for name, value := range t.GetHeaders() {
-		n += len(name) + len(value) + fieldOverhead
-	}
-	if protocol.Undoing(v) {
-		n += proto.Size(v.GetSaga().GetUndo())
-	}
-	for _, s := range v.GetSteps() {
-		n += protocol.StepSize(s)
-	}
-	return n
+func (cfg *Config) checkVisit(v *rkcyv1.Visit) *txn.Error {
+	return cfg.checkSize(v, protocol.VisitSize(v))
 }

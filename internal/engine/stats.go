@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -9,7 +9,7 @@ import (
 func (s *Stats) countEnd(r *rkcyv1.Response) {
 	if r.GetError() == nil {
 		s.Committed++
-	} else if r.GetError().GetDetails()[errdetail.Saga] == "" {
+	} else if protocol.IsAborted(r) {
 		s.Aborted++
 	}
 	if code := int(r.GetError().GetCode()); code >= 0 && code < len(s.Ended) {

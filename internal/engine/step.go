@@ -5,9 +5,11 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -22,7 +24,7 @@ type Input struct {
 	// Submissions are records that bypassed the log.
 	Submissions []*Submission
 	// CallResults are the results of external calls.
-	CallResults []*CallResult
+	CallResults []*driver.CallResult
 
 	// Applied maps each process partition to the sequence number of the last change that the
 	// database has applied.
@@ -86,7 +88,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 		e.prefetch(d.queue[queued:])
 		e.begin(now, in.Config)
 		for _, r := range in.CallResults {
-			e.executor.calls.finish(r)
+			e.executor.finishCall(r)
 		}
 		d.processQueue()
 	})
@@ -138,7 +140,9 @@ func (e *Engine) begin(now time.Time, config any) {
 func (e *Engine) catchUp() {
 	e.executor.drain()
 	e.dispatcher.resumeDeferred()
-	e.executor.calls.resumeDeferred()
+	for x := e.executor; len(x.results) > 0 && e.out.canStart(); {
+		x.finishCall(shift(&x.results))
+	}
 }
 
 // Resume continues the Step or Tick in which the engine has halted. It returns the submissions that it has declined.
@@ -185,7 +189,7 @@ func (e *Engine) tick() {
 			return
 		}
 		e.crashes.review(p)
-		x.expireCancels(p)
+		e.out.expireCancels(p)
 		x.expireWaiters(p)
 		x.loads.expire(p, x.rejectOverdue)
 		if last := &p.checkpoints.snapshotMs; *last == 0 || *last > e.env.nowMs {
@@ -216,13 +220,15 @@ type flight struct {
 	number uint64
 	// partitions lists the partitions that the batch has changed.
 	partitions []*partition
-	calls      []*Call
+	calls      []*driver.Call
 }
 
 func (e *Engine) finish(checkpoint bool) *Batch {
 	env := e.env
 	e.assertResumed()
-	e.executor.assertDrained()
+	if local := e.executor.local; len(local) > 0 { // a local visit is in no record, so a crash would lose it
+		invariant.Fail(local[0].part.tp, "the batch ends before a visit of transaction %s has run", txn.ID(local[0].visit.GetTxn().GetId()))
+	}
 	for _, p := range env.sorted {
 		e.keys.flush(p)
 	}
@@ -255,12 +261,12 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 // Committed tells the engine that the oldest batch in flight has been appended to the journal. Its
 // changes become visible to direct reads. Committed returns the external calls that the caller must
 // start.
-func (e *Engine) Committed() (calls []*Call) {
+func (e *Engine) Committed() (calls []*driver.Call) {
 	e.guard(func() { calls = e.commit() })
 	return calls
 }
 
-func (e *Engine) commit() (calls []*Call) {
+func (e *Engine) commit() (calls []*driver.Call) {
 	f := shift(&e.flights)
 	for _, p := range f.partitions {
 		p.instances.Commit(f.number)
@@ -268,7 +274,7 @@ func (e *Engine) commit() (calls []*Call) {
 	}
 	e.env.cache.Evict()
 	for _, c := range f.calls {
-		if e.env.partitions[c.Partition] == c.part { // if the partition was revoked, its next owner makes the call
+		if e.env.partitionOf(c) != nil { // if the partition was revoked, its next owner makes the call
 			calls = append(calls, c)
 		}
 	}

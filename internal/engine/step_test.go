@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -58,7 +59,7 @@ func newStepperWithCache(tb testing.TB, batchRecords int, cacheBytes int64) *ste
 	s := &stepper{tb: tb, tp: record.TopicPartition{Topic: processTopic("alpha")}, database: &fakeDatabase{}}
 	c := &Concern{Model: commands, Topics: Topics{Process: s.tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 	s.Engine = New(Config{
-		Concerns: map[string]*Concern{s.tp.Topic: c}, ResponseTopic: "response", Router: fixedRoute{},
+		Sequencer: saga.Driver{}, Concerns: map[string]*Concern{s.tp.Topic: c}, ResponseTopic: "response", Router: fixedRoute{},
 		Functions: scriptFunctions(), BatchRecords: batchRecords, CacheBytes: cacheBytes,
 	})
 	s.Adopt(NewRestorer(s.tp, c).Bid(Checkpoint{Epoch: 1}))

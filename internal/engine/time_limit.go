@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -11,10 +12,10 @@ import (
 )
 
 // The engine does nothing else while it runs a function, and its own time stands still. It therefore asks the Watchdog
-// between the calls of a function, and between the steps of a saga. See docs/design/functions.md#time-limits.
+// between the calls of a function, and between the units of a transaction. See docs/design/functions.md#time-limits.
 
-// maxSagaStayMs is the duration of a Step after which sagas continue through the log.
-const maxSagaStayMs = 1000
+// maxStayMs is the duration of a Step after which transactions of several units continue through the log.
+const maxStayMs = 1000
 
 // interruption is the reason why a run was stopped between two calls. It is 0 if the run was not stopped.
 type interruption int
@@ -58,7 +59,7 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 func (r *run) rejectInterrupted() {
 	x, p, v := r.x, r.p, r.v
 	if r.interrupted == missedDeadline {
-		x.failTransient(p, v, errDeadline(v))
+		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		return
 	}
 	name := r.unit.GetFunction()
@@ -67,8 +68,8 @@ func (r *run) rejectInterrupted() {
 	deadLetterVisit(x, p, v, fmt.Sprintf("function %s ran for longer than processor.handler_timeout", name))
 }
 
-// mustYield reports whether v is a saga that has to let other work run before its next step.
+// mustYield reports whether v has to let other work run before the next of its units.
 func (env *environment) mustYield(v *rkcyv1.Visit) bool {
 	d := env.cfg.Watchdog
-	return d != nil && protocol.IsSaga(v.GetTxn()) && d.Now().UnixMilli()-env.nowMs > maxSagaStayMs
+	return d != nil && !protocol.IsIsolated(v.GetTxn()) && d.Now().UnixMilli()-env.nowMs > maxStayMs
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -138,7 +139,7 @@ func (c *traceCluster) worker(name string) *traceWorker {
 		return c.workers[i]
 	}
 	w := &traceWorker{name: name, writer: uint64(len(c.workers) + 1), next: map[int32]int64{}, engine: engine.New(engine.Config{
-		Concerns: map[string]*engine.Concern{traceProcess: c.concern}, ResponseTopic: traceResponse, Router: c, CacheBytes: 1 << 20,
+		Sequencer: saga.Driver{}, Concerns: map[string]*engine.Concern{traceProcess: c.concern}, ResponseTopic: traceResponse, Router: c, CacheBytes: 1 << 20,
 		Functions: c.functions, Observer: c,
 	})}
 	c.workers = append(c.workers, w)

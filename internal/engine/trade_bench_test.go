@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -128,7 +129,7 @@ func runTrades(b testing.TB, n int, workers int32, hot int, ready func()) (total
 	engines, inputs := make([]*engine.Engine, workers), make([][]record.Record, workers)
 	for i := range engines {
 		engines[i] = engine.New(engine.Config{
-			Concerns: map[string]*engine.Concern{traceProcess: c}, Functions: functions, ResponseTopic: traceResponse, Router: benchPlatform{},
+			Sequencer: saga.Driver{}, Concerns: map[string]*engine.Concern{traceProcess: c}, Functions: functions, ResponseTopic: traceResponse, Router: benchPlatform{},
 			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, IdempotencyBytes: math.MaxInt64, BatchRecords: math.MaxInt,
 		})
 	}

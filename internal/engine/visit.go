@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -16,9 +17,6 @@ import (
 const (
 	// maxMismatches is the number of diverged replays after which a transaction fails. Each one ends an attempt.
 	maxMismatches = 3
-	// maxUpgradeTries replaces maxMismatches for accepted work. Its further attempts are delayed, so that it
-	// outlasts a rolling upgrade of a few minutes.
-	maxUpgradeTries = 25
 	// maxUpgrades limits Visit.upgrades.
 	maxUpgrades = 256
 )
@@ -26,37 +24,20 @@ const (
 // visit continues a transaction whose visit is due, and is not blocked by a lock.
 func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 	x.out.origin.Follow(v)
-	unit := protocol.Unit(v)
-	switch {
-	case unit == nil:
-		x.sagas.replay(p, v)
-	case unit.GetWait() != nil && !protocol.IsWaiting(v):
-		x.sagas.beginWait(p, v)
-	case unit.GetWait() != nil && unit.GetCommand() == "":
-		x.sagas.sleep(p, v)
-	case protocol.IsSaga(v.GetTxn()) && p.external(v) != nil:
-		x.calls.begin(p, v)
-	case !p.hasTarget(v):
-		x.rejectUnloaded(p, v)
-	default:
-		x.runUnit(p, v, unit)
-	}
-}
-
-// rejectUnloaded rejects a visit whose instance is not in memory.
-func (x *executor) rejectUnloaded(p *partition, v *rkcyv1.Visit) {
-	_, key := protocol.Instance(v)
-	if err := x.loader.errOf(p, key); err != nil {
-		x.failTransient(p, v, errNotLoaded(v, err))
-		return
-	}
-	x.sagas.failPersistent(p, v, txn.Errorf(errcode.Internal,
-		"%s %q was not loaded from the database before its step ran; this is a bug, please report it", p.concern.Name(), key))
+	x.follow(p, x.env.cfg.driverOf(v).Begin(p.site, v))
 }
 
 // runUnit runs the unit of a visit as far as this engine can, and then commits, aborts or suspends it.
 func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
-	if hint := x.betterStart(p, v); hint != nil {
+	if !p.hasTarget(v) {
+		cause := driver.Persistent
+		if _, key := protocol.Instance(v); p.site.LoadFailed(key) {
+			cause = driver.Transient
+		}
+		x.fail(p, v, cause, p.site.Missing(v))
+		return
+	}
+	if hint := x.env.betterStart(p, v); hint != nil {
 		v.Target = hint
 		x.forward(p, v)
 		return
@@ -65,12 +46,9 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		return
 	}
 	r := x.newRun(p, v, unit)
-	if protocol.IsSaga(v.GetTxn()) && protocol.IsCommand(v) { // the saga stays in this partition until its next command
-		v.Target = protocol.Placement(v)
-	}
 	out := r.runWatched()
 	x.crashes.endAttempt(out.State != function.Suspended)
-	if out.State != function.Returned || v.GetSaga() != nil {
+	if out.State != function.Returned || !protocol.IsIsolated(v.GetTxn()) {
 		r.detach(&out)
 	}
 	if out.State == function.Suspended && r.canReload() {
@@ -95,7 +73,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	case function.Suspended:
 		x.suspend(r)
 	case function.Failed:
-		x.fail(p, v, protocol.StepError(out.Err, unit))
+		x.fail(p, v, driver.Refused, protocol.StepError(out.Err, unit))
 	case function.Diverged:
 		x.restartDiverged(p, v, out.Err)
 	case function.Panicked:
@@ -106,34 +84,18 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 }
 
 // rejectUnlessOutdated rejects a visit, unless it needs a command or function that this processor lacks and may gain in
-// an upgrade. A saga that has effects then waits instead of being undone, and accepted work is retried for a while. A
-// fixed list or a single command does not wait, because its submitter has chosen the commands.
+// an upgrade. Its driver may then wait for that. A fixed list or a single command does not
+// wait, because its submitter has chosen the commands.
 func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	name := v.GetTxn().GetCall().GetFunction()
 	switch {
 	case err.Code == errcode.DataLoss:
-		x.sagas.failPersistent(p, v, err)
-	case err.Code != errcode.Unimplemented, name == "", name == function.ListName, name == function.SagaListName, x.env.cfg.StrictReplay:
+		x.fail(p, v, driver.Persistent, err)
+	case err.Code != errcode.Unimplemented, name == "", function.IsList(name), x.env.cfg.StrictReplay:
 		x.reject(p, v, err)
-	case protocol.HasEffects(v):
-		x.sagas.retry(p, v, err)
 	default:
-		x.awaitUpgrade(p, v, err, v.GetAttempt())
+		x.fail(p, v, driver.Outdated, err)
 	}
-}
-
-// awaitUpgrade retries accepted work that may succeed once all processors have the same program, and dead-letters it
-// after too many tries. Any other transaction is rejected.
-func (x *executor) awaitUpgrade(p *partition, v *rkcyv1.Visit, err *txn.Error, tries uint32) {
-	switch {
-	case !protocol.IsAccepted(v):
-	case tries < maxUpgradeTries && !x.env.cfg.StrictReplay:
-		x.failTransient(p, v, txn.Errorf(errcode.Aborted, "%s", err.Message))
-		return
-	default:
-		x.out.deadLetterStep(p, v, v.GetTxn().GetCall(), err.Message)
-	}
-	x.reject(p, v, err)
 }
 
 // suspend locks the instances of a run that has outstanding calls, and forwards its transaction to the
@@ -197,8 +159,8 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 // the changes, the markers and the response are in the same batch. The markers are sent before the response, so
 // any request that a client sends after receiving the response follows them.
 func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
-	p, v, cfg := r.p, r.v, &x.env.cfg
-	if err := cfg.checkResult(v, result); err != nil {
+	p, v, d := r.p, r.v, x.env.cfg.driverOf(r.v)
+	if err := d.CheckResult(v, result, x.env.cfg.limits.record); err != nil {
 		x.reject(p, v, err)
 		return
 	}
@@ -219,13 +181,7 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 		}
 	}
 	v.Visit += r.visits()
-	x.release(v, true)
-	if protocol.IsSaga(v.GetTxn()) {
-		protocol.TrackOwnVersions(v)
-		x.sagas.endStep(p, v, result)
-		return
-	}
-	x.end(p, v, protocol.Success(v, result))
+	x.follow(p, d.Committed(p.site, v, result, x.release(v, true)))
 }
 
 // endExplained aborts a transaction that is only explained, before its first effect. value is what it would return.
@@ -237,30 +193,17 @@ func (x *executor) endExplained(p *partition, v *rkcyv1.Visit, value []byte) {
 	x.abort(p, v, r)
 }
 
-// fail aborts a unit whose command or function has returned an error. A saga may handle the error.
-func (x *executor) fail(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if !protocol.IsSaga(v.GetTxn()) || protocol.Undoing(v) {
-		x.reject(p, v, err)
-		return
-	}
-	x.release(v, false)
-	x.sagas.endStep(p, v, &rkcyv1.StepResult{Error: err.ToProto()})
-}
-
 // restartDiverged restarts a unit whose function has not repeated its calls. During a rolling upgrade, another
 // attempt may meet only processors that have the same version of the function.
 func (x *executor) restartDiverged(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	x.env.stats.Mismatches++
 	v.Mismatches++
-	switch n := v.GetMismatches(); {
-	case n < maxMismatches && !x.env.cfg.StrictReplay:
-		x.release(v, false)
-		x.forward(p, protocol.Restart(v))
-	case protocol.IsSaga(v.GetTxn()):
-		x.sagas.retry(p, v, err)
-	default:
-		x.awaitUpgrade(p, v, err, n)
+	if v.GetMismatches() >= maxMismatches || x.env.cfg.StrictReplay {
+		x.fail(p, v, driver.Diverged, err)
+		return
 	}
+	x.release(v, false)
+	x.forward(p, protocol.Restart(v))
 }
 
 // rejectPanicked dead-letters and rejects a visit whose function has panicked. call is the call of that function.

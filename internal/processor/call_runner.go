@@ -6,8 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -16,14 +17,14 @@ import (
 type callRunner struct {
 	member *member
 	// results carries results from the goroutines of the calls to the worker goroutine.
-	results chan *engine.CallResult
+	results chan *driver.CallResult
 	// wg tracks the calls that are queued or running.
 	wg sync.WaitGroup
 
 	// The remaining fields belong to the worker goroutine.
 
 	// pending holds the results to pass to the engine's next Step.
-	pending []*engine.CallResult
+	pending []*driver.CallResult
 	// scopes maps each partition to the context of its calls.
 	scopes map[record.TopicPartition]callScope
 }
@@ -70,8 +71,9 @@ type callScope struct {
 }
 
 // start queues the calls of a batch. The batch must be committed.
-func (cr *callRunner) start(calls []*engine.Call) {
-	for _, c := range calls {
+func (cr *callRunner) start(calls []*driver.Call) {
+	for _, started := range calls {
+		c := saga.CallOf(started)
 		ctx := cr.scopeOf(c.Partition).ctx
 		cr.wg.Add(1)
 		cr.member.p.queues[c.Command].do(c.Command.External.Parallel, func() {
@@ -94,7 +96,7 @@ func (cr *callRunner) reset(tp record.TopicPartition) {
 }
 
 // collect adds the given result, and any others that have already arrived, to the pending results.
-func (cr *callRunner) collect(first *engine.CallResult) {
+func (cr *callRunner) collect(first *driver.CallResult) {
 	cr.pending = append(cr.pending, first)
 	for len(cr.results) > 0 {
 		cr.pending = append(cr.pending, <-cr.results)
@@ -102,7 +104,7 @@ func (cr *callRunner) collect(first *engine.CallResult) {
 }
 
 // take removes and returns the pending results.
-func (cr *callRunner) take() (results []*engine.CallResult) {
+func (cr *callRunner) take() (results []*driver.CallResult) {
 	results, cr.pending = cr.pending, nil
 	return results
 }
@@ -121,12 +123,12 @@ func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
 const callGracePeriod = time.Second
 
 // run makes one call and sends at most one result to the worker.
-func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
+func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
 	if ctx.Err() != nil {
 		return
 	}
 	var once sync.Once
-	report := func(r *engine.CallResult) {
+	report := func(r *driver.CallResult) {
 		once.Do(func() {
 			select {
 			case cr.results <- r:
@@ -139,7 +141,7 @@ func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now()))
 	}
 	if timeout <= 0 {
-		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "the deadline passed while the call was queued; the command allows %d concurrent calls", c.Command.External.Parallel)})
+		report(&driver.CallResult{Call: c.Call, Err: txn.Errorf(errcode.ResourceExhausted, "the deadline passed while the call was queued; the command allows %d concurrent calls", c.Command.External.Parallel)})
 		return
 	}
 	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
@@ -147,7 +149,7 @@ func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 		if ctx.Err() == nil {
 			cr.member.cfg.Logger.Error("an external call ignores the cancellation of its context; it may be retried while it is still running", attrs...)
 		}
-		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the external call did not return within %v", timeout)})
+		report(&driver.CallResult{Call: c.Call, Err: txn.Errorf(errcode.DeadlineExceeded, "the external call did not return within %v", timeout)})
 	}).Stop()
 	ctxCall, done := cr.member.p.telemetry.call(ctx, c)
 	r := c.Run(ctxCall, timeout)

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -145,7 +146,7 @@ func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisec
 // call starts to measure an external call, and returns a function to call with its result. The
 // returned context carries the trace of the request, so that the handler's clients can propagate
 // it.
-func (t *processorTelemetry) call(ctx context.Context, c *engine.Call) (context.Context, func(error)) {
+func (t *processorTelemetry) call(ctx context.Context, c *saga.Call) (context.Context, func(error)) {
 	if t == nil {
 		return ctx, func(error) {}
 	}

@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 )
 
 // pollWait is the longest that a poll, or an idle worker, waits. It is therefore the resolution of
@@ -86,7 +88,7 @@ func newWorker(p *Processor) *worker {
 	w := &worker{
 		p: p, cfg: p.cfg, member: m,
 		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
-		calls:        &callRunner{member: m, results: make(chan *engine.CallResult, 256), scopes: map[record.TopicPartition]callScope{}},
+		calls:        &callRunner{member: m, results: make(chan *driver.CallResult, 256), scopes: map[record.TopicPartition]callScope{}},
 		database:     newDatabase(m),
 		reporter:     &cutReporter{member: m, wake: make(chan struct{}, 1)},
 		recorder:     newStepRecorder(p.telemetry),
@@ -111,6 +113,7 @@ func newWorker(p *Processor) *worker {
 func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
 	return engine.New(engine.Config{
+		Sequencer: saga.Driver{},
 		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters,
 		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls, Router: w.cfg.Router,

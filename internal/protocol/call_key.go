@@ -31,7 +31,7 @@ func RequestKey(t *rkcyv1.Transaction) string {
 // rounds of a polling loop, and may generate other keys. The format differs from that of change ids, which the same
 // service may receive as idempotency keys.
 func CallKey(v *rkcyv1.Visit) string {
-	command, n := sagaStep(v).GetCommand(), 1
+	command, n := SagaStep(v).GetCommand(), 1
 	for _, s := range v.GetSaga().GetSteps()[:v.GetSaga().GetPosition()] {
 		if s.GetCommand() == command {
 			n++

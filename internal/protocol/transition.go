@@ -65,7 +65,7 @@ func Success(v *rkcyv1.Visit, result *rkcyv1.StepResult) *rkcyv1.Response {
 
 // Failure returns the response of a transaction that has failed, and has nothing to compensate.
 func Failure(v *rkcyv1.Visit, err *txn.Error) *rkcyv1.Response {
-	return response(v, &rkcyv1.Response{Error: withDetails(err.ToProto(), failureDetails(v))})
+	return response(v, &rkcyv1.Response{Error: AddDetails(err.ToProto(), failureDetails(v))})
 }
 
 func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {

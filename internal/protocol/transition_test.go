@@ -25,16 +25,6 @@ func TestRestartDropsCallsAndKeepsAge(t *testing.T) {
 	}
 }
 
-func TestRestartOfSagaKeepsCompletedSteps(t *testing.T) {
-	if got := Restart(sagaAfter(t, 0)); got.GetSaga() != nil || CheckVisit(got) != nil {
-		t.Errorf("a saga without effects restarts as %v", got)
-	}
-	v := sagaAfter(t, 2)
-	if got := Restart(v); Unit(got) != Unit(v) || got.GetAttempt() <= v.GetAttempt() || got.GetVisit() <= v.GetVisit() || CheckVisit(got) != nil {
-		t.Errorf("%v restarts as %v", v, got)
-	}
-}
-
 func TestResponses(t *testing.T) {
 	v := goodVisit()
 	v.Attempt, v.Txn.ReplyTo.Edge = 3, 9

@@ -149,7 +149,7 @@ func Unit(v *rkcyv1.Visit) *rkcyv1.Step {
 	if !IsSaga(v.GetTxn()) {
 		return v.GetTxn().GetCall()
 	}
-	s := sagaStep(v)
+	s := SagaStep(v)
 	if s != nil && Undoing(v) {
 		return compensationOf(s)
 	}
@@ -160,7 +160,7 @@ func Unit(v *rkcyv1.Visit) *rkcyv1.Step {
 func IsCommand(v *rkcyv1.Visit) bool {
 	s := v.GetTxn().GetCall()
 	if IsSaga(v.GetTxn()) {
-		s = sagaStep(v)
+		s = SagaStep(v)
 	}
 	return s.GetCommand() != "" && s.GetFunction() == "" && len(v.GetSteps()) == 0
 }
@@ -187,7 +187,7 @@ func Instance(v *rkcyv1.Visit) (concern, key string) {
 // UsesInstance reports whether v needs its instance. Otherwise the instance only selects a partition.
 func UsesInstance(v *rkcyv1.Visit) bool {
 	s := Target(v)
-	return IsCommand(v) || s != nil && s.GetAccess() != rkcyv1.Access_ACCESS_NONE && (!IsSaga(v.GetTxn()) || sagaStep(v) != nil)
+	return IsCommand(v) || s != nil && s.GetAccess() != rkcyv1.Access_ACCESS_NONE && (!IsSaga(v.GetTxn()) || SagaStep(v) != nil)
 }
 
 // Destination returns the Concern and the routing key of the partition that must process v.

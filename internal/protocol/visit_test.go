@@ -165,34 +165,3 @@ func TestFirstVisitStartsWithPartitionKey(t *testing.T) {
 		}
 	}
 }
-
-// A visit that passes the check can be restarted, advanced and undone without a panic, and stays valid.
-func FuzzCheckVisit(f *testing.F) {
-	for _, v := range []*rkcyv1.Visit{goodVisit(), sagaAfter(f, 0), sagaAfter(f, 3), {}, {Txn: &rkcyv1.Transaction{}}} {
-		raw, err := proto.Marshal(v)
-		if err != nil {
-			f.Fatal(err)
-		}
-		f.Add(raw)
-	}
-	f.Fuzz(func(t *testing.T, raw []byte) {
-		v := &rkcyv1.Visit{}
-		if proto.Unmarshal(raw, v) != nil || CheckVisit(v) != nil || v.GetAttempt() > 1<<30 {
-			return
-		}
-		failure := txn.Errorf(errcode.Aborted, "no")
-		AgeOf(Restart(v))
-		Failure(v, failure)
-		for v.GetSaga() != nil && !Undoing(v) && Unit(v) != nil {
-			EndStep(v, &rkcyv1.StepResult{})
-		}
-		if !Undoing(v) && NeedsUndo(v) {
-			BeginUndo(v, failure)
-		}
-		for more := Undoing(v); more; more = EndUndo(v) {
-			if err := CheckVisit(v); err != nil {
-				t.Fatal(err)
-			}
-		}
-	})
-}

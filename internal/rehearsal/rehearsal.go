@@ -15,12 +15,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -60,7 +62,7 @@ type Rehearsal struct {
 	applied     map[record.TopicPartition]uint64
 	now         time.Time
 	config      *concern.ConfigSet
-	results     []*engine.CallResult // results of external calls, for the next Step
+	results     []*driver.CallResult // results of external calls, for the next Step
 	loads       []*engine.Load       // loads that have run, for the next Step
 	responses   [][]byte
 	changes     []Change
@@ -116,7 +118,8 @@ func New(cfg Config) (*Rehearsal, error) {
 	}
 	r.outcomes = map[txn.ID]*rkcyv1.Response{}
 	r.engine = engine.New(engine.Config{
-		Concerns: r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger,
+		Sequencer: saga.Driver{},
+		Concerns:  r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger,
 		Functions: cfg.Functions, StrictReplay: true, History: true, TraceCalls: true, Observer: cfg.Observer,
 		CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, StateRecords: math.MaxInt,
 	})
@@ -277,7 +280,8 @@ func (r *Rehearsal) commit(b *engine.Batch) error {
 		}
 	}
 	for _, c := range r.engine.Committed() {
-		r.results = append(r.results, c.Run(context.Background(), c.Command.External.Timeout))
+		call := saga.CallOf(c)
+		r.results = append(r.results, call.Run(context.Background(), call.Command.External.Timeout))
 	}
 	return nil
 }

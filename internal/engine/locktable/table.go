@@ -200,7 +200,7 @@ func (t *Table) Acquire(v *rkcyv1.Visit, visit uint32, key string, write bool, c
 	age := protocol.AgeOf(v)
 	l := t.Find(age, key)
 	if l == nil {
-		l = &Lock{Age: age, Visit: visit, Key: key, saga: protocol.IsSaga(v.GetTxn()), fresh: true}
+		l = &Lock{Age: age, Visit: visit, Key: key, saga: !protocol.IsIsolated(v.GetTxn()), fresh: true}
 		t.add(l)
 		t.fresh = append(t.fresh, l)
 	}

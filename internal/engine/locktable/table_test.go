@@ -102,7 +102,7 @@ func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 		t.Error("a paused Expire is not due again")
 	}
 	table.Expire(2500, func() bool { return false }, end)
-	table.Cancel(age(4).ID, end)
+	table.Cancel(func(w *Waiter) bool { return protocol.AgeOf(w.Visit).ID == age(4).ID }, end)
 	if table.ExpiryMs() != 3000 || table.Next(entry) != nil {
 		t.Errorf("next expiry at %d, or a waiter passed the lock", table.ExpiryMs())
 	}

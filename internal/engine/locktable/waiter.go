@@ -74,11 +74,11 @@ func (t *Table) Next(s *Entry) *Waiter {
 	return w.Value
 }
 
-// Cancel removes the waiters of a transaction, except compensations, and calls the end callback for
+// Cancel removes the waiters that match, and calls the end callback for
 // each. The caller must wake their entries.
-func (t *Table) Cancel(id txn.ID, end func(*Waiter, *Entry)) {
+func (t *Table) Cancel(match func(*Waiter) bool, end func(*Waiter, *Entry)) {
 	for _, s := range t.entries {
-		for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return w.Age.ID == id && !protocol.Undoing(w.Value.Visit) }) {
+		for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return match(w.Value) }) {
 			t.forget(s, w.Value)
 			end(w.Value, s)
 		}

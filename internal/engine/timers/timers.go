@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -31,7 +30,7 @@ type Timer struct {
 	Key string
 	// DueMs is when the visit resumes, in Unix ms. Change it with Queue.Schedule.
 	DueMs int64
-	// Stuck is set if the visit belongs to a saga that waits for an operator. It is never due.
+	// Stuck is set if the visit waits for an operator. It is never due.
 	Stuck bool
 	// Call is set while the step of the visit calls another service.
 	Call *rkcyv1.CallState
@@ -42,6 +41,9 @@ type Timer struct {
 	// version.
 	Err    error
 	Origin origin.Origin
+	// Awaits is set if the timer is also due when its instance changes; see Queue.Wake. Exempt is set if it does not
+	// count in Queue.Bytes. Neither may change while the timer is queued.
+	Awaits, Exempt bool
 	// Calling is set while an external call that the partition's current owner started for this visit is in
 	// progress. Version is the version of the instance that was passed to that call.
 	Calling bool
@@ -62,17 +64,6 @@ type Timer struct {
 
 func (t *Timer) stateKey() string {
 	return statelog.VisitKey(statelog.KindTimer, txn.ID(t.Visit.GetTxn().GetId()), t.Visit.GetAttempt(), t.Visit.GetVisit())
-}
-
-// Awaits reports whether the timer is the timeout of a saga that waits for its instance to change.
-func (t *Timer) Awaits() bool {
-	return t.Err == nil && !t.Stuck && t.Visit.GetTries() == 0 && protocol.IsWaiting(t.Visit) && protocol.Unit(t.Visit).GetResult() != nil
-}
-
-// isRetry reports whether the timer is the pause before a retry of accepted work.
-func (t *Timer) isRetry() bool {
-	v := t.Visit
-	return protocol.IsAccepted(v) && t.Call == nil && !protocol.Undoing(v) && (v.GetAttempt() > 1 && v.GetSaga() == nil || v.GetTries() > 0)
 }
 
 // Queue holds the timers of one partition.
@@ -137,14 +128,14 @@ func (q *Queue) Restore(t *Timer) {
 		invariant.Fail(q.partition, "the timer of transaction %s is added twice", txn.ID(t.Visit.GetTxn().GetId()))
 	}
 	q.all[t.stateKey()] = t
-	if t.queued, t.index, t.bytes = true, -1, 0; !t.isRetry() {
+	if t.queued, t.index, t.bytes = true, -1, 0; !t.Exempt {
 		t.bytes = int64(codec.Size(t.Visit))
 	}
 	q.bytes += t.bytes
 	if !t.Stuck {
 		heap.Push(&q.scheduled, t)
 	}
-	if t.Awaits() {
+	if t.Awaits {
 		q.awaiting[t.Key] = append(q.awaiting[t.Key], t)
 	}
 }
@@ -170,7 +161,7 @@ func (q *Queue) Remove(t *Timer) {
 	q.Unschedule(t)
 	key := t.stateKey()
 	delete(q.all, key)
-	if t.Awaits() {
+	if t.Awaits {
 		if q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t }); len(q.awaiting[t.Key]) == 0 {
 			delete(q.awaiting, t.Key)
 		}

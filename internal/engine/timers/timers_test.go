@@ -42,9 +42,9 @@ func TestTimersAreDueByTimeThenArrival(t *testing.T) {
 	}
 }
 
-func TestRetryOfAcceptedWorkIsNotCounted(t *testing.T) {
+func TestExemptTimerIsNotCounted(t *testing.T) {
 	q, delayed, retry := newQueue(), timer(1, 1), timer(2, 1)
-	retry.Visit.Txn.Accepted, retry.Visit.Tries = true, 1
+	retry.Exempt = true
 	q.Add(delayed)
 	q.Add(retry)
 	if want := int64(proto.Size(delayed.Visit)); q.Bytes() != want {

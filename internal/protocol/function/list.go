@@ -19,6 +19,9 @@ const (
 	SagaListName = "rkcy.SagaList"
 )
 
+// IsList reports whether name is that of a built-in function for a fixed list of steps.
+func IsList(name string) bool { return name == ListName || name == SagaListName }
+
 var list, sagaList = newList(ListName, false), newList(SagaListName, true)
 
 func newList(name string, saga bool) txn.Function {

@@ -4234,9 +4234,7 @@ type Suspect struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	// Visit.visit of the visit.
-	Visit uint32 `protobuf:"varint,2,opt,name=visit,proto3" json:"visit,omitempty"`
-	// Whether the handler is a compensation.
-	Undo     bool   `protobuf:"varint,3,opt,name=undo,proto3" json:"undo,omitempty"`
+	Visit    uint32 `protobuf:"varint,2,opt,name=visit,proto3" json:"visit,omitempty"`
 	Attempts uint32 `protobuf:"varint,4,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// Start of the last attempt, Unix ms.
 	LastMs        int64 `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
@@ -4286,13 +4284,6 @@ func (x *Suspect) GetVisit() uint32 {
 		return x.Visit
 	}
 	return 0
-}
-
-func (x *Suspect) GetUndo() bool {
-	if x != nil {
-		return x.Undo
-	}
-	return false
 }
 
 func (x *Suspect) GetAttempts() uint32 {
@@ -5436,11 +5427,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	" \x01(\x03R\rjournalOffset\x12\x18\n" +
 	"\acrashes\x18\v \x01(\rR\acrashes\x12,\n" +
 	"\bsuspects\x18\f \x03(\v2\x10.rkcy.v1.SuspectR\bsuspects\x12%\n" +
-	"\x0eindex_revision\x18\r \x01(\rR\rindexRevision\"\x7f\n" +
+	"\x0eindex_revision\x18\r \x01(\rR\rindexRevision\"k\n" +
 	"\aSuspect\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x14\n" +
-	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x12\n" +
-	"\x04undo\x18\x03 \x01(\bR\x04undo\x12\x1a\n" +
+	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x1a\n" +
 	"\battempts\x18\x04 \x01(\rR\battempts\x12\x17\n" +
 	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\"f\n" +
 	"\bDeferred\x12\x1a\n" +

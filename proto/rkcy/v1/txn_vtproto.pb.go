@@ -1392,7 +1392,6 @@ func (m *Suspect) CloneVT() *Suspect {
 	}
 	r := new(Suspect)
 	r.Visit = m.Visit
-	r.Undo = m.Undo
 	r.Attempts = m.Attempts
 	r.LastMs = m.LastMs
 	if rhs := m.TxnId; rhs != nil {
@@ -3888,9 +3887,6 @@ func (this *Suspect) EqualVT(that *Suspect) bool {
 		return false
 	}
 	if this.Visit != that.Visit {
-		return false
-	}
-	if this.Undo != that.Undo {
 		return false
 	}
 	if this.Attempts != that.Attempts {
@@ -7867,16 +7863,6 @@ func (m *Suspect) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x20
 	}
-	if m.Undo {
-		i--
-		if m.Undo {
-			dAtA[i] = 1
-		} else {
-			dAtA[i] = 0
-		}
-		i--
-		dAtA[i] = 0x18
-	}
 	if m.Visit != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Visit))
 		i--
@@ -10124,9 +10110,6 @@ func (m *Suspect) SizeVT() (n int) {
 	}
 	if m.Visit != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Visit))
-	}
-	if m.Undo {
-		n += 2
 	}
 	if m.Attempts != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Attempts))
@@ -19356,26 +19339,6 @@ func (m *Suspect) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
-		case 3:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Undo", wireType)
-			}
-			var v int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			m.Undo = bool(v != 0)
 		case 4:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Attempts", wireType)

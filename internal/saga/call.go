@@ -1,4 +1,4 @@
-package engine
+package saga
 
 import (
 	"context"
@@ -10,20 +10,18 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/model"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Call is a request to call an external service, returned by Engine.Committed. The worker runs it
-// on any goroutine, and passes the result to Step. The same call may be made more than once,
-// including by the partition's next owner.
+// Call is a request to call an external service. The worker runs it on any goroutine, and passes the result to the
+// engine.
 type Call struct {
-	Partition record.TopicPartition
-	Command   *model.Command
+	*driver.Call
+	Command *model.Command
 	// Context is the argument for the handler. Run fills in its context.Context.
 	Context concern.Call
 	// Headers are the transaction's headers.
@@ -31,20 +29,12 @@ type Call struct {
 	// DeadlineMs is when the call must have ended, in Unix ms. It is math.MaxInt64 for a compensation.
 	DeadlineMs int64
 
-	part  *partition
-	timer *timers.Timer
-	call  *model.ExternalCall
+	call *model.ExternalCall
 }
 
-// CallResult is the result of a Call. To abandon a call, the worker creates a CallResult with Err
-// set.
-type CallResult struct {
-	Call *Call
-	Err  error
-	// Stack is the stack trace if the handler panicked.
-	Stack string
-
-	value []byte
+// CallOf returns the request of a call that Driver has started.
+func CallOf(c *driver.Call) *Call {
+	return c.Request.(*Call) //nolint:forcetypeassert // only Driver starts calls
 }
 
 // rejections maps the gRPC codes of permanent errors to the corresponding errcode values.
@@ -60,8 +50,8 @@ func isRejection(err error) bool {
 }
 
 // Run calls the handler with a timeout. It does not access the engine.
-func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *CallResult) {
-	out = &CallResult{Call: c}
+func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *driver.CallResult) {
+	out = &driver.CallResult{Call: c.Call}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer func() {
@@ -73,7 +63,7 @@ func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *CallResult)
 	call := c.Context
 	call.Context = ctx
 	var err error
-	if out.value, err = c.call.Run(call); err == nil {
+	if out.Value, err = c.call.Run(call); err == nil {
 		return out
 	}
 	if s, ok := status.FromError(err); ok && rejections[s.Code()] != 0 {

@@ -1,0 +1,72 @@
+package driver
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Accepted work is a transaction that the platform has promised to run, although no caller waits
+// for it or would retry it (see protocol.IsAccepted). Its driver therefore retries it, using
+// timers, for as long as an outage lasts. Its deadline applies to each attempt separately, and an
+// attempt that misses it doubles the timeout of the next.
+
+const (
+	// The pause before a retry grows by RetryPauseMs each time, up to MaxRetryPauseMs.
+	RetryPauseMs    = 1000
+	MaxRetryPauseMs = 30_000
+	// MaxUpgradeTries is the number of tries after which accepted work stops waiting for an upgrade. The tries are
+	// delayed, so that it outlasts a rolling upgrade of a few minutes.
+	MaxUpgradeTries = 25
+)
+
+// RetryTime returns when the nth retry is due, in Unix ms.
+func RetryTime(nowMs int64, n uint32) int64 {
+	return nowMs + min(RetryPauseMs*int64(n), MaxRetryPauseMs)
+}
+
+// MayRetry reports whether v is retried after a Transient failure with the given error.
+func MayRetry(v *rkcyv1.Visit, err *txn.Error) bool {
+	return protocol.IsAccepted(v) && protocol.MayRunAgain(err.ToProto())
+}
+
+// StartAt makes the attempt of v start at the Unix time ms, which turns its transaction into accepted work. The
+// deadline shifts by the same amount. The effective time, which handlers see, is unchanged.
+func StartAt(v *rkcyv1.Visit, ms int64) {
+	t := v.GetTxn()
+	earliest := max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs())
+	ms = max(ms, earliest)
+	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), earliest)
+	t.NotBeforeMs = ms
+}
+
+// RetryAt is like StartAt for a retry, which gets at least the default timeout. If the previous attempt has missed its
+// deadline by nowMs, the retry gets twice that attempt's timeout, up to txn.MaxTimeout. Without the doubling, work that
+// always takes longer than its timeout would be retried forever.
+func RetryAt(v *rkcyv1.Visit, ms, nowMs int64) {
+	t, late := v.GetTxn(), protocol.DeadlineMs(v) < nowMs
+	StartAt(v, ms)
+	timeoutMs := t.GetDeadlineMs() - t.GetNotBeforeMs()
+	if late {
+		timeoutMs = min(2*timeoutMs, txn.MaxTimeout.Milliseconds())
+	}
+	t.DeadlineMs = max(t.GetDeadlineMs(), t.GetNotBeforeMs()+max(timeoutMs, protocol.DefaultTimeout.Milliseconds()))
+}
+
+// AwaitUpgrade turns an Outdated or Diverged failure into a Transient or Rejected one. Accepted work is retried,
+// because it may succeed once all processors have the same program, and is dead-lettered after too many tries.
+func AwaitUpgrade(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) (Cause, *txn.Error) {
+	tries := v.GetAttempt()
+	if cause == Diverged {
+		tries = v.GetMismatches()
+	}
+	switch {
+	case !protocol.IsAccepted(v):
+	case tries < MaxUpgradeTries && !p.Env().Strict:
+		return Transient, txn.Errorf(errcode.Aborted, "%s", err.Message)
+	default:
+		p.DeadLetter(v, err.Message)
+	}
+	return Rejected, err
+}

@@ -1,0 +1,85 @@
+package engine
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// site implements driver.Partition, which documents its methods. It has no access to the executor.
+type site struct {
+	env     *environment
+	out     *output
+	loader  *loader
+	crashes *crashTracker
+	p       *partition
+}
+
+func (s *site) Env() driver.Env {
+	cfg := &s.env.cfg
+	return driver.Env{
+		NowMs: s.env.nowMs, RecordBytes: cfg.limits.record, TimerBytes: cfg.waitingBytes,
+		Strict: cfg.StrictReplay, Config: s.env.configSet, Router: cfg.Router, Logger: cfg.Logger,
+	}
+}
+
+func (s *site) Model() seam.Model { return s.p.concern.Model }
+
+func (s *site) Peek(key string) *rkcyv1.Instance { return s.p.instances.Peek(key) }
+
+func (s *site) LoadFailed(key string) bool {
+	return s.loader.errOf(s.p, key) != nil && !s.p.instances.Has(key)
+}
+
+func (s *site) Missing(v *rkcyv1.Visit) *txn.Error {
+	_, key := protocol.Instance(v)
+	if err := s.loader.errOf(s.p, key); err != nil {
+		return errNotLoaded(v, err)
+	}
+	return txn.Errorf(errcode.Internal,
+		"%s %q was not loaded from the database before its step ran; this is a bug, please report it", s.p.concern.Name(), key)
+}
+
+func (s *site) Cancelled(v *rkcyv1.Visit) bool {
+	return s.p.cancels.applies(v, s.env.nowMs) && s.env.cfg.driverOf(v).Cancellable(v, true)
+}
+
+func (s *site) DeadLetter(v *rkcyv1.Visit, reason string) {
+	s.out.deadLetterStep(s.p, v, v.GetTxn().GetCall(), reason)
+}
+
+func (s *site) Timers() *timers.Queue { return s.p.timers }
+
+func (s *site) Suspend(t *timers.Timer) { s.out.suspend(s.p, t) }
+
+func (s *site) MaxTimerBytes() (most int64) {
+	for _, p := range s.env.sorted {
+		most = max(most, p.timers.Bytes())
+	}
+	return most
+}
+
+func (s *site) StartCall(c *driver.Call) bool {
+	p, t := s.p, c.Timer
+	switch exhausted, wait := s.crashes.beginCall(p, t.Visit); {
+	case exhausted != nil:
+		return false
+	case wait:
+		p.timers.Schedule(t, s.env.nowMs+suspectCallPauseMs)
+	default:
+		p.timers.Unschedule(t)
+		c.Partition, t.Calling = p.tp, true
+		p.touched = true // force a commit, which confirms ownership before the call starts
+		s.out.effects.calls = append(s.out.effects.calls, c)
+	}
+	return true
+}
+
+func (s *site) EndCalls(t *timers.Timer) {
+	s.crashes.clear(s.p, t.Visit)
+	s.p.timers.Remove(t)
+}
