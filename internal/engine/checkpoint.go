@@ -211,8 +211,8 @@ func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
 
 // recordStorageEnds updates each partition's storageEnd, given the offset of the last acknowledged
 // record in each storage partition.
-func (e *Engine) recordStorageEnds(last map[record.TopicPartition]int64) {
-	for _, p := range e.env.sorted {
+func (env *environment) recordStorageEnds(last map[record.TopicPartition]int64) {
+	for _, p := range env.sorted {
 		if at, ok := last[record.TopicPartition{Topic: p.concern.Topics.Storage, Partition: p.tp.Partition}]; ok {
 			p.checkpoints.storageEnd = at + 1
 		}
@@ -235,16 +235,16 @@ const SnapshotInterval = 6 * time.Hour
 // CheckpointDue reports whether the engine needs a checkpoint batch even if it has had no input. Without
 // that batch, the journal and the state topics of an idle worker would keep their last records forever.
 func (e *Engine) CheckpointDue() bool {
-	return e.overdueSnapshot() != nil || slices.ContainsFunc(e.env.sorted, func(p *partition) bool {
+	return e.env.overdueSnapshot() != nil || slices.ContainsFunc(e.env.sorted, func(p *partition) bool {
 		return p.checkpoints.postponed && e.env.nowMs-p.checkpoints.timeMs >= idleCheckpointMs
 	})
 }
 
 // overdueSnapshot returns a partition that has had no snapshot for SnapshotInterval, or nil. It returns
 // only one partition, so that the cost of the snapshots is spread over several checkpoints.
-func (e *Engine) overdueSnapshot() *partition {
-	for _, p := range e.env.sorted {
-		if last := p.checkpoints.snapshotMs; last != 0 && e.env.nowMs-last >= SnapshotInterval.Milliseconds() && p.concern.Retired == nil {
+func (env *environment) overdueSnapshot() *partition {
+	for _, p := range env.sorted {
+		if last := p.checkpoints.snapshotMs; last != 0 && env.nowMs-last >= SnapshotInterval.Milliseconds() && p.concern.Retired == nil {
 			return p
 		}
 	}

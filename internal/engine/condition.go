@@ -33,7 +33,7 @@ const databaseGrace = 10 * time.Second
 // each partition and reason. The worker calls it twice a second.
 func (e *Engine) Conditions() (out []Condition) {
 	for _, p := range e.env.sorted {
-		if c, ok := e.gapCondition(p); ok {
+		if c, ok := e.env.gapCondition(p); ok {
 			out = append(out, c)
 		}
 		if l, count := p.locks.Overdue(e.env.nowMs, lockOverdueAfter); l != nil {
@@ -72,12 +72,12 @@ const gapGrace = 30 * time.Second
 
 // gapCondition describes the first gap in the sequence numbers that a partition has received, if
 // there is one.
-func (e *Engine) gapCondition(p *partition) (Condition, bool) {
+func (env *environment) gapCondition(p *partition) (Condition, bool) {
 	gaps := p.inbound.gaps()
 	if len(gaps) == 0 {
 		return Condition{}, false
 	}
-	source := e.env.writerName(gaps[0].writer)
+	source := env.writerName(gaps[0].writer)
 	return Condition{
 		Partition: p.tp, Reason: ReasonSequenceGap, Grace: gapGrace,
 		Cause:  fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),

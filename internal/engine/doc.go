@@ -1,9 +1,13 @@
 // Package engine is the state machine that runs transactions on the partitions of one worker.
 //
-// An Engine has no clock, no goroutines and no I/O. Its output depends only on its input,
-// so the simulation in this package can replay any
-// failure from a seed. Package processor connects it to Kafka, and package rehearsal runs it in
-// memory for the unit tests of applications.
+// An Engine has no goroutines and does no I/O. Its output depends only on its input, so the simulation in this package
+// can replay any failure from a seed. Package processor connects it to Kafka, and package rehearsal runs it in memory
+// for the unit tests of applications.
+//
+// The engine knows calls, locks, timers, the cache, idempotency keys and cuts. It leaves two questions to others:
+//
+//	what does a call mean?               package seam, implemented by package model
+//	what follows when a unit has ended?  package driver, implemented there and by package saga
 //
 // To learn the protocol, read the traces in testdata/traces, starting with README.md. They show what
 // each worker consumes and commits during a trade, a lock conflict, a takeover and a retry.
@@ -15,6 +19,7 @@
 //
 //	e.Step(engine.Input{Now: time.Now, Records: records}) // while e.Room() > 0
 //	e.Tick()
+//	// After either: while e.Halted(), write e.Suspects and call e.Resume().
 //	// Run each of e.Loads() in the background, and pass it to a later Step.
 //	b, err := e.Ready(checkpoint)
 //	// Append b.Marshal(nil) to the journal. This is the commit point.
@@ -38,7 +43,13 @@
 // # Inspection
 //
 // Status, Waiting, Conditions, Room, Pending, Backlogged, Dirty and NextDue do not affect the output.
-// View serves direct reads, and is the only part of an engine that other goroutines may use.
+// View serves direct reads. It is the only part of an engine that other goroutines may use, and has the only mutex.
+//
+// # Callbacks
+//
+// Config.Watchdog and Config.Observer are called around the code of the application, whose running time the engine
+// cannot measure. Only the Watchdog affects the output: its clock stops a function that runs for too long. Config.Paused,
+// Config.IdempotencyWindow and Config.Router look up settings. No callback may wait for I/O.
 //
 // # Structure
 //
@@ -57,11 +68,11 @@
 //	loader       requests missing rows, for which visits then wait (loader.go, load.go, load_waiter.go)
 //	dispatcher   drops duplicates and routes the message by its kind
 //	executor     admits, runs, forwards and resolves visits (executor.go, admission.go, visit.go, resolution.go)
-//	runner       calls the handlers
+//	runner       passes calls to the model
 //	output       collects the resulting records
 //
-// The executor delegates to keyCoordinator for idempotency keys, loadWaiters for cache misses,
-// caller for external calls, and crashTracker for handlers that kill their process.
+// The executor delegates to keyCoordinator for idempotency keys, loadWaiters for cache misses, crashTracker for
+// handlers that kill their process, and the drivers (follow.go, site.go). None of them refers to the executor.
 //
 // # Invariants
 //
@@ -69,5 +80,5 @@
 // its views, and Ready returns an *invariant.Violation that names the partition. The caller discards
 // the engine and stops that partition.
 //
-// The package must not use cgo, or import package kafka or a database driver.
+// The package must not use cgo, or import the data model, access rules, sagas, storage or Kafka, even indirectly.
 package engine

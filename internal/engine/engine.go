@@ -123,12 +123,12 @@ func (e *Engine) guard(f func()) {
 		return
 	}
 	if e.violation = invariant.Catch(f); e.violation != nil {
-		e.closeViews()
+		e.env.closeViews()
 	}
 }
 
-func (e *Engine) closeViews() {
-	for _, p := range e.env.sorted {
+func (env *environment) closeViews() {
+	for _, p := range env.sorted {
 		p.instances.View().Close()
 	}
 }
@@ -188,7 +188,7 @@ func (e *Engine) Drop(tps ...record.TopicPartition) (declined []*Submission) {
 // should not wait for those writes first.
 func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()
-	e.closeViews()
+	e.env.closeViews()
 	e.dispatcher.decline(nil)
 	return append(e.dispatcher.takeDeclined(), e.dispatcher.accepted...)
 }

@@ -654,7 +654,7 @@ func FuzzEngine(f *testing.F) {
 				t.Fatalf("%v is not in the dead-letter topic", in.err)
 			}
 			e.commit()
-			e.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
+			e.env.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
 		}
 	})
 }

@@ -257,7 +257,7 @@ func (k *relationRig) work(concern string, crash bool) bool {
 		k.committed[p.tp] = p.next
 	}
 	e.commit()
-	e.recordStorageEnds(last)
+	e.env.recordStorageEnds(last)
 	return true
 }
 

@@ -70,7 +70,7 @@ func FuzzRestore(f *testing.F) {
 			e.tick()
 			e.finish(true)
 			e.commit()
-			e.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
+			e.env.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
 		}
 	})
 }

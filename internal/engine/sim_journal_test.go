@@ -169,7 +169,7 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 // arrived is called when all effects of a batch have been delivered.
 func (cl *simCluster) arrived(w *simWorker, item simItem) {
 	w.delivered = item.from
-	w.engine.recordStorageEnds(item.last)
+	w.engine.env.recordStorageEnds(item.last)
 	for _, tp := range sortedPartitions(item.batch.Obsolete) {
 		cl.sim.brokers.truncations = append(cl.sim.brokers.truncations, truncation{tp, item.batch.Obsolete[tp]})
 	}

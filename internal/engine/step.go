@@ -78,7 +78,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 	}
 	d := e.dispatcher
 	e.guard(func() {
-		e.assertResumed()
+		e.env.assertResumed()
 		now := in.Now()
 		e.env.nowMs, e.env.logRouting = now.UnixMilli(), in.LogRouting
 		e.syncDatabase(&in)
@@ -168,9 +168,9 @@ func (e *Engine) resume() {
 }
 
 // assertResumed asserts that the engine is not halted. A parked visit is in no record, so a crash would lose it.
-func (e *Engine) assertResumed() {
-	if e.env.halted {
-		invariant.Fail(e.env.sorted[0].tp, "the engine has halted, and was not resumed")
+func (env *environment) assertResumed() {
+	if env.halted {
+		invariant.Fail(env.sorted[0].tp, "the engine has halted, and was not resumed")
 	}
 }
 
@@ -180,7 +180,7 @@ func (e *Engine) Tick() { e.guard(e.tick) }
 
 func (e *Engine) tick() {
 	x := e.executor
-	e.assertResumed()
+	e.env.assertResumed()
 	e.crashes.updateRecording()
 	e.out.origin = origin.Origin{}
 	for _, p := range e.env.sorted {
@@ -225,7 +225,7 @@ type flight struct {
 
 func (e *Engine) finish(checkpoint bool) *Batch {
 	env := e.env
-	e.assertResumed()
+	e.env.assertResumed()
 	if local := e.executor.local; len(local) > 0 { // a local visit is in no record, so a crash would lose it
 		invariant.Fail(local[0].part.tp, "the batch ends before a visit of transaction %s has run", txn.ID(local[0].visit.GetTxn().GetId()))
 	}
@@ -235,7 +235,7 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0, Report: e.out.report()}
 	f := flight{number: e.out.number, calls: e.out.effects.calls}
 	if checkpoint {
-		if p := e.overdueSnapshot(); p != nil {
+		if p := e.env.overdueSnapshot(); p != nil {
 			p.state.RequestSnapshot()
 		}
 	}
@@ -287,7 +287,7 @@ func (e *Engine) commit() (calls []*driver.Call) {
 // partition.
 func (e *Engine) Delivered(b *Batch, last map[record.TopicPartition]int64, j JournalPosition) (checkpoints map[record.TopicPartition]Checkpoint) {
 	e.guard(func() {
-		e.recordStorageEnds(last)
+		e.env.recordStorageEnds(last)
 		checkpoints = e.checkpoints(b, j)
 	})
 	return checkpoints

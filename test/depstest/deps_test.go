@@ -30,6 +30,8 @@ var layers = [][]component{
 	},
 	{{"internal/control"}, {"internal/txnlog"}},
 	{{"internal/frontier"}, {"internal/rehearsal"}},
+	{{"internal/saga"}},
+	{{"internal/model"}},
 	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
 	{{"internal/protocol/access"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
@@ -64,6 +66,9 @@ func place(name string) (layer int, componentName string, ok bool) {
 
 // isTestSupport reports whether a package, such as kafkatest, exists only to be imported by tests.
 func isTestSupport(name string) bool { return strings.HasSuffix(name, "test") }
+
+// isKernel reports whether p is the engine or one of its parts.
+func isKernel(p pkg) bool { return within(p.name(), "internal/engine") && !isTestSupport(p.name()) }
 
 // filter returns the names for which keep is true.
 func filter(names []string, keep func(string) bool) []string {
@@ -117,6 +122,35 @@ var rules = []struct {
 			violator("internal/base/heap", module+"proto/rkcy/v1"),
 			violator("pkg/concern", module+"examples/rpg/logic"),
 		},
+	},
+	{
+		"the engine is closed",
+		func(p pkg) []string {
+			if !isKernel(p) {
+				return nil
+			}
+			return filter(local(p.Deps), func(name string) bool {
+				return !within(name, "internal/engine", "internal/protocol", "internal/record", "internal/base", "pkg/txn", "proto") ||
+					within(name, "internal/protocol/access")
+			})
+		},
+		[]pkg{
+			violator("internal/engine", module+"internal/model"),
+			violator("internal/engine", module+"internal/saga"),
+			violator("internal/engine/driver", module+"pkg/concern"),
+			violator("internal/engine/seam", module+"internal/protocol/access"),
+			violator("internal/engine/cache", module+"pkg/storage"),
+			violator("internal/engine", module+"internal/storage/pgtype"),
+		},
+	},
+	{
+		"the engine has no I/O, and only its cache has a mutex",
+		func(p pkg) []string {
+			return filter(p.Imports, func(path string) bool {
+				return isKernel(p) && (within(path, "os", "net") || path == "sync" && p.name() != "internal/engine/cache")
+			})
+		},
+		[]pkg{violator("internal/engine", "sync"), violator("internal/engine/cache", "os")},
 	},
 	{
 		"only tests import test support",
