@@ -109,7 +109,8 @@ func New(cfg Config) *Engine {
 		keys: &keyCoordinator{env, out, loader}, crashes: &crashTracker{env: env, out: out},
 	}
 	e.executor = &executor{
-		env: env, out: out, loader: e.loader, keys: e.keys, crashes: e.crashes, runner: &runner{env: env, out: out},
+		parts: parts{env: env, out: out, loader: e.loader, runner: &runner{env: env, out: out}},
+		keys:  e.keys, crashes: e.crashes,
 	}
 	e.executor.loads = &loadWaiters{env: env, out: out, loader: e.loader}
 	e.dispatcher = &dispatcher{env: env, out: out, decoder: e.decoder, keys: e.keys, executor: e.executor}

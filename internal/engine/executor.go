@@ -21,12 +21,9 @@ import (
 // and can wait for a timer in arrive, or for a load or a lock in admit. Work that follows from a visit is queued,
 // and runs in drain, so the call stack does not grow with the length of a transaction.
 type executor struct {
-	env     *environment
-	out     *output
-	loader  *loader
+	parts
 	keys    *keyCoordinator
 	crashes *crashTracker
-	runner  *runner
 	loads   *loadWaiters
 
 	// run is the current run. Runs never overlap, so each one reuses this value.
@@ -39,6 +36,14 @@ type executor struct {
 	results []*driver.CallResult
 	// sent is the buffer for the result of release.
 	sent []driver.SentMarker
+}
+
+// parts holds the components that a run shares with the executor.
+type parts struct {
+	env    *environment
+	out    *output
+	loader *loader
+	runner *runner
 }
 
 type localVisit struct {

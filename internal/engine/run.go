@@ -34,7 +34,7 @@ const (
 // executor then commits those changes, turns them into write intents, or discards them. The run modifies only its
 // visit, whose steps receive their results.
 type run struct {
-	x    *executor
+	x    *parts
 	p    *partition
 	v    *rkcyv1.Visit
 	unit *rkcyv1.Step
@@ -115,7 +115,7 @@ type entry struct {
 func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) *run {
 	r := &x.run
 	spare := r.recycle()
-	*r = run{x: x, p: p, v: v, unit: unit, resumed: len(v.GetSteps()) > 0, callBytes: protocol.CallsSize(v)}
+	*r = run{x: &x.parts, p: p, v: v, unit: unit, resumed: len(v.GetSteps()) > 0, callBytes: protocol.CallsSize(v)}
 	r.spare, r.entries, r.opened = spare, spare.entries, spare.opened
 	x.runner.arena.Reset()
 	if !r.resumed {

@@ -56,8 +56,8 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 }
 
 // rejectInterrupted ends a run that checkTime has stopped.
-func (r *run) rejectInterrupted() {
-	x, p, v := r.x, r.p, r.v
+func (x *executor) rejectInterrupted(r *run) {
+	p, v := r.p, r.v
 	if r.interrupted == missedDeadline {
 		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		return

@@ -64,7 +64,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	x.env.countVisits(r)
 	x.env.stats.Cache.Hits += r.hits
 	if r.interrupted != 0 {
-		r.rejectInterrupted()
+		x.rejectInterrupted(r)
 		return
 	}
 	switch out.State {
