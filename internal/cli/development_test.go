@@ -77,18 +77,17 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	run("Give the portal's gRPC address", "txn", "cancel", id, "--edge", public.at.GRPC)
 	run("Give the portal's gRPC address", "edge", "nodes", "--edge", public.at.GRPC)
 	run("ROLES", "edge", "nodes", "--edge", portal.at.PortalGRPC)
-	var created struct {
-		Results []struct{ Headers map[string]string }
+	requests := filepath.Join(dir, "requests.jsonl")
+	const line = `{"method": "CreatePlayer", "idempotency_key": "k", "body": {"player": {"id": "p1", "username": "anna"}}}`
+	if err := os.WriteFile(requests, []byte(line), 0o600); err != nil {
+		t.Fatal(err)
 	}
+	var created struct{ Headers map[string]string }
 	eventually(t, "a player is created", func() error {
-		got := request(t, http.MethodPost, public.at.HTTP+"/v1/batch", `{"mode": "ORDERED", "items": [
-			{"method": "rpg.v1.RpgService/CreatePlayer", "idempotency_key": "k", "body": {"player": {"id": "p1", "username": "anna"}}}]}`)
-		if err := json.Unmarshal([]byte(strings.TrimPrefix(got, "200 ")), &created); err != nil || strings.Contains(got, `"error"`) {
-			return errors.New(got)
-		}
-		return nil
+		out, err := command(t, "edge", "batch", "-f", requests, "--edge", public.at.GRPC).Output()
+		return errors.Join(err, json.Unmarshal(out, &created))
 	})
-	run("COMMITTED", "txn", "cancel", created.Results[0].Headers["rkcy-txn-id"], "--edge", portal.at.PortalGRPC)
+	run("COMMITTED", "txn", "cancel", created.Headers["rkcy-txn-id"], "--edge", portal.at.PortalGRPC)
 
 	for addr, want := range map[string]string{public.at.HTTP: "404 ", portal.at.Portal: "40", dev.at.HTTP: `200 {"token":"ey`} {
 		if got := request(t, http.MethodPost, addr+"/dev/token", `{"user":"alice"}`); !strings.HasPrefix(got, want) {

@@ -36,7 +36,7 @@ func (l *logs) lines(t *testing.T) (out []line) {
 		if err := json.Unmarshal([]byte(text), &one); err != nil {
 			t.Fatal(err, text)
 		}
-		if one.Msg == "request" && one.Path != edge.SocketPath && one.Path != edge.BatchPath && one.Method != "/rkcy.edge.v1.BatchService/Batch" {
+		if one.Msg == "request" && one.Path != edge.SocketPath {
 			out = append(out, one)
 		}
 	}

@@ -230,7 +230,7 @@ func TestSocketBearerProtocol(t *testing.T) {
 	if ws.Subprotocol() != frame.SubprotocolJSON {
 		t.Errorf("subprotocol %q", ws.Subprotocol())
 	}
-	own := &socket{ws, t, frame.JSON}
+	own := &socket{Conn: ws, t: t, codec: frame.JSON}
 	own.send(request(ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"}.envelope(frame.JSON)))
 	if got, err := toldOf(frame.JSON, own.answer()); err != nil || got.player.GetId() != "key:the-viewer (viewer)" {
 		t.Errorf("%v %v", got, err)

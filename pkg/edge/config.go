@@ -34,7 +34,7 @@ type Config struct {
 	HTTPAddr string
 	// GRPCAddr is the host:port on which to serve gRPC. Default 127.0.0.1:0.
 	GRPCAddr string
-	// MaxRequestBytes limits the size of an HTTP body, a WebSocket message or a serialized gRPC
+	// MaxRequestBytes limits the size of an HTTP body, a frame or a serialized gRPC
 	// request. It also applies after decompression. Default 1 MiB.
 	MaxRequestBytes int
 	// MaxInFlight limits concurrent requests across all protocols. Further requests fail with
@@ -55,12 +55,6 @@ type Config struct {
 	// DrainTimeout limits how long a stopping server waits for running requests once DrainDelay has
 	// passed. Default 10 s.
 	DrainTimeout time.Duration
-	// MaxBatchItems limits the number of items in a batch. MaxRequestBytes limits its total size.
-	// Default 1000.
-	MaxBatchItems int
-	// MaxBatchResponseBytes limits the total size of the responses to a batch. Once it is exceeded,
-	// the remaining items fail without running. Default 16 MiB.
-	MaxBatchResponseBytes int
 	// AllowedOrigins lists the origins (scheme://host[:port]) from which browsers may call the edge
 	// over HTTP and WebSocket. "*" allows any origin. The edge's own origin is always allowed.
 	// Cross-origin requests with cookies are not supported.
@@ -71,7 +65,7 @@ type Config struct {
 	Hosts []string
 	// WebSocket configures connections to /v1/ws.
 	WebSocket WebSocketConfig
-	// RESTDisabled turns off the services' HTTP routes and HTTP batches. The HTTP address still
+	// RESTDisabled turns off the services' HTTP routes. The HTTP address still
 	// serves Connect, gRPC-Web, WebSockets, health checks and static pages.
 	RESTDisabled bool
 	// MaxWatches limits the number of open watches across all protocols. A watch is a call of a
@@ -98,8 +92,8 @@ type Config struct {
 	// For a Concern that is not listed, the rule in its .proto file applies; if that rule needs a predicate, it
 	// hides every instance.
 	Concerns []concern.Definition
-	// Interceptors wrap every unary method on every protocol; each item of a batch is a separate
-	// call. The first interceptor is the outermost. Interceptors run after authorization, so they
+	// Interceptors wrap every unary method on every protocol.
+	// The first interceptor is the outermost. Interceptors run after authorization, so they
 	// never see calls to internal methods or from unauthorized callers. They have access to the
 	// principal, the decoded request and the response, and can reject a request by returning a
 	// txn.Error. The visibility rules apply to the response that they return.
@@ -120,15 +114,13 @@ type Config struct {
 }
 
 // WebSocketConfig configures WebSocket connections. Config.MaxRequestBytes and Config.MaxInFlight
-// apply to their requests too.
+// apply to their requests too. MaxConnections, OutboxBytes, IdleTimeout and WriteTimeout also apply to the gRPC
+// streams that calls share, which are counted separately.
 type WebSocketConfig struct {
 	// Disabled turns off the WebSocket endpoint.
 	Disabled bool
 	// MaxConnections limits the number of open WebSockets. Default 10,000.
 	MaxConnections int
-	// MaxInFlight limits the requests on one connection that are running or whose response has not
-	// been written yet. At the limit, the server stops reading from the connection. Default 256.
-	MaxInFlight int
 	// OutboxBytes limits the total size of the responses queued for one connection. If it is
 	// exceeded, the connection is closed with code 1013. Default 8 MiB.
 	OutboxBytes int
@@ -146,9 +138,6 @@ type WebSocketConfig struct {
 func (c WebSocketConfig) withDefaults() WebSocketConfig {
 	if c.MaxConnections == 0 {
 		c.MaxConnections = 10_000
-	}
-	if c.MaxInFlight == 0 {
-		c.MaxInFlight = 256
 	}
 	if c.OutboxBytes == 0 {
 		c.OutboxBytes = 8 << 20
@@ -188,12 +177,6 @@ func (c Config) WithDefaults() Config {
 	if c.DrainTimeout == 0 {
 		c.DrainTimeout = 10 * time.Second
 	}
-	if c.MaxBatchItems == 0 {
-		c.MaxBatchItems = 1000
-	}
-	if c.MaxBatchResponseBytes == 0 {
-		c.MaxBatchResponseBytes = 16 << 20
-	}
 	c.WebSocket = c.WebSocket.withDefaults()
 	c.Keepalive = c.Keepalive.withDefaults(c.DefaultTimeout)
 	if c.MaxWatches == 0 {
@@ -228,9 +211,8 @@ func (c Config) Validate() error {
 	}{
 		{"MaxRequestBytes", int64(c.MaxRequestBytes)}, {"MaxInFlight", int64(c.MaxInFlight)},
 		{"DefaultTimeout", int64(c.DefaultTimeout)}, {"DrainDelay", int64(c.DrainDelay)}, {"DrainTimeout", int64(c.DrainTimeout)},
-		{"MaxBatchItems", int64(c.MaxBatchItems)}, {"MaxBatchResponseBytes", int64(c.MaxBatchResponseBytes)},
 		{"MaxWatches", int64(c.MaxWatches)}, {"MaxWatchesPerConnection", int64(c.MaxWatchesPerConnection)}, {"SlowReader", int64(c.SlowReader)},
-		{"WebSocket.MaxConnections", int64(c.WebSocket.MaxConnections)}, {"WebSocket.MaxInFlight", int64(c.WebSocket.MaxInFlight)},
+		{"WebSocket.MaxConnections", int64(c.WebSocket.MaxConnections)},
 		{"WebSocket.OutboxBytes", int64(c.WebSocket.OutboxBytes)}, {"WebSocket.PingInterval", int64(c.WebSocket.PingInterval)},
 		{"WebSocket.IdleTimeout", int64(c.WebSocket.IdleTimeout)}, {"WebSocket.WriteTimeout", int64(c.WebSocket.WriteTimeout)},
 	} {
@@ -258,8 +240,6 @@ func (c Config) gateway(encryption *tls.Config, rules *access.Rules) gateway.Con
 		DefaultTimeout:          c.DefaultTimeout,
 		DrainDelay:              c.DrainDelay,
 		DrainTimeout:            c.DrainTimeout,
-		MaxBatchItems:           c.MaxBatchItems,
-		MaxBatchResponseBytes:   c.MaxBatchResponseBytes,
 		AllowedOrigins:          c.AllowedOrigins,
 		Hosts:                   c.Hosts,
 		WebSocket:               gateway.WebSocketConfig(c.WebSocket),

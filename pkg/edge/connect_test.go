@@ -32,7 +32,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // dialect is a protocol, an encoding and an HTTP version of a connect-go client.
@@ -395,19 +394,6 @@ func TestConnectDeadlinePrecedesClient(t *testing.T) {
 		}
 		if got := <-left; got > time.Hour-50*time.Millisecond || got < 30*time.Minute {
 			t.Errorf("%s: the method has %v", d.name, got)
-		}
-	}
-}
-
-func TestConnectServesBatches(t *testing.T) {
-	s := start(t, edge.Config{}, &fake{})
-	for _, d := range dialects() {
-		out, err := edgev1.NewBatchServiceClient(d.conn(s)).Batch(t.Context(), reads(t, frame.Proto, edgev1.BatchRequest_ORDERED, "a", "b"))
-		if err != nil || len(out.GetResults()) != 2 {
-			t.Fatalf("%s: %v, %v", d.name, out, err)
-		}
-		if p, err := playerOf(frame.Proto, out.GetResults()[1].GetBody()); err != nil || p.GetId() != "b" {
-			t.Errorf("%s: %v, %v", d.name, p, err)
 		}
 	}
 }

@@ -111,12 +111,9 @@ func ways() []way {
 	all := []way{
 		{"gRPC", false, askGRPC},
 		{"HTTP", true, askHTTP},
-		{"WebSocket JSON", true, askSocket(frame.JSON, false)},
-		{"WebSocket protobuf", false, askSocket(frame.Proto, false)},
-		{"WebSocket batch", false, askSocket(frame.Proto, true)},
-		{"HTTP batch", true, askBatch(frame.JSON)},
-		{"HTTP batch protobuf", false, askBatch(frame.Proto)},
-		{"gRPC batch", false, askGRPCBatch},
+		{"WebSocket JSON", true, askSocket(frame.JSON)},
+		{"WebSocket protobuf", false, askSocket(frame.Proto)},
+		{"gRPC stream", false, askStream},
 	}
 	for _, d := range dialects() {
 		all = append(all, way{d.name, d.codec == frame.JSON, d.ask})
@@ -300,76 +297,34 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 	return out, err
 }
 
-func askBatch(codec frame.Codec) func(context.Context, *running, ask) (told, error) {
-	return func(ctx context.Context, s *running, a ask) (told, error) {
-		body, err := codec.Marshal(&edgev1.BatchRequest{Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{a.envelope(codec)}})
-		if err != nil {
-			return told{}, err
-		}
-		contentType := "application/json"
-		if codec == frame.Proto {
-			contentType = "application/x-protobuf"
-		}
-		res, text, err := s.send(ctx, http.MethodPost, edge.BatchPath, string(body), a, "Content-Type", contentType) //nolint:bodyclose // send has already closed the body
-		if err != nil {
-			return told{}, err
-		}
-		if res.StatusCode != http.StatusOK {
-			st, err := statusIn(text)
-			return told{status: st}, err
-		}
-		out, err := codec.Response(text)
-		if err != nil {
-			return told{}, fmt.Errorf("%w: %s", err, text)
-		}
-		if len(out.GetResults()) != 1 {
-			return told{}, fmt.Errorf("want one result: %s", text)
-		}
-		return toldOf(codec, out.GetResults()[0])
-	}
-}
-
-func askGRPCBatch(ctx context.Context, s *running, a ask) (told, error) {
+// askStream opens a shared stream for one request. Both have the request's credentials.
+func askStream(ctx context.Context, s *running, a ask) (told, error) {
+	e := a.envelope(frame.Proto)
 	if a.auth != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", a.auth)
+		ctx, e.Headers["authorization"] = metadata.AppendToOutgoingContext(ctx, "authorization", a.auth), a.auth
 	}
-	out, err := edgev1.NewBatchServiceClient(s.conn()).Batch(ctx,
-		&edgev1.BatchRequest{Mode: edgev1.BatchRequest_PARALLEL, Items: []*edgev1.Envelope{a.envelope(frame.Proto)}})
+	response, err := exchange(ctx, s.conn(), e)
 	if err != nil {
 		return told{status: status.Convert(err)}, nil
 	}
-	if len(out.GetResults()) != 1 {
-		return told{}, fmt.Errorf("%v", out)
-	}
-	return toldOf(frame.Proto, out.GetResults()[0])
+	return toldOf(frame.Proto, response)
 }
 
 // askSocket opens a connection for one request, and sends Cancel when ctx ends.
-func askSocket(codec frame.Codec, batch bool) func(context.Context, *running, ask) (told, error) {
+func askSocket(codec frame.Codec) func(context.Context, *running, ask) (told, error) {
 	return func(ctx context.Context, s *running, a ask) (told, error) {
 		ws, _, err := s.open(codec, "Authorization", a.auth) //nolint:bodyclose // websocket.Dial closes the response body
 		if err != nil {
 			return told{}, err
 		}
 		defer func() { _ = ws.CloseNow() }()
-		e := a.envelope(codec)
-		f := request(e)
-		if batch {
-			f = &edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{
-				RequestId: "the-batch", Mode: edgev1.BatchRequest_ORDERED_STOP_ON_ERROR, Items: []*edgev1.Envelope{e},
-			}}}
-		}
-		ws.send(f)
+		ws.send(request(a.envelope(codec)))
 		done := make(chan struct{})
 		defer close(done)
 		go func() {
 			select {
 			case <-ctx.Done():
-				id := "the-id"
-				if batch {
-					id = "the-batch"
-				}
-				data, err := codec.Marshal(cancelFrame(id))
+				data, err := codec.Marshal(cancelFrame("the-id"))
 				if err == nil {
 					_ = ws.Write(context.Background(), ws.kind(), data)
 				}
@@ -380,16 +335,7 @@ func askSocket(codec frame.Codec, batch bool) func(context.Context, *running, as
 		if err != nil {
 			return told{}, err
 		}
-		if !batch {
-			return toldOf(codec, back.GetResponse())
-		}
-		if st := back.GetResponse().GetError(); st != nil { // the batch was refused
-			return told{status: status.FromProto(st)}, nil
-		}
-		if id := back.GetBatch().GetRequestId(); id != "the-batch" || len(back.GetBatch().GetResults()) != 1 {
-			return told{}, fmt.Errorf("%v", back)
-		}
-		return toldOf(codec, back.GetBatch().GetResults()[0])
+		return toldOf(codec, back.response)
 	}
 }
 

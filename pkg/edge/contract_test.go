@@ -117,8 +117,6 @@ func TestContract(t *testing.T) {
 				}
 				if w.name == "WebSocket JSON" && strings.HasPrefix(a.bodyFor, "{") {
 					a.bodyFor = `{"playr":{}}` // otherwise the frame itself would be malformed
-				} else if w.name == "HTTP batch" && a.bodyFor != "" {
-					a.bodyFor = `{"playr":{}}`
 				}
 				got, err := w.ask(t.Context(), s, a)
 				if err != nil {

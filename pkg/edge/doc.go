@@ -18,9 +18,8 @@
 //
 //   - The connection context lasts as long as a client's connection. On a WebSocket, it carries the
 //     principal, which is established by the handshake.
-//   - The message context lasts for one HTTP request, gRPC call or WebSocket frame. A message holds
-//     one request, or a batch of requests that share its deadline. Over HTTP and gRPC, each message
-//     is authenticated separately.
+//   - The message context lasts for one HTTP request, gRPC call or frame. A frame holds the
+//     requests that a client has sent together on a WebSocket or on a shared gRPC stream.
 //   - The request context lasts for one call of a method. It carries the deadline, the headers, the
 //     idempotency key and the trace span, and collects the response headers.
 //
@@ -36,7 +35,7 @@
 // # Protocols
 //
 // A method with a google.api.http option is also served over HTTP.
-// An envelope (rkcy.edge.v1.Envelope) names a method and carries its request. A batch is a list of
+// An envelope (rkcy.edge.v1.Envelope) names a method and carries its request. A frame is a list of
 // envelopes with one response each; it is not a transaction. Methods marked internal are rejected
 // on every protocol.
 //

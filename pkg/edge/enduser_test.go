@@ -195,32 +195,37 @@ func (n *notes) token(who auth.Principal) string {
 	return token
 }
 
-// inBatch sends each call as a batch of one item.
-type inBatch struct{ grpc.ClientConnInterface }
+// onStream sends each call on a shared stream of its own, with the longest timeout that a test can wait for.
+type onStream struct {
+	grpc.ClientConnInterface
+	token string
+}
 
-func (b inBatch) Invoke(ctx context.Context, method string, in, out any, _ ...grpc.CallOption) error {
+func (s onStream) Invoke(ctx context.Context, method string, in, out any, _ ...grpc.CallOption) error {
 	body, err := proto.Marshal(in.(proto.Message))
 	if err != nil {
 		return err
 	}
-	all, err := edgev1.NewBatchServiceClient(b.ClientConnInterface).Batch(ctx, &edgev1.BatchRequest{
-		Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: method, Body: body, Timeout: durationpb.New(time.Hour)}},
-	})
+	e := &edgev1.Envelope{RequestId: "1", Method: method, Body: body, Timeout: durationpb.New(time.Hour)}
+	if s.token != "" {
+		e.Headers = map[string]string{"authorization": "Bearer " + s.token}
+	}
+	response, err := exchange(ctx, s.ClientConnInterface, e)
 	if err != nil {
 		return err
 	}
-	if result := all.GetResults()[0]; result.GetError() != nil {
-		return status.ErrorProto(result.GetError())
+	if response.GetError() != nil {
+		return status.ErrorProto(response.GetError())
 	}
-	return proto.Unmarshal(all.GetResults()[0].GetBody(), out.(proto.Message))
+	return proto.Unmarshal(response.GetBody(), out.(proto.Message))
 }
 
-// each runs f for each protocol, and for batches.
+// each runs f for each protocol, and for the shared stream.
 func (n *notes) each(t *testing.T, token string, f func(*testing.T, grpc.ClientConnInterface)) {
 	t.Helper()
 	c := n.clients.As(token)
 	c.Each(t, f)
-	t.Run("batch", func(t *testing.T) { f(t, inBatch{c.GRPC()}) })
+	t.Run("gRPC stream", func(t *testing.T) { f(t, onStream{c.GRPC(), token}) })
 }
 
 // follow calls Follow on each protocol. It passes f a function that returns the next message as text.
@@ -269,15 +274,15 @@ func (n *notes) follow(t *testing.T, token, request string, f func(t *testing.T,
 			t.Fatal(err)
 		}
 		defer func() { _ = s.CloseNow() }()
-		s.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: envelope(t, frame.JSON, "1", followNotes, wrapperspb.String(request))}})
+		s.send(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{envelope(t, frame.JSON, "1", followNotes, wrapperspb.String(request))}})
 		f(t, func() (string, error) {
 			switch got, err := s.try(); {
 			case websocket.CloseStatus(err) == 3000:
 				return "", status.Error(codes.Unauthenticated, err.Error())
-			case err != nil || got.GetPart() != nil:
-				return string(got.GetPart().GetBody()), err
-			case got.GetResponse().GetError() != nil:
-				return "", status.ErrorProto(got.GetResponse().GetError())
+			case err != nil || got.part != nil:
+				return string(got.part.GetBody()), err
+			case got.response.GetError() != nil:
+				return "", status.ErrorProto(got.response.GetError())
 			default:
 				return "", io.EOF
 			}

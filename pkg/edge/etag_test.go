@@ -9,14 +9,11 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 const updatePlayer = rpgv1.RpgService_UpdatePlayer_FullMethodName
@@ -218,27 +215,5 @@ func TestConditionsOverHTTP(t *testing.T) {
 		if a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "If-Match", tag, "Idempotency-Key", "k"); a.Code != code {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
-	}
-}
-
-// Conditions are valid on the items of a batch, but not on the batch itself.
-func TestConditionOnABatch(t *testing.T) {
-	o := newOwner(t)
-	s := startServices(t, edge.Config{}, o.service(t))
-	const batch = `{"mode":"ORDERED","items":[{"method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"p"}}]}`
-	for _, name := range []string{"If-Match", "If-None-Match"} {
-		if a := s.do(http.MethodPost, edge.BatchPath, batch, name, `"3"`); a.Code != http.StatusBadRequest || !strings.Contains(a.Status.Message, "each item") {
-			t.Errorf("%d %s", a.Code, a.Body)
-		}
-		ctx := metadata.AppendToOutgoingContext(t.Context(), strings.ToLower(name), `"3"`)
-		_, err := edgev1.NewBatchServiceClient(s.conn()).Batch(ctx, &edgev1.BatchRequest{
-			Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{envelope(t, 0, "1", readPlayer, wrapperspb.String("p"))},
-		})
-		if codeOf(err) != codes.InvalidArgument {
-			t.Error(err)
-		}
-	}
-	if o.count() != 0 {
-		t.Error("items ran")
 	}
 }

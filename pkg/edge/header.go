@@ -39,8 +39,6 @@ const (
 
 // Paths that every server serves on its HTTP address.
 const (
-	// BatchPath accepts a POST with a batch of envelopes.
-	BatchPath = gateway.BatchPath // "/v1/batch"
 	// SocketPath accepts WebSocket connections.
 	SocketPath = gateway.SocketPath // "/v1/ws"
 )

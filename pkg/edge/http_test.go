@@ -49,7 +49,7 @@ func TestResponsesAreNotCached(t *testing.T) {
 	o.set("p", 3)
 	for _, c := range [][4]string{
 		{"GET", "/v1/players/p", "", "private, no-cache"}, {"PATCH", "/v1/players/p", `{"username":"x"}`, "private, no-cache"}, {"GET", "/v1/players/p/x", "", "no-store"},
-		{"POST", "/v1/batch", `{}`, "no-store"}, {"POST", "/v1/players", `{"x":1}`, "no-store"}, {"GET", "/openapi.json", "", "no-store"}, {"GET", "/readyz", "", "no-store"},
+		{"POST", "/v1/players", `{"x":1}`, "no-store"}, {"GET", "/openapi.json", "", "no-store"}, {"GET", "/readyz", "", "no-store"},
 	} {
 		a := s.do(c[0], c[1], c[2])
 		if a.Header.Get("Cache-Control") != c[3] || a.Header.Get("X-Content-Type-Options") != "nosniff" {
@@ -159,7 +159,6 @@ func TestBadRequests(t *testing.T) {
 		"null":                       {"POST", "/v1/characters/c:fund", `null`, [2]string{}, 400, 3, "null"},
 		"UTF-8 in body":              {"POST", "/v1/players", "{\"username\":\"a\xff\"}", [2]string{}, 400, 3, "not valid UTF-8 (at byte 14)"},
 		"lone surrogate":             {"POST", "/v1/players", `{"username":"\ud800"}`, [2]string{}, 400, 3, `\ud800 is an unpaired surrogate, not a valid character (at byte 14)`},
-		"lone surrogate, in a batch": {"POST", "/v1/batch", `{"items":[{"body":{"id":"\udc00"}}]}`, [2]string{}, 400, 3, `\udc00 is an unpaired surrogate, not a valid character (at byte 26)`},
 		"slash at the end":           {"POST", "/v1/players/", "{}", [2]string{}, 404, 5, `nothing is served at "/v1/players/"; try /v1/players without the trailing slash`},
 		"slash at the end of a verb": {"POST", "/v1/characters/c:fund/", "{}", [2]string{}, 404, 5, `try /v1/characters/c:fund without the trailing slash`},
 		"path and body":              {"POST", "/v1/characters/c1:fund", `{"id":"c2"}`, [2]string{}, 400, 3, `id is "c1" in the path and "c2" in the body`},

@@ -104,7 +104,7 @@ func TestStreamInterceptors(t *testing.T) {
 // REST and WebSockets can be disabled independently.
 func TestRESTOrWebSocketDisabled(t *testing.T) {
 	s := start(t, edge.Config{RESTDisabled: true}, &fake{})
-	for _, path := range []string{"/v1/players/p", edge.BatchPath, "/openapi.json"} {
+	for _, path := range []string{"/v1/players/p", "/openapi.json"} {
 		if a := s.do(http.MethodGet, path, ""); a.Code != http.StatusNotFound || !strings.Contains(a.Status.Message, edge.SocketPath) {
 			t.Errorf("%s: %d %s", path, a.Code, a.Body)
 		}

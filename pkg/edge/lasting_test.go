@@ -206,7 +206,7 @@ type overSocket struct {
 }
 
 func (o overSocket) stop() {
-	o.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{RequestId: o.id}}})
+	o.send(&edgev1.ClientFrame{Cancels: []string{o.id}})
 }
 
 func (o overSocket) next() (string, error) {
@@ -214,10 +214,10 @@ func (o overSocket) next() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if f.GetPart().GetRequestId()+f.GetResponse().GetRequestId() != o.id {
+	if f.part.GetRequestId()+f.response.GetRequestId() != o.id {
 		return "", fmt.Errorf("frame %v", f)
 	}
-	if p := f.GetPart(); p != nil {
+	if p := f.part; p != nil {
 		out := &wrapperspb.StringValue{}
 		if o.codec == frame.Proto {
 			err := proto.Unmarshal(p.GetBody(), out)
@@ -227,7 +227,7 @@ func (o overSocket) next() (string, error) {
 		err := json.Unmarshal(p.GetBody(), &text)
 		return text, err
 	}
-	if e := f.GetResponse().GetError(); e != nil {
+	if e := f.response.GetError(); e != nil {
 		st := status.FromProto(e)
 		return "", st.Err()
 	}
@@ -443,12 +443,10 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 			t.Errorf("%s: %v", what, a)
 		}
 	}
-	// A watch cannot be a batch item.
-	ws.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{
-		RequestId: "b", Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: watchName}},
-	}}})
-	if a := ws.receive().GetBatch().GetResults(); len(a) != 1 || codes.Code(a[0].GetError().GetCode()) != codes.Unimplemented { //nolint:gosec // status codes are small and never negative
-		t.Errorf("batch: %v", a)
+	// A gRPC client has streams of its own for watches.
+	a, err := exchange(t.Context(), s.conn(), &edgev1.Envelope{Method: watchName, RequestId: "1"})
+	if err != nil || status.FromProto(a.GetError()).Code() != codes.Unimplemented {
+		t.Errorf("on the shared stream: %v, %v", a, err)
 	}
 	// A watch with a timeout ends when it expires.
 	ws.send(request(&edgev1.Envelope{Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`)}))
@@ -496,17 +494,13 @@ func TestAccepted(t *testing.T) {
 		e := envelope(t, codec, "1", rpgv1.RpgService_CreatePlayer_FullMethodName, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p"}})
 		e.Accepted = true
 		ws.send(request(e))
-		a := ws.receive().GetAccepted()
+		a := ws.receive().accepted
 		if id := <-submitted; a.GetRequestId() != "1" || a.GetTxnId() != id.String() {
 			t.Errorf("%v, and the transaction is %v", a, id)
 		}
 		release <- struct{}{}
 		if a := ws.answer(); a.GetError() != nil {
 			t.Errorf("%v", a)
-		}
-		ws.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{RequestId: "b", Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{e}}}})
-		if a := ws.receive().GetBatch().GetResults(); codes.Code(a[0].GetError().GetCode()) != codes.InvalidArgument { //nolint:gosec // status codes are small and never negative
-			t.Errorf("in a batch: %v", a)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func TestOpenAPIOfTheEdge(t *testing.T) {
 	if got := doc.Paths["/v1/players"]["post"].RequestBody.Content["application/json"].Example; got.(map[string]any)["username"] != "brock01" {
 		t.Errorf("example %v", got)
 	}
-	for _, path := range []string{edge.BatchPath, edge.SocketPath, "/healthz", "/readyz"} {
+	for _, path := range []string{edge.SocketPath, "/healthz", "/readyz"} {
 		if doc.Paths[path] == nil {
 			t.Errorf("%s is not described", path)
 		}

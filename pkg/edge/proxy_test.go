@@ -1,6 +1,7 @@
 package edge_test
 
 import (
+	"bytes"
 	"context"
 	"net/http"
 	"strings"
@@ -53,9 +54,9 @@ func TestClientAddress(t *testing.T) {
 			if a := s.do(http.MethodGet, "/v1/players/p", "", header...); !strings.Contains(a.Body, `"id":"`+c.want+`"`) {
 				t.Errorf("HTTP: %d %s", a.Code, a.Body)
 			}
-			body := `{"mode":"ORDERED","items":[{"method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"p"}}]}`
-			if a := s.do(http.MethodPost, edge.BatchPath, body, header...); !strings.Contains(a.Body, `"id":"`+c.want+`"`) {
-				t.Errorf("batch: %d %s", a.Code, a.Body)
+			e := ask{method: readPlayer, player: "p"}.envelope(frame.Proto)
+			if a, err := exchange(ctx, s.conn(), e); err != nil || !bytes.Contains(a.GetBody(), []byte(c.want)) {
+				t.Errorf("gRPC stream: %v, %v", a, err)
 			}
 			opened := http.Header{}
 			if c.forwarded != "" {
@@ -68,15 +69,16 @@ func TestClientAddress(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = ws.CloseNow() }()
-			if err := ws.Write(t.Context(), websocket.MessageText, []byte(`{"request":{"request_id":"1","method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"p"}}}`)); err != nil {
+			if err := ws.Write(t.Context(), websocket.MessageText, []byte(`{"requests":[{"request_id":"1","method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"p"}}]}`)); err != nil {
 				t.Fatal(err)
 			}
 			if _, text, err := ws.Read(t.Context()); err != nil || !strings.Contains(string(text), `"id":"`+c.want+`"`) {
 				t.Errorf("WebSocket: %s, %v", text, err)
 			}
 			// An envelope's headers cannot set the client address.
-			if a := s.do(http.MethodPost, edge.BatchPath, strings.Replace(body, `"method"`, `"headers":{"x-forwarded-for":"1.1.1.1"},"method"`, 1)); !strings.Contains(a.Body, "cannot be set") {
-				t.Errorf("%d %s", a.Code, a.Body)
+			e.Headers["x-forwarded-for"] = "1.1.1.1"
+			if a, err := exchange(ctx, s.conn(), e); err != nil || !strings.Contains(a.GetError().GetMessage(), "cannot be set") {
+				t.Errorf("%v, %v", a, err)
 			}
 			for line := range strings.Lines(l.String()) {
 				if strings.Contains(line, "ReadPlayer") && strings.Contains(line, "peer=") && !strings.Contains(line, "peer="+c.want) &&

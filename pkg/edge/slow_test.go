@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 func big(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
@@ -28,21 +30,28 @@ func big(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 // A client that does not read is disconnected with a close code when its outbox overflows. Other
 // clients are not affected.
 func TestSlowReader(t *testing.T) {
+	var started atomic.Int64
 	f := &fake{read: func(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		if in.GetId() == "big" {
+			started.Add(1)
 			return big(ctx, in)
 		}
 		return &rpgv1.Player{Id: in.GetId()}, nil
 	}}
 	s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{OutboxBytes: 4 << 20}}, f)
 	slow, quick := s.socket(frame.Proto), s.socket(frame.Proto)
-	for i := range 60 { // far more than all the buffers hold
-		slow.send(read(t, slow.codec, strconv.Itoa(i), "big"))
+	all := &edgev1.ClientFrame{} // one frame, because the edge stops reading while responses are unread
+	for i := range 60 {          // far more than all the buffers hold
+		all.Requests = append(all.Requests, read(t, slow.codec, strconv.Itoa(i), "big").GetRequests()...)
+	}
+	slow.send(all)
+	for i := range 60 {
 		quick.send(read(t, quick.codec, strconv.Itoa(i), "p"))
 		if a := quick.answer(); a.GetError() != nil || a.GetRequestId() != strconv.Itoa(i) {
 			t.Fatalf("the other client: %v", a)
 		}
 	}
+	eventually(t, "all calls have ended", func() bool { return started.Load() == 60 && s.Status().InFlight == 0 })
 	if code := slow.closed(); code != websocket.StatusTryAgainLater {
 		t.Errorf("code %v", code)
 	}
@@ -74,9 +83,9 @@ func TestSocketSizeLimit(t *testing.T) {
 		ok   bool
 	}{{4095, true}, {4096, true}, {4097, false}, {100_000, false}} {
 		ws := s.socket(frame.JSON)
-		data := []byte(`{"request":{"request_id":"1","method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"`)
-		data = append(data, strings.Repeat("x", c.size-len(data)-4)...)
-		data = append(data, `"}}}`...)
+		data := []byte(`{"requests":[{"request_id":"1","method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"`)
+		data = append(data, strings.Repeat("x", c.size-len(data)-5)...)
+		data = append(data, `"}}]}`...)
 		if c.size > 10_000 {
 			// The server need not read the whole message, so the connection may break during the
 			// write and lose the close code.

@@ -22,8 +22,16 @@ import (
 // socket is a client's side of a WebSocket.
 type socket struct {
 	*websocket.Conn
-	t     testing.TB
-	codec frame.Codec
+	t      testing.TB
+	codec  frame.Codec
+	unread []item // the rest of the last frame
+}
+
+// item is one element of a ServerFrame.
+type item struct {
+	accepted *edgev1.Accepted
+	part     *edgev1.Part
+	response *edgev1.Response
 }
 
 func (r *running) open(codec frame.Codec, headers ...string) (*socket, *http.Response, error) {
@@ -40,7 +48,7 @@ func (r *running) open(codec frame.Codec, headers ...string) (*socket, *http.Res
 		return nil, res, err
 	}
 	ws.SetReadLimit(-1)
-	return &socket{ws, r.t, codec}, res, nil
+	return &socket{Conn: ws, t: r.t, codec: codec}, res, nil
 }
 
 func (r *running) socket(codec frame.Codec, headers ...string) *socket {
@@ -78,20 +86,37 @@ func (s *socket) send(f *edgev1.ClientFrame) {
 	s.sendRaw(data)
 }
 
-func (s *socket) try() (*edgev1.ServerFrame, error) {
+// try returns the next item that the server has sent.
+func (s *socket) try() (next item, _ error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	kind, data, err := s.Read(ctx)
-	if err != nil {
-		return nil, err
+	for len(s.unread) == 0 {
+		kind, data, err := s.Read(ctx)
+		if err != nil {
+			return item{}, err
+		}
+		if kind != s.kind() {
+			return item{}, errors.New("the wrong kind of message")
+		}
+		f, err := s.codec.Server(data)
+		if err != nil {
+			return item{}, err
+		}
+		for _, a := range f.GetAccepted() {
+			s.unread = append(s.unread, item{accepted: a})
+		}
+		for _, p := range f.GetParts() {
+			s.unread = append(s.unread, item{part: p})
+		}
+		for _, r := range f.GetResponses() {
+			s.unread = append(s.unread, item{response: r})
+		}
 	}
-	if kind != s.kind() {
-		return nil, errors.New("the wrong kind of message")
-	}
-	return s.codec.Server(data)
+	next, s.unread = s.unread[0], s.unread[1:]
+	return next, nil
 }
 
-func (s *socket) receive() *edgev1.ServerFrame {
+func (s *socket) receive() item {
 	s.t.Helper()
 	f, err := s.try()
 	if err != nil {
@@ -104,10 +129,10 @@ func (s *socket) receive() *edgev1.ServerFrame {
 func (s *socket) answer() *edgev1.Response {
 	s.t.Helper()
 	f := s.receive()
-	if f.GetResponse() == nil {
+	if f.response == nil {
 		s.t.Fatalf("not an answer: %v", f)
 	}
-	return f.GetResponse()
+	return f.response
 }
 
 // closed reads until the server closes, and returns the code.
@@ -141,8 +166,8 @@ func envelope(t testing.TB, codec frame.Codec, id, method string, m proto.Messag
 	return &edgev1.Envelope{Method: method, RequestId: id, Body: bodyOf(t, codec, m)}
 }
 
-func request(e *edgev1.Envelope) *edgev1.ClientFrame {
-	return &edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: e}}
+func request(e ...*edgev1.Envelope) *edgev1.ClientFrame {
+	return &edgev1.ClientFrame{Requests: e}
 }
 
 func read(t testing.TB, codec frame.Codec, id, player string) *edgev1.ClientFrame {
@@ -151,7 +176,7 @@ func read(t testing.TB, codec frame.Codec, id, player string) *edgev1.ClientFram
 }
 
 func cancelFrame(id string) *edgev1.ClientFrame {
-	return &edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{RequestId: id}}}
+	return &edgev1.ClientFrame{Cancels: []string{id}}
 }
 
 func bothCodecs(t *testing.T, test func(t *testing.T, codec frame.Codec)) {
@@ -163,9 +188,9 @@ func bothCodecs(t *testing.T, test func(t *testing.T, codec frame.Codec)) {
 // Each of many concurrent requests receives a response with its ID.
 func TestSocketResponsesCarryRequestIDs(t *testing.T) {
 	bothCodecs(t, func(t *testing.T, codec frame.Codec) {
-		s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{MaxInFlight: 4}}, &fake{})
+		s := start(t, edge.Config{}, &fake{})
 		ws := s.socket(codec)
-		const n = 500 // far more than the connection runs concurrently
+		const n = 500
 		go func() {
 			for i := range n {
 				data, err := codec.Marshal(read(t, codec, string(rune('a'+i%26))+time.Duration(i).String(), time.Duration(i).String()))
@@ -204,31 +229,31 @@ func TestBadFrames(t *testing.T) {
 		id   string
 		code codes.Code
 	}{
-		"no JSON":            {js, `{`, "", codes.InvalidArgument},
-		"no object":          {js, `[]`, "", codes.InvalidArgument},
-		"empty":              {js, ``, "", codes.InvalidArgument},
-		"nothing":            {js, `{}`, "", codes.InvalidArgument},
-		"two":                {js, `{"request":{"request_id":"a"},"cancel":{"request_id":"a"}}`, "", codes.InvalidArgument},
-		"unknown kind":       {js, `{"requst":{"request_id":"a"}}`, "a", codes.InvalidArgument},
-		"unknown field":      {js, `{"request":{"request_id":"b","method":"rpg.v1.RpgService/ReadPlayer","user":"root"}}`, "b", codes.InvalidArgument},
-		"twice":              {js, `{"request":{"request_id":"c","body":{},"body":{}}}`, "c", codes.InvalidArgument},
-		"trailing":           {js, `{"cancel":{"request_id":"d"}} {}`, "", codes.InvalidArgument},
-		"UTF-8":              {js, "{\"cancel\":{\"request_id\":\"\xff\"}}", "", codes.InvalidArgument},
-		"no id":              {js, `{"request":{"method":"rpg.v1.RpgService/ReadPlayer"}}`, "", codes.InvalidArgument},
-		"no method":          {js, `{"request":{"request_id":"e"}}`, "e", codes.InvalidArgument},
-		"unknown method":     {js, `{"request":{"request_id":"f","method":"rpg.v1.RpgService/ReadPlayr"}}`, "f", codes.Unimplemented},
-		"unknown in body":    {js, `{"request":{"request_id":"g","method":"/rpg.v1.RpgService/ReadPlayer","body":{"ide":1}}}`, "g", codes.InvalidArgument},
-		"a body of base64":   {js, `{"request":{"request_id":"h","method":"/rpg.v1.RpgService/ReadPlayer","body":"e30="}}`, "h", codes.InvalidArgument},
-		"identity":           {js, `{"request":{"request_id":"i","method":"rpg.v1.RpgService/ReadPlayer","headers":{"authorization":"Bearer x"}}}`, "i", codes.InvalidArgument},
-		"inner header":       {js, `{"request":{"request_id":"j","method":"rpg.v1.RpgService/ReadPlayer","headers":{"rkcy-edge-timeout":"1h"}}}`, "j", codes.InvalidArgument},
-		"timeout":            {js, `{"request":{"request_id":"k","method":"rpg.v1.RpgService/ReadPlayer","timeout":"-1s"}}`, "k", codes.InvalidArgument},
-		"key":                {js, `{"request":{"request_id":"l","method":"rpg.v1.RpgService/ReadPlayer","headers":{"Idempotency-Key":"x"}}}`, "l", codes.InvalidArgument},
-		"cancel of nothing":  {js, `{"cancel":{"request_id":"m"}}`, "m", codes.NotFound},
-		"batch as a request": {js, `{"request":{"request_id":"n","method":"rkcy.edge.v1.BatchService/Batch","body":{"mode":"ORDERED"}}}`, "n", codes.InvalidArgument},
-		"no items":           {js, `{"batch":{"request_id":"o","mode":"ORDERED"}}`, "o", codes.InvalidArgument},
-		"protobuf":           {pb, "\x0a\xff", "", codes.InvalidArgument},
-		"nothing, protobuf":  {pb, "", "", codes.InvalidArgument},
-		"unknown, protobuf":  {pb, "\x7a\x01x", "", codes.InvalidArgument},
+		"no JSON":           {js, `{`, "", codes.InvalidArgument},
+		"no object":         {js, `[]`, "", codes.InvalidArgument},
+		"empty":             {js, ``, "", codes.InvalidArgument},
+		"nothing":           {js, `{}`, "", codes.InvalidArgument},
+		"unknown kind":      {js, `{"requsts":[{"request_id":"a"}]}`, "", codes.InvalidArgument},
+		"unknown field":     {js, `{"requests":[{"request_id":"b","method":"rpg.v1.RpgService/ReadPlayer","user":"root"}]}`, "b", codes.InvalidArgument},
+		"twice":             {js, `{"requests":[{"request_id":"c","body":{},"body":{}}]}`, "c", codes.InvalidArgument},
+		"trailing":          {js, `{"cancels":["d"]} {}`, "", codes.InvalidArgument},
+		"UTF-8":             {js, "{\"cancels\":[\"\xff\"]}", "", codes.InvalidArgument},
+		"no id":             {js, `{"requests":[{"method":"rpg.v1.RpgService/ReadPlayer"}]}`, "", codes.InvalidArgument},
+		"no method":         {js, `{"requests":[{"request_id":"e"}]}`, "e", codes.InvalidArgument},
+		"unknown method":    {js, `{"requests":[{"request_id":"f","method":"rpg.v1.RpgService/ReadPlayr"}]}`, "f", codes.Unimplemented},
+		"unknown in body":   {js, `{"requests":[{"request_id":"g","method":"/rpg.v1.RpgService/ReadPlayer","body":{"ide":1}}]}`, "g", codes.InvalidArgument},
+		"a body of base64":  {js, `{"requests":[{"request_id":"h","method":"/rpg.v1.RpgService/ReadPlayer","body":"e30="}]}`, "h", codes.InvalidArgument},
+		"cookie":            {js, `{"requests":[{"request_id":"i","method":"rpg.v1.RpgService/ReadPlayer","headers":{"cookie":"x"}}]}`, "i", codes.InvalidArgument},
+		"inner header":      {js, `{"requests":[{"request_id":"j","method":"rpg.v1.RpgService/ReadPlayer","headers":{"rkcy-edge-timeout":"1h"}}]}`, "j", codes.InvalidArgument},
+		"timeout":           {js, `{"requests":[{"request_id":"k","method":"rpg.v1.RpgService/ReadPlayer","timeout":"-1s"}]}`, "k", codes.InvalidArgument},
+		"key":               {js, `{"requests":[{"request_id":"l","method":"rpg.v1.RpgService/ReadPlayer","headers":{"Idempotency-Key":"x"}}]}`, "l", codes.InvalidArgument},
+		"cancel of nothing": {js, `{"cancels":["m"]}`, "m", codes.NotFound},
+		"not a list":        {js, `{"requests":{"request_id":"n"}}`, "", codes.InvalidArgument},
+		"null":              {js, `{"requests":[null]}`, "", codes.InvalidArgument},
+		"lone surrogate":    {js, `{"requests":[{"request_id":"o","body":{"id":"\udc00"}}]}`, "", codes.InvalidArgument},
+		"protobuf":          {pb, "\x0a\xff", "", codes.InvalidArgument},
+		"nothing, protobuf": {pb, "", "", codes.InvalidArgument},
+		"unknown, protobuf": {pb, "\x7a\x01x", "", codes.InvalidArgument},
 	} {
 		c.ws.sendRaw([]byte(c.data))
 		a := c.ws.answer()
@@ -424,7 +449,7 @@ func TestEnvelopeTimeout(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{read: b.read})
 	ws := s.socket(frame.JSON)
 	f := read(t, ws.codec, "1", "p")
-	f.GetRequest().Timeout = durationpb.New(20 * time.Millisecond)
+	f.GetRequests()[0].Timeout = durationpb.New(20 * time.Millisecond)
 	ws.send(f)
 	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // the value is too small to overflow
 		t.Errorf("%v", a)

@@ -116,7 +116,7 @@ func TestTLS(t *testing.T) {
 	if err != nil {
 		t.Fatalf("WebSocket: %v", err)
 	}
-	own := &socket{ws, t, frame.JSON}
+	own := &socket{Conn: ws, t: t, codec: frame.JSON}
 	own.send(request(ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"}.envelope(frame.JSON)))
 	if got, err := toldOf(frame.JSON, own.answer()); err != nil || got.player.GetId() != "p" {
 		t.Errorf("WebSocket: %v %v", got, err)

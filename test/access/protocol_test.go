@@ -2,6 +2,7 @@ package access
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -85,14 +86,12 @@ type protocol struct {
 
 func protocols() []protocol {
 	all := func(protoreflect.MethodDescriptor) bool { return true }
-	inEnvelope := func(m protoreflect.MethodDescriptor) bool {
-		return !m.IsStreamingServer() && m.FullName() != "rkcy.edge.v1.BatchService.Batch"
-	}
+	inEnvelope := func(m protoreflect.MethodDescriptor) bool { return !m.IsStreamingServer() }
 	return []protocol{
 		{"gRPC", all, sendGRPC},
 		{"HTTP", func(m protoreflect.MethodDescriptor) bool { return len(httprule.All(m)) > 0 }, sendHTTP},
 		{"WebSocket", func(m protoreflect.MethodDescriptor) bool { return inEnvelope(m) || optionsOf(m).GetLasting() }, sendSocket},
-		{"batch", inEnvelope, sendBatch},
+		{"shared stream", inEnvelope, sendShared},
 		{"Connect", all, sendConnect(connect.WithProtoJSON())},
 		{"gRPC-Web", all, sendConnect(connect.WithGRPCWeb())},
 	}
@@ -253,23 +252,39 @@ func sendHTTP(ctx context.Context, w *world, c *call) error {
 	})
 }
 
-func sendBatch(ctx context.Context, w *world, c *call) error {
-	item, err := protojson.Marshal(c.request)
+// sendShared sends the call on a stream that the owner has opened, in one frame with a call of the owner before it. The
+// edge must not confuse their credentials.
+func sendShared(ctx context.Context, w *world, c *call) error {
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+w.owner.token))
+	defer cancel()
+	stream, err := edgev1.NewCallServiceClient(w.Conn()).Stream(ctx)
 	if err != nil {
 		return err
 	}
-	body := fmt.Appendf(nil, `{"mode": "ORDERED", "items": [{"method": %q, "body": %s}]}`, c.path(), item)
-	return c.do(ctx, w, http.MethodPost, edge.BatchPath, body, func(r io.Reader) error {
-		text, err := io.ReadAll(r)
+	decoy := &edgev1.Envelope{
+		RequestId: "decoy", Method: edgev1.ReadService_Read_FullMethodName, Headers: map[string]string{"authorization": "Bearer " + w.owner.token},
+	}
+	e := &edgev1.Envelope{RequestId: "1", Method: c.path()}
+	if c.token != "" {
+		e.Headers = map[string]string{"authorization": "Bearer " + c.token}
+	}
+	if e.Body, err = proto.Marshal(c.request); err != nil {
+		return err
+	}
+	_ = stream.Send(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{decoy, e}}) // Recv returns the cause of a failure
+	for {
+		f, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		out, err := frame.JSON.Response(text)
-		if err != nil || len(out.GetResults()) != 1 {
-			return status.Errorf(codes.Unknown, "not a batch with one result: %s (%v)", text, err)
+		for _, r := range f.GetResponses() {
+			if r.GetRequestId() == e.GetRequestId() {
+				raw, err := proto.Marshal(r)
+				c.received.Write(raw)
+				return cmp.Or(err, status.ErrorProto(r.GetError()))
+			}
 		}
-		return status.ErrorProto(out.GetResults()[0].GetError())
-	})
+	}
 }
 
 func sendSocket(ctx context.Context, w *world, c *call) error {
@@ -287,7 +302,7 @@ func sendSocket(ctx context.Context, w *world, c *call) error {
 	if e.Body, err = proto.Marshal(c.request); err != nil {
 		return err
 	}
-	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: e}})
+	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{e}})
 	if err != nil {
 		return err
 	}
@@ -303,15 +318,14 @@ func sendSocket(ctx context.Context, w *world, c *call) error {
 		if err != nil {
 			return err
 		}
-		if f.GetAccepted() != nil {
-			continue
+		for _, part := range f.GetParts() {
+			m := dynamicpb.NewMessage(c.method.Output())
+			if err := proto.Unmarshal(part.GetBody(), m); err != nil || c.done(m) {
+				return err
+			}
 		}
-		if f.GetResponse() != nil {
-			return status.ErrorProto(f.GetResponse().GetError())
-		}
-		m := dynamicpb.NewMessage(c.method.Output())
-		if err := proto.Unmarshal(f.GetPart().GetBody(), m); err != nil || c.done(m) {
-			return err
+		if responses := f.GetResponses(); len(responses) > 0 {
+			return status.ErrorProto(responses[0].GetError())
 		}
 	}
 }

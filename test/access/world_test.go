@@ -126,7 +126,8 @@ func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 		t.Fatal(err)
 	}
 	for _, s := range response.GetListServicesResponse().GetService() {
-		if s.GetName() == edgev1.ClockService_ServiceDesc.ServiceName {
+		// The clock has no data, and the shared stream is one of the protocols.
+		if s.GetName() == edgev1.ClockService_ServiceDesc.ServiceName || s.GetName() == edgev1.CallService_ServiceDesc.ServiceName {
 			continue
 		}
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.GetName()))
@@ -235,23 +236,17 @@ func readProbes(instances ...stored) (all []probe) {
 }
 
 // transactionProbes runs a request as the owner, and returns probes for the platform's methods that report its
-// transaction or repeat it in a batch. The response must have the owner's marker.
+// transaction. The response must have the owner's marker.
 func (w *world) transactionProbes(t *testing.T, path string, request proto.Message) []probe {
 	t.Helper()
 	c, st := w.grpc(t, w.owner, path, request)
 	if st.Err() != nil {
 		t.Fatal(st.Err())
 	}
-	body, err := proto.Marshal(request)
-	if err != nil {
-		t.Fatal(err)
-	}
 	id, shows := c.header.Get("rkcy-txn-id")[0], []string{ownerMarker}
-	batch := &edgev1.BatchRequest{Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: path, Body: body}}}
 	return []probe{
 		{path: adminv1.TransactionService_GetTransaction_FullMethodName, request: fixed(&adminv1.GetTransactionRequest{Id: id}), shows: shows},
 		{path: adminv1.TransactionService_WaitTransaction_FullMethodName, request: fixed(&adminv1.WaitTransactionRequest{Id: id}), shows: shows},
-		{path: edgev1.BatchService_Batch_FullMethodName, request: fixed(batch)},
 	}
 }
 

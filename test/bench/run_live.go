@@ -195,7 +195,7 @@ func subscribeList(ctx context.Context, ws *websocket.Conn, player string, caugh
 	if err != nil {
 		return err
 	}
-	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: &edgev1.Envelope{
+	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{{
 		RequestId: "1", Method: edgev1.PushService_SubscribeList_FullMethodName, Body: body,
 	}}})
 	if err != nil {
@@ -256,11 +256,11 @@ func readListEvent(ctx context.Context, ws *websocket.Conn) (edgev1.ListEvent_Ki
 	if err != nil {
 		return 0, nil, err
 	}
-	if f.GetPart() == nil {
+	if len(f.GetParts()) != 1 {
 		return 0, nil, fmt.Errorf("a live list has ended with %v", f)
 	}
 	e, c := &edgev1.ListEvent{}, &rpgv1.Character{}
-	if err := proto.Unmarshal(f.GetPart().GetBody(), e); err != nil {
+	if err := proto.Unmarshal(f.GetParts()[0].GetBody(), e); err != nil {
 		return 0, nil, err
 	}
 	return e.GetKind(), c, proto.Unmarshal(e.GetInstance().GetValue(), c)

@@ -185,7 +185,7 @@ func (s *sockets) subscribe(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: &edgev1.Envelope{
+	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{{
 		RequestId: "1", Method: edgev1.PushService_Subscribe_FullMethodName, Body: body,
 	}}})
 	if err != nil {
@@ -199,7 +199,7 @@ func (s *sockets) subscribe(ctx context.Context, key string) error {
 		if err != nil {
 			return err
 		}
-		if f, err := frame.Proto.Server(first); err != nil || f.GetPart() == nil {
+		if f, err := frame.Proto.Server(first); err != nil || len(f.GetParts()) == 0 {
 			return fmt.Errorf("the first frame of a subscription is %v, want a stream part (decoding error: %w)", f, err)
 		}
 		s.readers.Go(func() {

@@ -54,7 +54,7 @@ type response struct {
 // send makes one attempt at an operation that has an idempotency key. stored reports whether the
 // response is final, meaning that the platform must return it for every retry. Final responses are
 // appended to o.responses.
-func (l *load) send(c *grpc.ClientConn, o *operation) (result [][]string, stored bool, err error) {
+func (l *load) send(c grpc.ClientConnInterface, o *operation) (result [][]string, stored bool, err error) {
 	result, err = call(metadata.AppendToOutgoingContext(context.Background(), edge.IdempotencyKey, o.key), c, o.steps)
 	r := response{status.Code(err), status.Convert(err).Message()}
 	if err == nil {
@@ -75,12 +75,12 @@ func (l *load) doKeyed(ctx context.Context, client int, rng *rand.Rand, key stri
 	o := l.begin(steps)
 	o.key = key
 	pending := l.recorder.Begin(client, recorded(o)...)
-	result, stored, err := l.send(l.edge(rng), o)
+	result, stored, err := l.send(l.keyedEdge(rng), o)
 	outcome, unexpected := isolation.OutcomeOf(err)
 	for n := 1; outcome == isolation.Unknown && unexpected == nil && !stored && n < maxAttempts && ctx.Err() == nil; n++ {
 		time.Sleep(rest)
 		var retryErr error
-		result, stored, retryErr = l.send(l.edge(rng), o)
+		result, stored, retryErr = l.send(l.keyedEdge(rng), o)
 		// Keep the original error unless the retry's response is final or invalid. Even if the
 		// retry had no effect, an earlier attempt may have committed.
 		if _, unexpected = isolation.OutcomeOf(retryErr); stored || unexpected != nil {
@@ -91,7 +91,7 @@ func (l *load) doKeyed(ctx context.Context, client int, rng *rand.Rand, key stri
 		return o, err
 	}
 	if stored && rng.IntN(repeatOneIn) == 0 {
-		_, _, err := l.send(l.edge(rng), o)
+		_, _, err := l.send(l.keyedEdge(rng), o)
 		return o, unexpectedError(o, err)
 	}
 	return o, nil

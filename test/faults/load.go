@@ -77,10 +77,11 @@ type load struct {
 	// pace. Set it before start.
 	interval time.Duration
 
-	mu    sync.Mutex
-	ops   []*operation
-	edges []*grpc.ClientConn
-	fault error
+	mu      sync.Mutex
+	ops     []*operation
+	edges   []*grpc.ClientConn
+	streams []grpc.ClientConnInterface // to the same edges
+	fault   error
 
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -90,23 +91,34 @@ func newLoad(t testing.TB, seed uint64, edges ...*process) *load {
 	t.Helper()
 	l := &load{t: t, seed: seed, recorder: isolation.NewRecorder()}
 	for _, e := range edges {
-		l.edges = append(l.edges, e.connect())
+		l.edges, l.streams = append(l.edges, e.connect()), append(l.streams, e.share())
 	}
 	return l
 }
 
 // replace makes the clients use e in place of the i-th edge.
 func (l *load) replace(i int, e *process) {
-	c := e.connect()
+	c, stream := e.connect(), e.share()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.edges[i] = c
+	l.edges[i], l.streams[i] = c, stream
 }
 
 func (l *load) edge(rng *rand.Rand) *grpc.ClientConn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.edges[rng.IntN(len(l.edges))]
+}
+
+// keyedEdge returns a way to send a request that has an idempotency key: half of the time, a shared stream. A request
+// without a key cannot take it, because the Go client would generate one.
+func (l *load) keyedEdge(rng *rand.Rand) grpc.ClientConnInterface {
+	if rng.IntN(2) == 0 {
+		return l.edge(rng)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.streams[rng.IntN(len(l.streams))]
 }
 
 func key(i int) string { return fmt.Sprintf("k%d", i) }
@@ -164,7 +176,7 @@ func (l *load) forEach(what string, try func(isolation.Object) error) {
 }
 
 // call sends steps to an edge as one transaction, and returns the entries that each step returned.
-func call(ctx context.Context, c *grpc.ClientConn, steps []step) ([][]string, error) {
+func call(ctx context.Context, c grpc.ClientConnInterface, steps []step) ([][]string, error) {
 	in, err := json.Marshal(steps)
 	if err != nil {
 		return nil, err

@@ -20,6 +20,8 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
+	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
+
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 )
 
@@ -42,6 +44,7 @@ type process struct {
 	served, done chan struct{}
 	at           ready
 	conn         *grpc.ClientConn
+	shared       *edgeclient.Client
 }
 
 // launch starts program, usually the test binary itself, as a child. It does not wait.
@@ -117,6 +120,22 @@ func (p *process) connect() *grpc.ClientConn {
 	return p.conn
 }
 
+// share returns a client whose calls share a stream. It does not retry, so the scenario sees every failure.
+func (p *process) share() *edgeclient.Client {
+	p.t.Helper()
+	if p.shared == nil {
+		p.await()
+		var err error
+		p.shared, err = edgeclient.New(edgeclient.Config{
+			Addrs: []string{p.at.GRPC}, Attempts: 1, Backoff: 50 * time.Millisecond, MaxBackoff: time.Second, Rebalance: 2 * time.Second,
+		})
+		if err != nil {
+			p.t.Fatal(err)
+		}
+	}
+	return p.shared
+}
+
 func (p *process) signal(s syscall.Signal) {
 	if err := p.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		p.t.Error(err)
@@ -168,6 +187,9 @@ func (p *process) says(text string) bool { return strings.Contains(p.log(64<<20)
 func (p *process) cleanup() {
 	if p.conn != nil {
 		_ = p.conn.Close()
+	}
+	if p.shared != nil {
+		p.shared.Close()
 	}
 	p.kill()
 	log := []byte(p.log(64 << 20))

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -174,7 +175,7 @@ func duplicates(t *testing.T) {
 	a.launch("processor-2", processor).await()
 	l := newLoad(t, *seed, edges...)
 	l.create()
-	conns := l.edges
+	conns := []grpc.ClientConnInterface{l.edges[0], l.streams[1], l.streams[0], l.edges[1]}
 	var wg sync.WaitGroup
 	var repeats, conflicts atomic.Int64
 	run := make(chan struct{})
@@ -197,7 +198,7 @@ func duplicates(t *testing.T) {
 				}
 				results := make(chan result, 3)
 				send := func(n int) {
-					c := conns[n%2]
+					c := conns[n%len(conns)]
 					answer, err := call(ctx, c, o.steps)
 					results <- result{answer, err}
 				}

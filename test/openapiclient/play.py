@@ -69,13 +69,4 @@ for _ in range(600):
     time.sleep(0.1)
 assert ended.state == "STATE_COMMITTED", ended
 
-# A batch: one result for each item.
-item = m.RkcyEdgeV1Envelope(method="rpg.v1.RpgService/ReadCharacter", request_id="1")
-item.body = m.RkcyEdgeV1EnvelopeBody.from_dict({"id": "c1"})
-missing = m.RkcyEdgeV1Envelope(method="rpg.v1.RpgService/ReadCharacter", request_id="2")
-missing.body = m.RkcyEdgeV1EnvelopeBody.from_dict({"id": "nobody"})
-batch = m.RkcyEdgeV1BatchRequest(items=[item, missing], mode=m.RkcyEdgeV1BatchRequestMode.ORDERED)
-out, _ = call("edge", "batch", 200, body=batch)
-assert [r.request_id for r in out.results] == ["1", "2"], out
-assert out.results[0].body["currency"]["gold"] == "75" and out.results[1].error.code == 5, out
 print("the generated client plays the game")

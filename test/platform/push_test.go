@@ -105,7 +105,7 @@ func TestManyClientsWaitForRunningTransaction(t *testing.T) {
 	ws := openSocket(t, n)
 	ws.send(t, &edgev1.Envelope{RequestId: "1", Method: rpgv1.RpgService_CreatePlayer_FullMethodName, Accepted: true},
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}})
-	id, transactions := ws.receive(t).GetAccepted().GetTxnId(), transactionClient(t, other)
+	id, transactions := ws.receive(t).GetAccepted()[0].GetTxnId(), transactionClient(t, other)
 	var waiters sync.WaitGroup
 	for range 40 {
 		waiters.Go(func() {
@@ -123,7 +123,7 @@ func TestManyClientsWaitForRunningTransaction(t *testing.T) {
 	_, stopProcessor := w.start(t, node.Roles{Processor: true})
 	defer stopProcessor()
 	waiters.Wait()
-	if a := ws.receive(t).GetResponse(); a.GetError() != nil || a.GetHeaders()["rkcy-txn-id"] != id {
+	if a := ws.receive(t).GetResponses()[0]; a.GetError() != nil || a.GetHeaders()["rkcy-txn-id"] != id {
 		t.Errorf("answered %v", a)
 	}
 }
@@ -147,7 +147,7 @@ func (ws wsClient) send(t *testing.T, e *edgev1.Envelope, m proto.Message) {
 	if e.Body, err = proto.Marshal(m); err != nil {
 		t.Fatal(err)
 	}
-	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: e}})
+	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{e}})
 	if err == nil {
 		err = ws.Write(t.Context(), websocket.MessageBinary, raw)
 	}

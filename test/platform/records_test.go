@@ -39,32 +39,35 @@ func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 	defer func() { _ = ws.CloseNow() }()
 	ask := func(id string, once bool) {
 		t.Helper()
-		if err := ws.Write(ctx, websocket.MessageText, fmt.Appendf(nil, `{"request":{"request_id":%q,"method":"rkcy.admin.v1.PlatformService/WatchRecords",`+
-			`"body":{"since_ms":"%d","kinds":["storage"],"concern":"character","once":%v}}}`, id, since, once)); err != nil {
+		if err := ws.Write(ctx, websocket.MessageText, fmt.Appendf(nil, `{"requests":[{"request_id":%q,"method":"rkcy.admin.v1.PlatformService/WatchRecords",`+
+			`"body":{"since_ms":"%d","kinds":["storage"],"concern":"character","once":%v}}]}`, id, since, once)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	type told struct{ Key, Text string }
-	type serverFrame struct {
-		Part, Response *struct {
-			RequestID string `json:"request_id"`
-			Body      told
-			Error     *struct {
-				Code    int
-				Details []struct{ Reason string }
-			}
+	type item struct {
+		RequestID string `json:"request_id"`
+		Body      told
+		Error     *struct {
+			Code    int
+			Details []struct{ Reason string }
 		}
 	}
+	type serverFrame struct{ Part, Response *item }
 	next := func() (f serverFrame) {
 		t.Helper()
 		_, raw, err := ws.Read(ctx)
+		var all struct{ Parts, Responses []*item }
 		if err == nil {
-			err = json.Unmarshal(raw, &f)
+			err = json.Unmarshal(raw, &all)
 		}
-		if err != nil || f.Part == nil && f.Response == nil {
+		if err != nil || len(all.Parts)+len(all.Responses) != 1 {
 			t.Fatalf("%v: %s", err, raw)
 		}
-		return f
+		if len(all.Parts) == 1 {
+			return serverFrame{Part: all.Parts[0]}
+		}
+		return serverFrame{Response: all.Responses[0]}
 	}
 	// Expect the characters, and the player that their transactions also changed.
 	check := func(keys []string) {

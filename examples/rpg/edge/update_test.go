@@ -58,16 +58,13 @@ func TestUpdateChangesOnlyNamedFields(t *testing.T) {
 			}
 			return send(t, http.MethodPost, url+"/v1/character/update?update_mask=currency.gold", `{"id":"rich","currency":{"gold":7}}`)
 		},
-		"batch": func(t *testing.T, url string) (int, string) {
-			return send(t, http.MethodPost, url+"/v1/batch", `{"mode":"ORDERED","items":[`+envelope+`]}`)
-		},
 		"WebSocket": func(t *testing.T, url string) (int, string) {
 			ws, _, err := websocket.Dial(t.Context(), url+"/v1/ws", &websocket.DialOptions{Subprotocols: []string{"rkcy.edge.v1.json"}}) //nolint:bodyclose // by the library
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer func() { _ = ws.CloseNow() }()
-			if err := ws.Write(t.Context(), websocket.MessageText, []byte(`{"request":`+envelope+`}`)); err != nil {
+			if err := ws.Write(t.Context(), websocket.MessageText, []byte(`{"requests":[`+envelope+`]}`)); err != nil {
 				t.Fatal(err)
 			}
 			_, answer, err := ws.Read(t.Context())

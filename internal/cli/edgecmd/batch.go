@@ -3,21 +3,27 @@ package edgecmd
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
@@ -29,12 +35,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Limits on the number of items and the approximate size of one batch. They stay within an edge's
-// default limits.
-const (
-	batchItems = 500
-	batchBytes = 512 << 10
-)
+// defaultParallel and maxParallel are the default and the highest number of concurrent requests in parallel mode.
+const defaultParallel, maxParallel = 16, 500
 
 // maxLineBytes is the maximum length of a line in a request file, in bytes.
 const maxLineBytes = 16 << 20
@@ -65,14 +67,11 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 		Example: fmt.Sprintf("  %s %s batch -f requests.jsonl --mode ordered", cfg.App, cfg.Use),
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b := &batch{cfg: cfg, opts: opts, parallel: parallel, out: cmd.OutOrStdout(), errs: cmd.ErrOrStderr()}
+			b := &batch{cfg: cfg, opts: opts, parallel: 1, stop: mode == "stop", out: cmd.OutOrStdout(), errs: cmd.ErrOrStderr()}
 			switch mode {
-			case "ordered":
-				b.mode = edgev1.BatchRequest_ORDERED
+			case "ordered", "stop":
 			case "parallel":
-				b.mode = edgev1.BatchRequest_PARALLEL
-			case "stop":
-				b.mode = edgev1.BatchRequest_ORDERED_STOP_ON_ERROR
+				b.parallel = int(cmp.Or(parallel, defaultParallel))
 			default:
 				return usagef("--mode: %q is not ordered, parallel or stop", mode)
 			}
@@ -81,8 +80,10 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 				return usagef("%s takes no argument, but got %q", cmd.CommandPath(), args[0])
 			case file == "":
 				return usagef("-f is required: give a file of requests, or - for standard input")
-			case parallel > 1 && b.mode != edgev1.BatchRequest_PARALLEL:
+			case parallel > 1 && mode != "parallel":
 				return usagef("--max-parallel requires --mode parallel")
+			case parallel > maxParallel:
+				return usagef("--max-parallel: %d is not allowed; the limit is %d", parallel, maxParallel)
 			case cmd.Flags().Changed("idempotency-key"):
 				return usagef("--idempotency-key: not allowed for a batch; set idempotency_key on each line, or use --key-prefix")
 			case opts.timeout <= 0:
@@ -115,7 +116,7 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 	cmd.Flags().BoolVar(&resume, "resume", false, "continue an interrupted run, skipping the requests that already have a result in the --output file.\nEach remaining request needs an idempotency key, because the interrupted run may already have sent it")
 	cmd.Flags().StringVar(&prefix, "key-prefix", "", "if a request has no idempotency key, use PREFIX-N as its key, where N is its line number in the file")
 	cmd.Flags().StringVar(&mode, "mode", "ordered", "how to run the requests: ordered (one at a time, in file order), parallel (concurrently), or stop (like ordered, but stop at the first failure)")
-	cmd.Flags().Uint32Var(&parallel, "max-parallel", 0, "maximum number of concurrent requests with --mode parallel (default: the edge's setting)")
+	cmd.Flags().Uint32Var(&parallel, "max-parallel", 0, "maximum number of concurrent requests with --mode parallel (default 16)")
 	return cmd
 }
 
@@ -123,8 +124,8 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 type batch struct {
 	cfg      Config
 	opts     *options
-	mode     edgev1.BatchRequest_Mode
-	parallel uint32
+	parallel int  // number of concurrent requests
+	stop     bool // send nothing after a failure
 	out      io.Writer
 	errs     io.Writer
 	results  *os.File // the --output file; nil if results go to standard output
@@ -177,7 +178,7 @@ func (b *batch) read(file string, stdin io.Reader) error {
 // add parses a line and appends it as an item, with a protobuf body and a fully qualified method
 // name.
 func (b *batch) add(line []byte) error {
-	e, err := frame.JSON.Envelope(line)
+	e, err := frame.EnvelopeFromJSON(line)
 	if err != nil {
 		return err
 	}
@@ -207,12 +208,12 @@ func (b *batch) add(line []byte) error {
 	if e.Body, err = proto.Marshal(request); err != nil {
 		return fmt.Errorf("body: %w", err)
 	}
-	e.Method = service + "/" + name
+	e.Method = "/" + service + "/" + name
 	b.items, b.methods = append(b.items, e), append(b.methods, m)
 	return nil
 }
 
-// run sends the items one batch at a time and prints each result.
+// run sends the items, and prints their results in order.
 func (b *batch) run(ctx context.Context) error {
 	addr, err := address(b.cfg, b.opts)
 	if err != nil {
@@ -223,33 +224,34 @@ func (b *batch) run(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	client := edgev1.NewBatchServiceClient(conn)
 	report, end := b.progress()
 	defer end()
-	for from := b.done; from < len(b.items); {
-		to := b.until(from)
-		if b.first != nil && b.mode == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR {
-			if err := b.skip(from); err != nil {
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var window []chan result // of the items from i on that have been sent
+	for i := b.done; i < len(b.items); i++ {
+		if b.first != nil && b.stop {
+			if err := b.skip(i); err != nil {
 				return &ExitError{Code: ExitOther, Err: err}
 			}
 			break
 		}
-		within, cancel := context.WithTimeout(ctx, b.opts.timeout)
-		out, err := client.Batch(within, &edgev1.BatchRequest{Items: b.items[from:to], Mode: b.mode, MaxParallel: b.parallel})
-		cancel()
-		if err != nil {
-			return callError(err, addr, b.opts, b.cfg)
+		for next := i + len(window); len(window) < b.parallel && next < len(b.items); next++ {
+			done := make(chan result, 1)
+			window = append(window, done)
+			running.Go(func() { done <- b.call(ctx, conn, next) })
 		}
-		if n := len(out.GetResults()); n != to-from {
-			return &ExitError{Code: ExitOther, Err: fmt.Errorf("sent %d requests but received %d results", to-from, n)}
+		r := <-window[0]
+		window = window[1:]
+		if r.concernsAll() {
+			return callError(r.err, addr, b.opts, b.cfg)
 		}
-		for i, a := range out.GetResults() {
-			if err := b.show(from+i, a); err != nil {
-				return &ExitError{Code: ExitOther, Err: err}
-			}
+		if err := b.show(i, r); err != nil {
+			return &ExitError{Code: ExitOther, Err: err}
 		}
-		report(to - from)
-		from = to
+		report(1)
 	}
 	if b.first != nil {
 		return &ExitError{Code: exitCode(b.first), Err: fmt.Errorf("%d of %d requests failed", b.failed, len(b.items)-b.done)}
@@ -257,17 +259,47 @@ func (b *batch) run(ctx context.Context) error {
 	return nil
 }
 
-// until returns the end index (exclusive) of the batch that starts at the given item index.
-func (b *batch) until(from int) int {
-	to, size := from, 0
-	for to < len(b.items) && to-from < batchItems {
-		size += proto.Size(b.items[to])
-		if size > batchBytes && to > from {
-			break
-		}
-		to++
+// result is the response to an item, or its error.
+type result struct {
+	response proto.Message
+	header   metadata.MD
+	err      error
+}
+
+// concernsAll reports whether the error lies with the connection or the credentials. The run then ends without a result
+// for the item, so that --resume sends it again.
+func (r result) concernsAll() bool {
+	st := status.Convert(r.err)
+	info := outcome.Info(st)
+	return st.Code() == codes.Unauthenticated || info.GetReason() == errreason.NoResponse ||
+		r.err != nil && info == nil && st.Code() != codes.ResourceExhausted
+}
+
+// call sends an item. It waits out the edge's limits, which a long file is likely to reach.
+func (b *batch) call(ctx context.Context, conn *grpc.ClientConn, i int) (r result) {
+	e := b.items[i]
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(e.GetTimeout().AsDuration(), b.opts.timeout))
+	defer cancel()
+	md := metadata.New(e.GetHeaders())
+	if key := e.GetIdempotencyKey(); key != "" {
+		md.Set("idempotency-key", key)
 	}
-	return to
+	request := &emptypb.Empty{}
+	request.ProtoReflect().SetUnknown(e.GetBody()) // the body is already encoded
+	r.response = dynamicpb.NewMessage(b.methods[i].Output())
+	for {
+		r.err = conn.Invoke(metadata.NewOutgoingContext(ctx, md), e.GetMethod(), request, r.response, grpc.Header(&r.header))
+		st := status.Convert(r.err)
+		wait, requested := outcome.RetryDelay(st)
+		if !requested || st.Code() != codes.ResourceExhausted {
+			return r
+		}
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+			return r
+		}
+	}
 }
 
 // skip prints a "not sent" error for the item at the given index and for all later items.
@@ -278,7 +310,7 @@ func (b *batch) skip(from int) error {
 		return err
 	}
 	for i := from; i < len(b.items); i++ {
-		if err := b.show(i, &edgev1.Response{RequestId: b.items[i].GetRequestId(), Outcome: &edgev1.Response_Error{Error: st.Proto()}}); err != nil {
+		if err := b.show(i, result{err: st.Err()}); err != nil {
 			return err
 		}
 	}
@@ -286,22 +318,26 @@ func (b *batch) skip(from int) error {
 }
 
 // show writes the result of an item as a line of JSON.
-func (b *batch) show(i int, a *edgev1.Response) error {
-	if a.GetError() != nil {
-		if st := status.FromProto(a.GetError()); i < b.doubted && !httprule.IsReadOnly(b.methods[i]) && !outcome.IsRecorded(st) {
-			a.Outcome = &edgev1.Response_Error{Error: outcome.Unknown(st).Proto()}
+func (b *batch) show(i int, r result) error {
+	a := &edgev1.Response{RequestId: b.items[i].GetRequestId(), Headers: map[string]string{}}
+	for _, name := range []string{"rkcy-txn-id", "idempotent-replayed", "etag", "preference-applied", "location", "traceparent"} {
+		if values := r.header.Get(name); len(values) > 0 {
+			a.Headers[name] = strings.Join(values, ", ")
 		}
+	}
+	if r.err != nil {
+		st := status.Convert(r.err)
+		if i < b.doubted && !httprule.IsReadOnly(b.methods[i]) && !outcome.IsRecorded(st) {
+			st = outcome.Unknown(st)
+		}
+		a.Outcome = &edgev1.Response_Error{Error: st.Proto()}
 		b.failed++
 		if b.first == nil {
-			b.first = status.FromProto(a.GetError())
+			b.first = st
 		}
-		b.reportFailure(i, status.FromProto(a.GetError()))
+		b.reportFailure(i, st)
 	} else {
-		answer := dynamicpb.NewMessage(b.methods[i].Output())
-		if err := proto.Unmarshal(a.GetBody(), answer); err != nil {
-			return fmt.Errorf("result %d: %w", i+1, err)
-		}
-		body, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(answer)
+		body, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(r.response)
 		if err != nil {
 			return fmt.Errorf("result %d: %w", i+1, err)
 		}

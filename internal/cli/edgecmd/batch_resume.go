@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // maxListedFailures limits the number of failures listed on standard error.
@@ -80,7 +79,7 @@ func (b *batch) resumeFrom(f *os.File) error {
 		case json.Unmarshal(bytes.TrimSpace(text), &one) != nil || one.RequestID != b.items[b.done].GetRequestId():
 			return usagef("--output: line %d is not the result of the request on line %d; is the output from a different request file?", b.done+1, b.lines[b.done])
 		}
-		if one.Error != nil && b.first == nil && b.mode == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR { // the remaining requests must not run
+		if one.Error != nil && b.first == nil && b.stop { // the remaining requests must not run
 			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message) //nolint:gosec // an earlier run wrote this status code
 		}
 		whole += int64(len(text))
@@ -95,7 +94,7 @@ func (b *batch) resumeFrom(f *os.File) error {
 	// A request without a result may still have taken effect, so resending it needs an idempotency
 	// key.
 	if b.first == nil { // otherwise the earlier run has stopped
-		b.doubted = b.until(b.done)
+		b.doubted = b.done + maxParallel
 	}
 	var failures []error
 	for i := b.done; i < len(b.items); i++ {

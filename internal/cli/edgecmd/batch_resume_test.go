@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -19,7 +20,7 @@ func TestBatchResume(t *testing.T) {
 	s, sent := batchServer(t)
 	answer := s.answer
 	var lines []string
-	for i := range 1203 {
+	for i := range 123 {
 		id := "p"
 		if i == 3 {
 			id = "bad"
@@ -27,15 +28,13 @@ func TestBatchResume(t *testing.T) {
 		lines = append(lines, fmt.Sprintf(`{"method":"ReadPlayer","request_id":"%d","body":{"id":%q}}`, i, id))
 	}
 	requests, results := fileOf(t, lines...), filepath.Join(t.TempDir(), "results.jsonl")
-	var lost [][]string // keys of the batches whose response was lost
+	var keys []string // of the request whose response is lost, and of the next one
 	s.answer = func(method string, in proto.Message) (proto.Message, error) {
 		out, err := answer(method, in)
-		if len(*sent) == 2 {
-			var keys []string
-			for _, item := range (*sent)[1].GetItems() {
-				keys = append(keys, item.GetIdempotencyKey())
-			}
-			lost = append(lost, keys)
+		if n := sent.Load(); n == 51 || n == 52 {
+			keys = append(keys, s.header.Get("idempotency-key")...)
+		}
+		if sent.Load() == 51 {
 			return nil, status.Error(codes.Unavailable, "gone")
 		}
 		return out, errors.Join(err)
@@ -52,13 +51,13 @@ func TestBatchResume(t *testing.T) {
 		}
 		return linesOf(t, string(text))
 	}
-	if n := len(have()); n != 500 || len(lost) != 1 {
-		t.Fatalf("%d results, %d batches were lost", n, len(lost))
+	if n := len(have()); n != 50 {
+		t.Fatalf("%d results", n)
 	}
 	// Simulate a kill in the middle of writing a line.
 	f, err := os.OpenFile(results, os.O_APPEND|os.O_WRONLY, 0)
 	if err == nil {
-		_, err = f.WriteString(`{"request_id":"500","bo`)
+		_, err = f.WriteString(`{"request_id":"50","bo`)
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
@@ -67,7 +66,7 @@ func TestBatchResume(t *testing.T) {
 	if o := s.run(t, rpg(), args...); o.code != 2 || !strings.Contains(o.err, "--resume") {
 		t.Errorf("previous results would be lost: exit %d %s", o.code, o.err)
 	}
-	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 501 has no idempotency_key") {
+	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 51 has no idempotency_key") {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
 	o := s.run(t, rpg(), append(args, "--resume")...)
@@ -82,14 +81,12 @@ func TestBatchResume(t *testing.T) {
 	if n := len(have()); n != len(lines) {
 		t.Errorf("%d results", n)
 	}
-	for i, key := range lost[0] {
-		if again := (*sent)[2].GetItems()[i].GetIdempotencyKey(); again != key || key != fmt.Sprintf("run1-%d", 501+i) {
-			t.Fatalf("key %q was %q", again, key)
-		}
+	if !slices.Equal(keys, []string{"run1-51", "run1-51"}) {
+		t.Errorf("the lost request and its repetition have the keys %q", keys)
 	}
 	// Resuming a finished run sends nothing, and a different request file is detected.
-	before := len(*sent)
-	if o := s.run(t, rpg(), append(args, "--resume")...); o.code != 0 || len(*sent) != before || !strings.Contains(o.out+o.err, "nothing is left to send") {
+	before := sent.Load()
+	if o := s.run(t, rpg(), append(args, "--resume")...); o.code != 0 || sent.Load() != before || !strings.Contains(o.out+o.err, "nothing is left to send") {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
 	for _, other := range []string{fileOf(t, lines[1:]...), fileOf(t, lines[:10]...)} {
@@ -116,18 +113,18 @@ func TestBatchResumeWithoutResults(t *testing.T) {
 	}
 	const one = `{"method":"ReadPlayer","body":{"id":"p"}}`
 	requests, results := fileOf(t, one, one), filepath.Join(t.TempDir(), "results.jsonl")
-	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results); o.code != 4 || len(*sent) != 1 {
-		t.Fatalf("exit %d %s, sent %d", o.code, o.err, len(*sent))
+	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results); o.code != 4 || sent.Load() != 1 {
+		t.Fatalf("exit %d %s, sent %d", o.code, o.err, sent.Load())
 	}
 	if text, err := os.ReadFile(results); err != nil || len(text) != 0 {
 		t.Fatalf("there are results: %q %v", text, err)
 	}
 	lost = false
-	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 1 has no idempotency_key") || len(*sent) != 1 {
-		t.Errorf("exit %d %s, sent %d", o.code, o.err, len(*sent))
+	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 1 has no idempotency_key") || sent.Load() != 1 {
+		t.Errorf("exit %d %s, sent %d", o.code, o.err, sent.Load())
 	}
-	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results+".new", "--resume"); o.code != 0 || len(*sent) != 2 {
-		t.Errorf("nothing was sent before: exit %d %s, sent %d", o.code, o.err, len(*sent))
+	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results+".new", "--resume"); o.code != 0 || sent.Load() != 3 {
+		t.Errorf("nothing was sent before: exit %d %s, sent %d", o.code, o.err, sent.Load())
 	}
 }
 
@@ -148,10 +145,10 @@ func TestBatchOutput(t *testing.T) {
 	if err := os.WriteFile(results, []byte(two), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	*sent = nil
+	sent.Store(0)
 	o = s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--mode", "stop", "--resume")
 	text, err = os.ReadFile(results)
-	if got := linesOf(t, string(text)); err != nil || o.code != 3 || len(*sent) != 0 || len(got) != 3 || got[2].Error.Code != int(codes.Aborted) {
-		t.Errorf("exit %d %s, sent %d\n%s", o.code, o.err, len(*sent), text)
+	if got := linesOf(t, string(text)); err != nil || o.code != 3 || sent.Load() != 0 || len(got) != 3 || got[2].Error.Code != int(codes.Aborted) {
+		t.Errorf("exit %d %s, sent %d\n%s", o.code, o.err, sent.Load(), text)
 	}
 }

@@ -7,50 +7,26 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// batchServer serves batches of ReadPlayer and records them. IDs that start with "bad" are not
-// found.
-func batchServer(t *testing.T) (*server, *[]*edgev1.BatchRequest) {
-	var sent []*edgev1.BatchRequest
-	s := serve(t, edgev1.File_rkcy_edge_v1_batch_proto.Services().ByName("BatchService"))
+// batchServer counts its calls. IDs that start with "bad" are not found.
+func batchServer(t *testing.T) (*server, *atomic.Int64) {
+	var sent atomic.Int64
+	s := serve(t, rpg())
 	s.answer = func(_ string, in proto.Message) (proto.Message, error) {
-		b := &edgev1.BatchRequest{}
-		raw, err := proto.Marshal(in)
-		if err == nil {
-			err = proto.Unmarshal(raw, b)
+		sent.Add(1)
+		if strings.Contains(fmt.Sprint(in), `"bad`) {
+			return nil, refusal(t, codes.NotFound, "no \u009b", &errdetails.ErrorInfo{})
 		}
-		if err != nil {
-			return nil, err
-		}
-		sent = append(sent, b)
-		out := &edgev1.BatchResponse{}
-		for _, e := range b.GetItems() {
-			var p rpgv1.ReadPlayerRequest
-			if err := proto.Unmarshal(e.GetBody(), &p); err != nil {
-				return nil, err
-			}
-			a := &edgev1.Response{RequestId: e.GetRequestId()}
-			if strings.HasPrefix(p.GetId(), "bad") {
-				a.Outcome = &edgev1.Response_Error{Error: status.New(codes.NotFound, "no \u009b").Proto()}
-			} else {
-				body, err := proto.Marshal(&rpgv1.PlayerView{Id: p.GetId(), Username: "a\x1b"})
-				if err != nil {
-					return nil, err
-				}
-				a.Outcome = &edgev1.Response_Body{Body: body}
-			}
-			out.Results = append(out.Results, a)
-		}
-		return out, nil
+		return &rpgv1.PlayerView{Username: "a\x1b"}, nil
 	}
 	return s, &sent
 }
@@ -95,41 +71,72 @@ func TestBatch(t *testing.T) {
 	if o.code != 3 || o.err != "1 of 3 requests failed" || len(got) != 3 || got[0].Body.Username != "a\x1b" || got[1].Error.Code != int(codes.NotFound) || got[2].ID != "2" {
 		t.Errorf("exit %d %s\n%s", o.code, o.err, o.out)
 	}
-	b := (*sent)[0]
-	if b.GetMode() != edgev1.BatchRequest_PARALLEL || b.GetMaxParallel() != 7 || b.GetItems()[0].GetMethod() != "rpg.v1.RpgService/ReadPlayer" || b.GetItems()[2].GetIdempotencyKey() != "k2" {
-		t.Errorf("sent %v", b)
+	o = s.run(t, rpg(), "batch", "-f", fileOf(t, readLine(2, "p")))
+	method, _ := s.last()
+	if o.code != 0 || sent.Load() != 4 || method != rpgv1.RpgService_ReadPlayer_FullMethodName || !slices.Equal(s.header.Get("idempotency-key"), []string{"k2"}) {
+		t.Errorf("exit %d %s after %d calls; the last was %s with %v", o.code, o.err, sent.Load(), method, s.header)
 	}
-	if o := s.run(t, rpg(), "batch", "-f", fileOf(t, readLine(0, "p"))); o.code != 0 || (*sent)[1].GetMode() != edgev1.BatchRequest_ORDERED {
+}
+
+// The first three requests wait for each other, and no more run at once.
+func TestBatchLimitsConcurrency(t *testing.T) {
+	s, _ := batchServer(t)
+	var arrived, running atomic.Int64
+	together := make(chan struct{})
+	s.answer = func(string, proto.Message) (proto.Message, error) {
+		defer running.Add(-1)
+		if n := running.Add(1); n > 3 {
+			t.Errorf("%d requests run at once", n)
+		}
+		if arrived.Add(1) == 3 {
+			close(together)
+		}
+		<-together
+		return &rpgv1.PlayerView{}, nil
+	}
+	file := fileOf(t, slices.Repeat([]string{readLine(0, "p")}, 40)...)
+	if o := s.run(t, rpg(), "batch", "-f", file, "--mode", "parallel", "--max-parallel", "3"); o.code != 0 {
 		t.Errorf("exit %d %s", o.code, o.err)
+	}
+}
+
+func TestBatchWaitsOutRateLimit(t *testing.T) {
+	s, sent := batchServer(t)
+	s.answer = func(string, proto.Message) (proto.Message, error) {
+		if sent.Add(1) < 3 {
+			return nil, refusal(t, codes.ResourceExhausted, "too fast", &errdetails.ErrorInfo{}, &errdetails.RetryInfo{})
+		}
+		return &rpgv1.PlayerView{}, nil
+	}
+	if o := s.run(t, rpg(), "batch", "-f", fileOf(t, readLine(0, "p"))); o.code != 0 || sent.Load() != 3 {
+		t.Errorf("exit %d %s after %d calls", o.code, o.err, sent.Load())
 	}
 }
 
 // An update request in a batch file gets an update mask that lists the fields in its JSON, just as
 // it would over HTTP.
 func TestBatchFillsMasks(t *testing.T) {
-	s, sent := batchServer(t)
+	s := serve(t, rpg())
 	o := s.run(t, rpg(), "batch", "-f", fileOf(t, `{"method":"UpdatePlayer","body":{"player":{"id":"p","active":false}}}`))
-	got := &rpgv1.UpdatePlayerRequest{}
-	if o.code != 0 || len(*sent) != 1 || proto.Unmarshal((*sent)[0].GetItems()[0].GetBody(), got) != nil || !slices.Equal(got.GetUpdateMask().GetPaths(), []string{"active"}) {
-		t.Errorf("exit %d %s, sent %v", o.code, o.err, got)
+	if _, asked := s.last(); o.code != 0 || !strings.Contains(asked, `"update_mask":"active"`) {
+		t.Errorf("exit %d %s, sent %s", o.code, o.err, asked)
 	}
 }
 
-// A long file is sent in several batches. With --mode stop, no batch is sent after a failure, but
-// every request still gets a result line.
-func TestLongFileIsSplitIntoBatches(t *testing.T) {
+// With --mode stop, nothing is sent after a failure, but every request still gets a result line.
+func TestBatchResultsAreInOrder(t *testing.T) {
 	s, sent := batchServer(t)
-	lines := make([]string, 1203)
+	lines := make([]string, 103)
 	for i := range lines {
 		lines[i] = readLine(i, "p")
 	}
-	lines[700] = readLine(700, "bad")
-	for mode, want := range map[string]struct{ batches, failed int }{"ordered": {3, 1}, "stop": {2, 1 + 203}} {
-		*sent = nil
+	lines[70] = readLine(70, "bad")
+	for mode, want := range map[string]struct{ sent, failed int64 }{"ordered": {103, 1}, "parallel": {103, 1}, "stop": {71, 1 + 32}} {
+		sent.Store(0)
 		o := s.run(t, rpg(), "batch", "-f", fileOf(t, lines...), "--mode", mode)
 		got := linesOf(t, o.out)
-		if o.code != 3 || len(got) != len(lines) || len(*sent) != want.batches || o.err != fmt.Sprintf("%d of 1203 requests failed", want.failed) {
-			t.Fatalf("%s: exit %d %s, %d lines, %d batches", mode, o.code, o.err, len(got), len(*sent))
+		if o.code != 3 || len(got) != len(lines) || sent.Load() != want.sent || o.err != fmt.Sprintf("%d of 103 requests failed", want.failed) {
+			t.Fatalf("%s: exit %d %s, %d lines, %d calls", mode, o.code, o.err, len(got), sent.Load())
 		}
 		for i, l := range got {
 			if l.ID != fmt.Sprint(i) {
@@ -158,8 +165,8 @@ func TestBatchUsage(t *testing.T) {
 			t.Errorf("%v: exit %d %s", args, o.code, o.err)
 		}
 	}
-	if len(*sent) != 0 {
-		t.Errorf("sent %v", *sent)
+	if sent.Load() != 0 {
+		t.Errorf("sent %d requests", sent.Load())
 	}
 	if o := command(t.Context(), rpg(), nil, "edge", "batch", "-f", good, "--edge", "127.0.0.1:1"); o.code != 4 {
 		t.Errorf("unreachable edge: exit %d %s", o.code, o.err)

@@ -10,8 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // The errors have no details, like those for a broken connection and for a proxy's 404 page.
@@ -31,8 +29,7 @@ func TestWriteWithoutResponseIsUnknownOutcome(t *testing.T) {
 func TestRejectionInResumedBatchIsUnknownOutcome(t *testing.T) {
 	s, _ := batchServer(t)
 	s.answer = func(string, proto.Message) (proto.Message, error) {
-		busy := status.Convert(refusal(t, codes.ResourceExhausted, "busy", &errdetails.ErrorInfo{}))
-		return &edgev1.BatchResponse{Results: []*edgev1.Response{{Outcome: &edgev1.Response_Error{Error: busy.Proto()}}}}, nil
+		return nil, refusal(t, codes.ResourceExhausted, "busy", &errdetails.ErrorInfo{})
 	}
 	requests := fileOf(t, `{"method":"FundCharacter","idempotency_key":"k"}`)
 	// The empty file is that of an interrupted run.

@@ -2,7 +2,6 @@ package frame
 
 import (
 	"encoding/json"
-	"fmt"
 
 	"google.golang.org/protobuf/proto"
 
@@ -44,47 +43,6 @@ func (c Codec) String() string {
 	return SubprotocolProto
 }
 
-// Batch decodes a batch request.
-func (c Codec) Batch(data []byte) (*edgev1.BatchRequest, error) {
-	out := &edgev1.BatchRequest{}
-	if c == JSON {
-		return out, batchFromJSON(data, out)
-	}
-	return out, fromProto(data, out)
-}
-
-// Client decodes a frame sent by a client. On error, the returned frame carries only the request
-// ID, if one could be extracted; use RequestID to get it.
-func (c Codec) Client(data []byte) (*edgev1.ClientFrame, error) {
-	out := &edgev1.ClientFrame{}
-	read := fromProto
-	if c == JSON {
-		read = func(data []byte, _ proto.Message) error { return clientFromJSON(data, out) }
-	}
-	if err := read(data, out); err != nil {
-		id := RequestID(out)
-		if c == JSON && id == "" {
-			id = idInJSON(data)
-		}
-		return &edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{RequestId: id}}}, err
-	}
-	return out, nil
-}
-
-// RequestID returns the request ID of the request, batch or cancellation in f.
-func RequestID(f *edgev1.ClientFrame) string {
-	switch kind := f.GetKind().(type) {
-	case *edgev1.ClientFrame_Request:
-		return kind.Request.GetRequestId()
-	case *edgev1.ClientFrame_Batch:
-		return kind.Batch.GetRequestId()
-	case *edgev1.ClientFrame_Cancel:
-		return kind.Cancel.GetRequestId()
-	default:
-		return ""
-	}
-}
-
 // Server decodes a frame sent by a server. It ignores unknown fields, so that clients keep working
 // with newer servers.
 func (c Codec) Server(data []byte) (*edgev1.ServerFrame, error) {
@@ -108,20 +66,13 @@ func (c Codec) Marshal(m proto.Message) ([]byte, error) {
 // codec's encoding. Part copies it without parsing, which suits bodies sent to many clients.
 func (c Codec) Part(requestID string, body []byte) ([]byte, error) {
 	if c != JSON {
-		return proto.Marshal(&edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Part{Part: &edgev1.Part{RequestId: requestID, Body: body}}})
+		return proto.Marshal(&edgev1.ServerFrame{Parts: []*edgev1.Part{{RequestId: requestID, Body: body}}})
 	}
 	id, err := json.Marshal(requestID)
 	if err != nil {
 		return nil, err
 	}
 	out := make([]byte, 0, len(id)+len(body)+40)
-	out = append(append(append(out, `{"part":{"request_id":`...), id...), `,"body":`...)
-	return append(append(out, body...), "}}"...), nil
-}
-
-func fromProto(data []byte, m proto.Message) error {
-	if err := proto.Unmarshal(data, m); err != nil {
-		return fmt.Errorf("not a valid %s", m.ProtoReflect().Descriptor().FullName())
-	}
-	return nil
+	out = append(append(append(out, `{"parts":[{"request_id":`...), id...), `,"body":`...)
+	return append(append(out, body...), "}]}"...), nil
 }

@@ -1,13 +1,19 @@
 package frame_test
 
 import (
+	"bytes"
 	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 	"unicode/utf8"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -16,42 +22,91 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Frames round-trip in both encodings.
-func TestRoundTrip(t *testing.T) {
-	e := &edgev1.Envelope{
-		Method: "a.B/C", RequestId: "\"\u2028", IdempotencyKey: "k", Headers: map[string]string{"traceparent": "00-1"}, Timeout: durationpb.New(time.Second),
-		Body: []byte(`{"n":9007199254740993}`), // more digits than a double has
+// decode returns the requests and cancellations of a frame.
+func decode(d *frame.Decoder, data []byte) (requests []frame.Request, cancels []string, err error) {
+	envelopes, cancels, err := d.Split(nil, data)
+	for _, e := range envelopes {
+		r, bad := d.Request(e)
+		requests, err = append(requests, r), errors.Join(err, bad)
 	}
-	batch := &edgev1.BatchRequest{RequestId: "b", Items: []*edgev1.Envelope{e, {Method: "x"}}, Mode: edgev1.BatchRequest_PARALLEL, MaxParallel: 3}
-	answer := &edgev1.Response{RequestId: "1", Outcome: &edgev1.Response_Body{Body: []byte(`{}`)}, Headers: map[string]string{"rkcy-txn-id": "t"}}
-	failure := &edgev1.Response{RequestId: "2", Outcome: &edgev1.Response_Error{Error: status.New(codes.NotFound, "no").Proto()}}
+	return requests, cancels, err
+}
+
+func TestClientFramesMatchGeneratedMessages(t *testing.T) {
+	body := []byte(`{"n":9007199254740993}`) // more digits than a double has
+	e := &edgev1.Envelope{
+		Method: "a.B/C", RequestId: "\"\u2028", IdempotencyKey: "k", Headers: map[string]string{"traceparent": "00-1"},
+		Timeout: durationpb.New(1500 * time.Millisecond), Body: body,
+	}
+	r := frame.Request{
+		Method: "a.B/C", ID: e.GetRequestId(), Key: "k", Header: []frame.Field{{Name: "traceparent", Value: "00-1"}},
+		Timeout: 1500 * time.Millisecond, Body: body,
+	}
+	f, back := &edgev1.ClientFrame{Requests: []*edgev1.Envelope{e}, Cancels: []string{"c"}}, &edgev1.ClientFrame{}
+	if err := proto.Unmarshal(frame.AppendCancel(frame.AppendRequest(nil, &r), "c"), back); err != nil || !proto.Equal(f, back) {
+		t.Errorf("encoded as %v (%v)", back, err)
+	}
+	f.Requests = append(f.Requests, &edgev1.Envelope{Method: "x", Accepted: true}) // inherits nothing from the first
 	for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
-		for _, f := range []*edgev1.ClientFrame{
-			{Kind: &edgev1.ClientFrame_Request{Request: e}},
-			{Kind: &edgev1.ClientFrame_Batch{Batch: batch}},
-			{Kind: &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{RequestId: "c"}}},
-		} {
-			data, err := codec.Marshal(f)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if back, err := codec.Client(data); err != nil || !proto.Equal(f, back) {
-				t.Errorf("%v: %v\n%s\n%v", codec, err, data, back)
+		data, err := codec.Marshal(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, cancels, err := decode(&frame.Decoder{Codec: codec}, data)
+		if want := []frame.Request{r, {Method: "x", Accepted: true}}; err != nil || fmt.Sprint(got, cancels) != fmt.Sprint(want, f.GetCancels()) {
+			t.Errorf("%v: decoded as %v, %q (%v)", codec, got, cancels, err)
+		}
+	}
+}
+
+func TestServerFramesMatchGeneratedMessages(t *testing.T) {
+	header := []frame.Field{{Name: "ids", Value: "a"}, {Name: "x-bin", Value: "\xff"}, {Name: "ids", Value: "b"}}
+	joined, st, pending := map[string]string{"ids": "a, b", "x-bin": "/w"}, status.New(codes.NotFound, "no"), &edgev1.Pending{TxnId: "t"}
+	for _, c := range []struct {
+		r    frame.Response
+		want *edgev1.Response
+	}{
+		{frame.Response{Body: []byte(`{}`), Header: header}, &edgev1.Response{Outcome: &edgev1.Response_Body{Body: []byte(`{}`)}, Headers: joined}},
+		{frame.Response{Status: st}, &edgev1.Response{Outcome: &edgev1.Response_Error{Error: st.Proto()}}},
+		{frame.Response{Pending: pending}, &edgev1.Response{Outcome: &edgev1.Response_Pending{Pending: pending}}},
+		{frame.Response{}, &edgev1.Response{}},
+	} {
+		c.want.RequestId = "1"
+		for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
+			data, err := codec.AppendResponse(nil, "1", &c.r)
+			back, bad := codec.Server(data)
+			if err != nil || bad != nil || !proto.Equal(back, &edgev1.ServerFrame{Responses: []*edgev1.Response{c.want}}) {
+				t.Errorf("%v: got %v (%v, %v), want %v", codec, back, err, bad, c.want)
 			}
 		}
-		for _, f := range []*edgev1.ServerFrame{
-			{Kind: &edgev1.ServerFrame_Response{Response: answer}},
-			{Kind: &edgev1.ServerFrame_Response{Response: failure}},
-			{Kind: &edgev1.ServerFrame_Batch{Batch: &edgev1.BatchResponse{RequestId: "b", Results: []*edgev1.Response{answer, failure}}}},
-		} {
-			data, err := codec.Marshal(f)
-			if err != nil {
-				t.Fatal(err)
+		data, _ := proto.Marshal(&edgev1.ServerFrame{Responses: []*edgev1.Response{c.want}, Accepted: []*edgev1.Accepted{{}}})
+		n := 0
+		err := frame.Responses(data, func(id []byte, e frame.Encoded) {
+			n++
+			body, err := e.Outcome()
+			md := metadata.MD{}
+			for _, f := range c.r.Header {
+				md.Append(f.Name, f.Value)
 			}
-			if back, err := codec.Server(data); err != nil || !proto.Equal(f, back) {
-				t.Errorf("%v: %v\n%s\n%v", codec, err, data, back)
+			if string(id) != "1" || !bytes.Equal(body, c.r.Body) || !errors.Is(err, c.r.Status.Err()) ||
+				e.Header("ids") != c.want.GetHeaders()["ids"] || !reflect.DeepEqual(e.Metadata("ids"), md) {
+				t.Errorf("%v was decoded as %q, %q, %v, %v", c.want, id, body, err, e.Metadata("ids"))
 			}
+		})
+		if err != nil || n != 1 {
+			t.Errorf("%v has %d responses (%v)", c.want, n, err)
 		}
+	}
+}
+
+// A request that repeats the method and the token of the previous one allocates only its ID and its key.
+func TestDecoderReusesRepeatedStrings(t *testing.T) {
+	d := &frame.Decoder{}
+	envelopes, _, err := d.Split(nil, frame.AppendRequest(nil, &frame.Request{
+		ID: "abc", Method: "a.B/C", Key: "key", Timeout: time.Second, Header: []frame.Field{{Name: "authorization", Value: "Bearer t"}},
+	}))
+	if n := testing.AllocsPerRun(100, func() { _, err = d.Request(envelopes[0]) }); err != nil || n > 2 {
+		t.Errorf("%v allocations (%v)", n, err)
 	}
 }
 
@@ -76,45 +131,45 @@ func TestCheckEscapes(t *testing.T) {
 	}
 }
 
-// FuzzClientFrame checks that accepted frames round-trip and that errors are valid UTF-8.
+// FuzzClientFrame checks that the decoder returns only valid text, and agrees with the generated messages.
 func FuzzClientFrame(f *testing.F) {
 	for _, s := range []string{
-		``, `{}`, `null`, `{"request":null}`, `{"request":{"method":"m","request_id":"1","body":{"a":1}}}`, `{"request":{"requestId":"1","request_id":"2"}}`,
-		`{"batch":{"mode":"ORDERED","items":[{"body":[]},{}]}}`, `{"batch":{"items":null}}`, `{"cancel":{"request_id":"x"}}`, `{"request":{"body":null}}`,
-		`{"request":{"timeout":"1s","headers":{"a":"b"}}} x`, "{\"cancel\":{\"request_id\":\"\xff\"}}", `{"request":{"body":` + strings.Repeat("[", 11000), "\x0a\x02\x0a\x00",
+		``, `{}`, `null`, `{"requests":null}`, `{"requests":[{"method":"m","request_id":"1","body":{"a":1}}]}`,
+		`{"requests":[{"requestId":"1","request_id":"2"}]}`, `{"requests":[{"body":[]},{},null]}`, `{"cancels":["x"]}`,
+		`{"requests":[{"timeout":"1s","headers":{"a":"b"}}]} x`, "{\"cancels\":[\"\xff\"]}", `{"requests":[{"body":` + strings.Repeat("[", 11000),
+		"\x0a\x02\x0a\x00", "\x0a\x03\x12\x01\xff", "\x0a\xff", "\x0b\x0b",
+		string(frame.AppendRequest(nil, &frame.Request{ID: "1", Timeout: 1, Header: []frame.Field{{Name: "A", Value: "b"}}})),
 	} {
 		f.Add([]byte(s), true)
 		f.Add([]byte(s), false)
 	}
 	f.Fuzz(func(t *testing.T, data []byte, isJSON bool) {
-		codec := frame.Proto
+		d := &frame.Decoder{}
 		if isJSON {
-			codec = frame.JSON
+			d.Codec = frame.JSON
 		}
-		got, err := codec.Client(data)
-		if err != nil {
-			if !utf8.ValidString(err.Error()) || !utf8.ValidString(frame.RequestID(got)) {
-				t.Errorf("%q", err)
-			}
-			return
+		requests, cancels, err := decode(d, data)
+		text := fmt.Sprint(cancels, err)
+		for _, r := range requests {
+			text += fmt.Sprint(" ", r.ID, " ", r.Method, " ", r.Key, r.Header)
 		}
-		if isJSON && !json.Valid(data) {
+		if !utf8.ValidString(text) {
+			t.Errorf("%q", text)
+		}
+		if isJSON && err == nil && !json.Valid(data) {
 			t.Errorf("accepted invalid JSON %q", data)
 		}
-		again, err := codec.Marshal(got)
-		if err != nil {
-			t.Fatalf("%q was accepted but cannot be encoded: %v", data, err)
+		want := &edgev1.ClientFrame{}
+		if isJSON || err != nil || proto.Unmarshal(data, want) != nil {
+			return
 		}
-		back, err := codec.Client(again)
-		if err != nil {
-			t.Fatalf("%q was encoded as %q, which is rejected: %v", data, again, err)
+		if len(requests) != len(want.GetRequests()) || !slices.Equal(cancels, want.GetCancels()) {
+			t.Fatalf("got %v and %q, want %v", requests, cancels, want)
 		}
-		if !isJSON && !proto.Equal(got, back) {
-			t.Errorf("%v became %v", got, back)
-		}
-		third, err := codec.Marshal(back)
-		if err != nil || string(third) != string(again) && isJSON {
-			t.Errorf("%q became %q (%v)", again, third, err)
+		for i, e := range want.GetRequests() {
+			if r := requests[i]; r.ID != e.GetRequestId() || r.Method != e.GetMethod() || r.Key != e.GetIdempotencyKey() || !bytes.Equal(r.Body, e.GetBody()) {
+				t.Errorf("got %v, want %v", r, e)
+			}
 		}
 	})
 }

@@ -133,85 +133,66 @@ func elements(raw json.RawMessage) (out []json.RawMessage, err error) {
 	return out, nil
 }
 
-func envelopeFromJSON(data []byte, out *edgev1.Envelope) error {
+// EnvelopeFromJSON decodes a single envelope.
+func EnvelopeFromJSON(data []byte) (*edgev1.Envelope, error) {
 	rest, taken, err := without(data, "body")
 	if err != nil {
-		return err
+		return nil, err
 	}
+	out := &edgev1.Envelope{}
 	if err := plain(rest, out); err != nil {
-		return err
+		return nil, err
 	}
-	if body := taken["body"]; body != nil {
-		out.Body = body
-	}
-	return nil
+	out.Body = taken["body"]
+	return out, nil
 }
 
-func batchFromJSON(data []byte, out *edgev1.BatchRequest) error {
-	rest, taken, err := without(data, "items")
+// splitJSON is Decoder.Split for JSON.
+func splitJSON(data []byte) (requests [][]byte, cancels []string, err error) {
+	rest, taken, err := without(data, "requests")
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	if err := plain(rest, out); err != nil {
-		return err
+	f := &edgev1.ClientFrame{}
+	if err := plain(rest, f); err != nil {
+		return nil, nil, err
 	}
-	items, err := elements(taken["items"])
+	list, err := elements(taken["requests"])
 	if err != nil {
-		return fmt.Errorf("items: %w", err)
+		return nil, nil, fmt.Errorf("requests: %w", err)
 	}
-	for i, raw := range items {
-		item := &edgev1.Envelope{}
-		if err := envelopeFromJSON(raw, item); err != nil {
-			return fmt.Errorf("items[%d]: %w", i, err)
+	for _, raw := range list {
+		requests = append(requests, raw)
+	}
+	return requests, f.GetCancels(), nil
+}
+
+// requestFromJSON is Decoder.Request for JSON.
+func requestFromJSON(data []byte) (Request, error) {
+	e, err := EnvelopeFromJSON(data)
+	if err != nil {
+		var found struct {
+			ID string `json:"request_id"`
 		}
-		out.Items = append(out.Items, item)
+		_ = json.Unmarshal(data, &found) // without an ID, the error is still worth sending
+		return Request{ID: found.ID}, err
 	}
-	return nil
+	r := Request{ID: e.GetRequestId(), Method: e.GetMethod(), Key: e.GetIdempotencyKey(), Body: e.GetBody(), Accepted: e.GetAccepted()}
+	if d := e.GetTimeout(); d != nil {
+		if r.Timeout = d.AsDuration(); r.Timeout <= 0 {
+			return r, errTimeout
+		}
+	}
+	if len(e.GetHeaders()) > maxHeaders {
+		return r, errHeaders
+	}
+	for name, value := range e.GetHeaders() {
+		r.Header = append(r.Header, Field{strings.ToLower(name), value})
+	}
+	return r, nil
 }
 
-func clientFromJSON(data []byte, out *edgev1.ClientFrame) error {
-	members, err := object(data)
-	if err != nil {
-		return err
-	}
-	if len(members) != 1 {
-		return errors.New("a frame must have exactly one of request, batch, cancel")
-	}
-	switch m := members[0]; m.name {
-	case "request":
-		kind := &edgev1.ClientFrame_Request{Request: &edgev1.Envelope{}}
-		out.Kind, err = kind, envelopeFromJSON(m.value, kind.Request)
-	case "batch":
-		kind := &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{}}
-		out.Kind, err = kind, batchFromJSON(m.value, kind.Batch)
-	case "cancel":
-		kind := &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{}}
-		out.Kind, err = kind, plain(m.value, kind.Cancel)
-	default:
-		return fmt.Errorf("unknown field %q; a frame must have exactly one of request, batch, cancel", m.name)
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", members[0].name, err)
-	}
-	return nil
-}
-
-// idInJSON extracts the request ID, if possible, from a frame that failed to decode.
-func idInJSON(data []byte) string {
-	var found map[string]struct {
-		ID any `json:"request_id"`
-	}
-	if !utf8.Valid(data) || json.Unmarshal(data, &found) != nil || len(found) != 1 {
-		return ""
-	}
-	for _, in := range found {
-		id, _ := in.ID.(string)
-		return id
-	}
-	return ""
-}
-
-func answerFromJSON(data []byte, out *edgev1.Response) error {
+func responseFromJSON(data []byte, out *edgev1.Response) error {
 	rest, taken, err := without(data, "body")
 	if err != nil {
 		return err
@@ -229,28 +210,30 @@ func answerFromJSON(data []byte, out *edgev1.Response) error {
 }
 
 func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
-	rest, taken, err := without(data, "response", "batch", "part")
+	rest, taken, err := without(data, "parts", "responses")
 	if err != nil {
 		return err
 	}
 	if err := lenient(rest, out); err != nil {
 		return err
 	}
-	switch {
-	case taken["response"] != nil:
-		a := &edgev1.Response{}
-		out.Kind = &edgev1.ServerFrame_Response{Response: a}
-		return answerFromJSON(taken["response"], a)
-	case taken["batch"] != nil:
-		b := &edgev1.BatchResponse{}
-		out.Kind = &edgev1.ServerFrame_Batch{Batch: b}
-		return responseFromJSON(taken["batch"], b)
-	case taken["part"] != nil:
-		p := &edgev1.Part{}
-		out.Kind = &edgev1.ServerFrame_Part{Part: p}
-		return partFromJSON(taken["part"], p)
+	if out.Parts, err = listFromJSON(taken["parts"], partFromJSON); err != nil {
+		return err
 	}
-	return nil
+	out.Responses, err = listFromJSON(taken["responses"], responseFromJSON)
+	return err
+}
+
+func listFromJSON[M any](data []byte, decode func([]byte, *M) error) (out []*M, err error) {
+	list, err := elements(data)
+	for _, raw := range list {
+		m := new(M)
+		if err := decode(raw, m); err != nil {
+			return nil, err
+		}
+		out = append(out, m)
+	}
+	return out, err
 }
 
 func partFromJSON(data []byte, out *edgev1.Part) error {
@@ -261,46 +244,6 @@ func partFromJSON(data []byte, out *edgev1.Part) error {
 	err = lenient(rest, out)
 	out.Body = taken["body"]
 	return err
-}
-
-func responseFromJSON(data []byte, out *edgev1.BatchResponse) error {
-	rest, taken, err := without(data, "results")
-	if err != nil {
-		return err
-	}
-	if err := lenient(rest, out); err != nil {
-		return err
-	}
-	results, err := elements(taken["results"])
-	if err != nil {
-		return fmt.Errorf("results: %w", err)
-	}
-	for i, raw := range results {
-		a := &edgev1.Response{}
-		if err := answerFromJSON(raw, a); err != nil {
-			return fmt.Errorf("results[%d]: %w", i, err)
-		}
-		out.Results = append(out.Results, a)
-	}
-	return nil
-}
-
-// Envelope decodes a single envelope.
-func (c Codec) Envelope(data []byte) (*edgev1.Envelope, error) {
-	out := &edgev1.Envelope{}
-	if c == JSON {
-		return out, envelopeFromJSON(data, out)
-	}
-	return out, fromProto(data, out)
-}
-
-// Response decodes a batch response.
-func (c Codec) Response(data []byte) (*edgev1.BatchResponse, error) {
-	out := &edgev1.BatchResponse{}
-	if c == JSON {
-		return out, responseFromJSON(data, out)
-	}
-	return out, proto.Unmarshal(data, out)
 }
 
 var protoPrefix = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?(\(line \d+:\d+\): )?`)
@@ -335,74 +278,64 @@ func writeJSON(b *bytes.Buffer, m proto.Message) error {
 			Method: m.GetMethod(), RequestId: m.GetRequestId(), IdempotencyKey: m.GetIdempotencyKey(), Headers: m.GetHeaders(), Timeout: m.GetTimeout(),
 			Accepted: m.GetAccepted(),
 		}
-		return with(b, rest, "body", m.GetBody())
+		return with(b, rest, body(m.GetBody()))
 	case *edgev1.Response:
 		rest := &edgev1.Response{RequestId: m.GetRequestId(), Headers: m.GetHeaders()}
 		switch kind := m.GetOutcome().(type) {
 		case *edgev1.Response_Error, *edgev1.Response_Pending:
 			rest.Outcome = kind
 		}
-		return with(b, rest, "body", m.GetBody())
-	case *edgev1.BatchRequest:
-		rest := &edgev1.BatchRequest{RequestId: m.GetRequestId(), Mode: m.GetMode(), MaxParallel: m.GetMaxParallel(), Timeout: m.GetTimeout()}
-		items, err := list(m.GetItems())
-		if err != nil {
-			return err
-		}
-		return with(b, rest, "items", items)
-	case *edgev1.BatchResponse:
-		results, err := list(m.GetResults())
-		if err != nil {
-			return err
-		}
-		return with(b, &edgev1.BatchResponse{RequestId: m.GetRequestId()}, "results", results)
+		return with(b, rest, body(m.GetBody()))
 	case *edgev1.ClientFrame:
-		switch kind := m.GetKind().(type) {
-		case *edgev1.ClientFrame_Request:
-			return wrap(b, "request", kind.Request)
-		case *edgev1.ClientFrame_Batch:
-			return wrap(b, "batch", kind.Batch)
-		}
+		return with(b, &edgev1.ClientFrame{Cancels: m.GetCancels()}, list("requests", m.GetRequests()))
 	case *edgev1.ServerFrame:
-		switch kind := m.GetKind().(type) {
-		case *edgev1.ServerFrame_Response:
-			return wrap(b, "response", kind.Response)
-		case *edgev1.ServerFrame_Batch:
-			return wrap(b, "batch", kind.Batch)
-		case *edgev1.ServerFrame_Part:
-			return wrap(b, "part", kind.Part)
-		}
+		return with(b, &edgev1.ServerFrame{Accepted: m.GetAccepted()}, list("parts", m.GetParts()), list("responses", m.GetResponses()))
 	case *edgev1.Part:
-		return with(b, &edgev1.Part{RequestId: m.GetRequestId()}, "body", m.GetBody())
+		return with(b, &edgev1.Part{RequestId: m.GetRequestId()}, body(m.GetBody()))
 	}
-	return with(b, m, "", nil)
+	return with(b, m)
 }
 
-func list[M proto.Message](items []M) ([]byte, error) {
-	var b bytes.Buffer
-	b.WriteByte('[')
-	for i, m := range items {
-		if i > 0 {
-			b.WriteByte(',')
+// extra writes a member that protojson cannot encode. It writes nothing if the value is empty.
+type extra func(*bytes.Buffer) error
+
+func body(raw []byte) extra {
+	return func(b *bytes.Buffer) error {
+		if len(raw) == 0 {
+			return nil
 		}
-		if err := writeJSON(&b, m); err != nil {
-			return nil, err
-		}
+		startMember(b, "body")
+		return json.Compact(b, raw)
 	}
-	b.WriteByte(']')
-	return b.Bytes(), nil
 }
 
-func wrap(b *bytes.Buffer, name string, m proto.Message) error {
-	fmt.Fprintf(b, "{%q:", name)
-	err := writeJSON(b, m)
-	b.WriteByte('}')
-	return err
+func list[M proto.Message](name string, items []M) extra {
+	return func(b *bytes.Buffer) error {
+		if len(items) == 0 {
+			return nil
+		}
+		startMember(b, name)
+		separator := byte('[')
+		for _, m := range items {
+			b.WriteByte(separator)
+			if err := writeJSON(b, m); err != nil {
+				return err
+			}
+			separator = ','
+		}
+		return b.WriteByte(']')
+	}
 }
 
-// with writes m as a JSON object. If raw is not empty, it adds one more member with the given name
-// and raw as its value.
-func with(b *bytes.Buffer, m proto.Message, name string, raw []byte) error {
+func startMember(b *bytes.Buffer, name string) {
+	if !bytes.HasSuffix(b.Bytes(), []byte("{")) {
+		b.WriteByte(',')
+	}
+	fmt.Fprintf(b, "%q:", name)
+}
+
+// with writes m as a JSON object with further members.
+func with(b *bytes.Buffer, m proto.Message, members ...extra) error {
 	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 	if err != nil {
 		return err
@@ -410,17 +343,11 @@ func with(b *bytes.Buffer, m proto.Message, name string, raw []byte) error {
 	if err := json.Compact(b, text); err != nil { // protojson randomizes its whitespace
 		return err
 	}
-	if len(raw) == 0 {
-		return nil
-	}
 	b.Truncate(b.Len() - 1) // drop the closing brace
-	if !bytes.HasSuffix(b.Bytes(), []byte("{")) {
-		b.WriteByte(',')
+	for _, write := range members {
+		if err := write(b); err != nil {
+			return err
+		}
 	}
-	fmt.Fprintf(b, "%q:", name)
-	if err := json.Compact(b, raw); err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	b.WriteByte('}')
-	return nil
+	return b.WriteByte('}')
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -113,12 +114,10 @@ func (i *identity) identify(ctx context.Context, presented auth.Credentials, fro
 	return c, nil
 }
 
-func isCredential(header string) bool { return header == authorizationKey || header == apiKeyKey }
-
 // credential returns how many of the call's own headers are credentials, and the last of them.
 func (r *RequestCtx) credential() (last Field, n int) {
 	for _, f := range r.Header {
-		if isCredential(f.Name) {
+		if frame.IsCredential(f.Name) {
 			last, n = f, n+1
 		}
 	}

@@ -34,7 +34,7 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 		r.conn.codec = frame.JSON
 	}
 	for name, value := range e.GetHeaders() {
-		r.Header = append(r.Header, Field{name, value})
+		r.Header = append(r.Header, Field{Name: name, Value: value})
 	}
 	var st *status.Status
 	if r.Timeout, st = timeoutOf(e.GetTimeout(), 0); st == nil {

@@ -206,21 +206,22 @@ func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 		c.rejected[limited.limit.GetCaller()]++
 		return own, st
 	}
-	own.spend(1, now)
+	own.spend(now)
 	own.take(p)
 	return own, nil
 }
 
-// tryExtraPermit takes an extra permit for a request that was already admitted, and reports whether one was
-// available. It does not count against the caller's rate.
-func (c *callers) tryExtraPermit(p *pool, own *caller) bool {
+// hold is like enter, but does not count against the caller's rate. It is for the stream that the Go client opens
+// without the application's asking.
+func (c *callers) hold(p *pool, who account) (*caller, *status.Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	own := c.of(who, c.now())
 	if p.taken >= p.max || own.full(p) || own.tenant != nil && own.tenant.full(p) {
-		return false
+		return nil, p.full
 	}
 	own.take(p)
-	return true
+	return own, nil
 }
 
 func (c *callers) leave(p *pool, own *caller) {
@@ -234,17 +235,6 @@ func (c *callers) leave(p *pool, own *caller) {
 	}
 }
 
-// charge counts n additional requests, such as the items of an admitted batch, against the caller's
-// rate. The token bucket may go negative, which delays the caller's next request.
-func (c *callers) charge(who account, n int) *caller {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := c.now()
-	own := c.of(who, now)
-	own.spend(n, now)
-	return own
-}
-
 func (o *caller) take(p *pool) {
 	p.taken++
 	for ; o != nil; o = o.tenant {
@@ -252,15 +242,13 @@ func (o *caller) take(p *pool) {
 	}
 }
 
-func (o *caller) spend(n int, now time.Time) {
-	if o.tenant != nil {
-		o.tenant.spend(n, now)
-	}
-	o.requests.add(n, now)
-	for o.bucket != nil && n > 0 {
-		some := min(n, o.bucket.Burst())
-		o.bucket.ReserveN(now, some)
-		n -= some
+// spend counts a request against the rate of the caller and of its tenant.
+func (o *caller) spend(now time.Time) {
+	for ; o != nil; o = o.tenant {
+		o.requests.add(1, now)
+		if o.bucket != nil {
+			o.bucket.ReserveN(now, 1)
+		}
 	}
 }
 

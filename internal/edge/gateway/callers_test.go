@@ -94,14 +94,6 @@ func TestRates(t *testing.T) {
 	}
 	s.at = s.at.Add(500 * time.Millisecond)
 	s.want("key:a", 10, 1, errreason.CallerLimit)
-	// Batch items count as requests, and any excess delays later requests.
-	s.at = s.at.Add(time.Minute)
-	s.want("key:a", 1, 1, "")
-	s.charge(account{name: "key:a"}, 13) // the burst is 5, so the debt is 9
-	s.at = s.at.Add(4900 * time.Millisecond)
-	s.want("key:a", 1, 0, errreason.CallerLimit)
-	s.at = s.at.Add(100 * time.Millisecond)
-	s.want("key:a", 10, 1, errreason.CallerLimit)
 	// New limits apply immediately, and usage is not reset.
 	s.limit([]*platformv1.CallerLimit{{Caller: new("key:a"), Rate: new(int32(10))}})
 	s.want("key:a", 1, 0, errreason.CallerLimit)
@@ -127,7 +119,7 @@ func TestCallerTableIsBounded(t *testing.T) {
 		t.Errorf("%d callers are known", n)
 	}
 	for i := range maxCallers + 10 {
-		s.of(account{name: fmt.Sprint("user:", i)}, s.at).spend(1, s.at)
+		s.of(account{name: fmt.Sprint("user:", i)}, s.at).spend(s.at)
 	}
 	if n := len(s.known); n > maxCallers+1 {
 		t.Errorf("%d callers are known", n)
@@ -157,8 +149,8 @@ func TestEndUsersAreChargedToTheirTenant(t *testing.T) {
 	alice := s.want("user:alice@acme", 10, 3, errreason.CallerLimit)
 	bob := s.want("user:bob@acme", 10, 2, errreason.CallerLimit)
 	other := s.want("user:alice@other", 10, 3, errreason.CallerLimit)
-	if s.tryExtraPermit(s.requests, bob[0]) || s.rejected["user:*"] != 2 || s.rejected["tenant:*"] != 1 {
-		t.Errorf("a batch got an extra permit, or the rejections are wrong: %v", s.rejected)
+	if _, st := s.hold(s.requests, account{name: "user:bob", tenant: "acme"}); st == nil || s.rejected["user:*"] != 2 || s.rejected["tenant:*"] != 1 {
+		t.Errorf("a stream got a permit, or the rejections are wrong: %v", s.rejected)
 	}
 	s.empty(slices.Concat(alice, bob, other))
 	// A user that outlives the state of its tenant joins the new state.

@@ -30,7 +30,7 @@ type request struct {
 // rawMessage is an encoded message, which the codec passes through.
 type rawMessage []byte
 
-func newCodec() serverCodec { return serverCodec{grpccodec.New()} }
+func newCodec() serverCodec { return serverCodec{frame.GRPCCodec{CodecV2: grpccodec.New()}} }
 
 func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	r, ours := v.(*request)

@@ -26,8 +26,6 @@ type Config struct {
 	DefaultTimeout          time.Duration
 	DrainDelay              time.Duration
 	DrainTimeout            time.Duration
-	MaxBatchItems           int
-	MaxBatchResponseBytes   int
 	AllowedOrigins          []string
 	Hosts                   []string
 	WebSocket               WebSocketConfig
@@ -59,7 +57,6 @@ type Config struct {
 type WebSocketConfig struct {
 	Disabled       bool
 	MaxConnections int
-	MaxInFlight    int
 	OutboxBytes    int
 	PingInterval   time.Duration
 	IdleTimeout    time.Duration

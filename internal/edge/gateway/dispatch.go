@@ -18,7 +18,7 @@ import (
 )
 
 // maxTimeout is the maximum timeout that a client may request.
-const maxTimeout = 24 * time.Hour
+const maxTimeout = frame.MaxTimeout
 
 // calls runs the services' methods for all protocols. Each call is a RequestCtx, which passes through begin,
 // authenticate, admit, its method, and finish. See docs/design/edge-path.md.
@@ -73,7 +73,7 @@ func (c *calls) launch(r *RequestCtx) {
 
 // resolve validates the request of a call in a frame, finds its method and sets its deadline.
 func (c *calls) resolve(r *RequestCtx) (st *status.Status) {
-	if r.method = c.methods[r.Method]; r.method == nil || r.method.unary == nil || r.method.bare {
+	if r.method = c.methods[r.Method]; r.method == nil || r.method.unary == nil {
 		if r.method, st = c.methods.find(r.Method); st != nil {
 			return st
 		}
@@ -110,9 +110,9 @@ func checkHeader(r *RequestCtx) *status.Status {
 			return newStatus(codes.InvalidArgument, "", nil, "the headers have more than %d bytes, the limit of a request", maxHeaderBytes)
 		case f.Name == IdempotencyKey:
 			return newStatus(codes.InvalidArgument, "", nil, "the header %q is not allowed in an envelope; use the field idempotency_key", f.Name)
-		case r.conn.web && !isCredential(f.Name) && forwardedHeaders[http.CanonicalHeaderKey(f.Name)] == "":
+		case !frame.IsCredential(f.Name) && !frame.IsRequestHeader(f.Name): // a proxy cannot remove it from a frame
 			return newStatus(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", f.Name)
-		case !printable(f.Value) && !strings.HasSuffix(f.Name, "-bin"):
+		case !printable(f.Value):
 			return notPrintable(f.Name)
 		}
 	}

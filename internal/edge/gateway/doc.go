@@ -5,7 +5,7 @@
 //
 //	gRPC ─► gRPC server ───────────────────────────► address, trace, log, identity, role, permit, deadline ─┐
 //	HTTP ─► address, log, identity, permit, body ─► route ─────────────────────┐                            ├─► options, interceptors ─► method
-//	WebSocket, batch ─► permit, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
+//	WebSocket, frame ─► permit, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
 //
 // The stages are gRPC interceptors, listed in calls.intercept. HTTP requests are routed by the
 // methods' google.api.http options or, for Connect and gRPC-Web, by their names, and call them in
@@ -13,8 +13,8 @@
 //
 //	httpHandler  HTTP routing, limits and JSON
 //	connect      the Connect and gRPC-Web protocols
-//	sockets      WebSocket connections
-//	calls        methods and their interceptors, envelopes, batches
+//	sockets      WebSockets, and the gRPC streams that calls share; package mux serves both
+//	calls        methods and their interceptors, envelopes
 //	identity     authentication and authorization; ends streams with their credentials
 //	origins      CORS and Host checks
 //

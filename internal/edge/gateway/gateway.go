@@ -71,7 +71,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		draining: make(chan struct{}), serving: true,
 	}
 	s.sockets = &sockets{
-		calls: c, draining: s.draining,
+		calls: c, draining: s.draining, stopping: stopping(0),
 		pool: &pool{what: "WebSockets", max: cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"%d WebSockets are open at this edge, its limit; try again later, or another edge", cfg.WebSocket.MaxConnections))},
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
@@ -101,13 +101,16 @@ func (s *Gateway) register(list []Service) error {
 		}
 		service.Register(services)
 	}
-	edgev1.RegisterBatchServiceServer(services, batchService{calls: s.calls})
+	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, streams: &pool{
+		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
+			"the edge or the caller has reached its limit on shared streams; use plain calls, or try again later")),
+	}})
 	healthv1.RegisterHealthServer(builtin, s.health)
 	edgev1.RegisterClockServiceServer(builtin, Clock{Now: s.calls.cfg.Clock})
 	for _, m := range services.methods {
 		s.calls.prepare(m)
 	}
-	for _, m := range builtin.methods { // they need no credentials or permit
+	for _, m := range builtin.methods { // they need no request permit, and the shared stream checks credentials itself
 		m.overGRPC = m.stream
 		if m.unary != nil {
 			m.overGRPC = func(srv any, stream grpc.ServerStream) error {

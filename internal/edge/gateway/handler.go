@@ -100,11 +100,8 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	if r.Submitted != nil {
 		ctx = txnclient.WithSubmitted(ctx, r.Submitted)
 	}
-	var around grpc.UnaryServerInterceptor
-	if !r.method.bare {
-		around = func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
-			return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
-		}
+	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
+		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
 	}
 	out, err := r.method.unary(r.method.impl, ctx, r.decodeRequest, around)
 	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {

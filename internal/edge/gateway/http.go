@@ -89,7 +89,7 @@ func serveFixed(w http.ResponseWriter, r *http.Request, body []byte) {
 	}
 }
 
-// serveAPI serves the Connect and gRPC-Web protocols, batches and the services' HTTP routes.
+// serveAPI serves the Connect and gRPC-Web protocols and the services' HTTP routes.
 func (g *httpHandler) serveAPI(w http.ResponseWriter, r *http.Request) {
 	switch call, isConnect := w.(*connectCall); {
 	case isConnect:
@@ -98,8 +98,6 @@ func (g *httpHandler) serveAPI(w http.ResponseWriter, r *http.Request) {
 		g.bounded(w, r, func(in received) { g.serveToken(w, r, in.body) })
 	case g.cfg.RESTDisabled:
 		g.noRoute(w, r, http.StatusNotFound)
-	case r.URL.Path == BatchPath:
-		g.bounded(w, r, func(in received) { g.serveBatch(w, r, in) })
 	default:
 		g.mux.ServeHTTP(w, r)
 	}

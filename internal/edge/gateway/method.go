@@ -46,8 +46,6 @@ type method struct {
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
 
-	bare bool // neither the request's options nor the application's interceptors apply
-
 	spanOptions []trace.SpanStartOption
 	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
 
@@ -137,7 +135,6 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
-	m.bare = m.name == edgev1.BatchService_Batch_FullMethodName // its items are intercepted
 	m.manyWrites = !m.readOnly && !m.appliesRules && !isGenerated(d)
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	for _, r := range m.rules {
@@ -188,13 +185,9 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 	}
 }
 
-// find returns the unary method with the given full name, for a request within a batch or on a WebSocket (an
-// envelope). It returns an error status if the method is unknown, is a stream, or is the Batch method itself.
+// find returns the unary method that an envelope names, or an error status if the method is unknown or is a stream.
 func (t methodTable) find(name string) (*method, *status.Status) {
 	name = "/" + strings.TrimPrefix(name, "/")
-	if name == edgev1.BatchService_Batch_FullMethodName {
-		return nil, newStatus(codes.InvalidArgument, "", nil, "a batch cannot be sent in an envelope; batches do not nest, and a WebSocket has a batch frame")
-	}
 	m := t[name]
 	switch {
 	case m == nil:

@@ -38,7 +38,7 @@ type ConnCtx struct {
 	// client makes the calls that have no credentials of their own. If it is nil, they are authenticated with those
 	// in header.
 	client *client
-	// web restricts the headers of calls to those that an HTTP request can pass on.
+	// web is true if the calls arrive over HTTP or on a WebSocket.
 	web bool
 	// enclosed is true if the call is part of a request that already holds a permit.
 	enclosed bool
@@ -99,13 +99,12 @@ type DispatchCtx struct {
 }
 
 // Field is a header or a trailer.
-type Field struct{ Name, Value string }
+type Field = frame.Field
 
 // RequestCtx is one call. A protocol fills in the request, and reads the results once the call has finished. It must
 // not copy or reuse a RequestCtx.
 type RequestCtx struct {
-	// ID and Tag are for the protocol.
-	ID  uint64
+	// Tag is for the protocol.
 	Tag any
 	// Method has the form "/package.Service/Method". The first slash is optional.
 	Method string
@@ -205,7 +204,7 @@ func (r *RequestCtx) metadata() metadata.MD {
 	}
 	_, own := r.credential()
 	for name, values := range r.conn.header {
-		if md[name] == nil && (own == 0 || !isCredential(name)) {
+		if md[name] == nil && (own == 0 || !frame.IsCredential(name)) {
 			md[name] = values
 		}
 	}
@@ -225,7 +224,7 @@ func (r *RequestCtx) setHeader(name, value string) {
 	if r.ResponseHeader == nil {
 		r.ResponseHeader = r.headerRoom[:0]
 	}
-	r.ResponseHeader = append(r.ResponseHeader, Field{name, value})
+	r.ResponseHeader = append(r.ResponseHeader, Field{Name: name, Value: value})
 }
 
 // transportStream is a RequestCtx as a grpc.ServerTransportStream, through which a hand-written method sets headers.
@@ -256,7 +255,7 @@ func (s transportStream) SetTrailer(md metadata.MD) error {
 	}
 	for name, values := range md {
 		for _, v := range values {
-			s.r.Trailer = append(s.r.Trailer, Field{name, v})
+			s.r.Trailer = append(s.r.Trailer, Field{Name: name, Value: v})
 		}
 	}
 	return nil

@@ -36,8 +36,8 @@ var forwardedHeaders = map[string]string{
 	"Prefer":          PreferKey,
 }
 
-// perRequestKeys holds the forwarded metadata keys that apply to a single request. The requests within a batch
-// or on a WebSocket do not inherit these keys from the enclosing HTTP request.
+// perRequestKeys holds the forwarded metadata keys that apply to a single request. The requests
+// on a WebSocket do not inherit these keys from the enclosing HTTP request.
 var perRequestKeys = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true}
 
 // returnedHeaders maps the response metadata keys that are passed to HTTP clients to their header names.

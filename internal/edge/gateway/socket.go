@@ -2,11 +2,11 @@ package gateway
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/coder/websocket"
 	"google.golang.org/grpc/codes"
@@ -19,13 +19,15 @@ import (
 // SocketPath is the HTTP path of the WebSocket endpoint.
 const SocketPath = "/v1/ws"
 
-// sockets serves WebSockets. It tracks the open connections so that a graceful shutdown (the drain) can wait
-// for them, because http.Server does not track hijacked connections.
+// sockets serves WebSockets. It tracks them, and the gRPC streams that calls share, so that a graceful shutdown (the
+// drain) can wait for them, because http.Server does not track hijacked connections.
 type sockets struct {
 	*calls
 	pool     *pool
 	origins  *origins
 	draining <-chan struct{}
+	// stopping rejects a call on a connection that is draining. The client can go to another edge at once.
+	stopping *status.Status
 	// work is canceled when the graceful shutdown times out, which cancels the contexts of all open
 	// connections. Serve sets it before it accepts connections.
 	work context.Context //nolint:containedctx // connections outlive their requests
@@ -36,22 +38,22 @@ type sockets struct {
 	none   chan struct{} // closed when open drops to 0; nil if there is no waiter
 }
 
-// enter admits a connection, unless a limit is reached or the server is stopping.
-func (c *sockets) enter(who account) (*caller, *status.Status) {
+// enter admits a connection, unless the server is stopping or take denies it a permit in p.
+func (c *sockets) enter(p *pool, who account, take func(*pool, account) (*caller, *status.Status)) (*caller, *status.Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, stopping()
+		return nil, stopping(retryDelay)
 	}
-	own, st := c.limit.callers.enter(c.pool, who)
+	own, st := take(p, who)
 	if st == nil {
 		c.open++
 	}
 	return own, st
 }
 
-func (c *sockets) leave(own *caller) {
-	c.limit.callers.leave(c.pool, own)
+func (c *sockets) leave(p *pool, own *caller) {
+	c.limit.callers.leave(p, own)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open--; c.open == 0 && c.none != nil {
@@ -80,8 +82,9 @@ func (c *sockets) wait() {
 	<-none
 }
 
-func stopping() *status.Status {
-	return retriable(newStatus(codes.Unavailable, "", nil, "the edge is stopping; nothing was done, try another one"))
+// stopping returns the rejection by a draining edge, which asks for a retry after the given delay.
+func stopping(wait time.Duration) *status.Status {
+	return retriableIn(wait, newStatus(codes.Unavailable, "", nil, "the edge is stopping; nothing was done, try another one"))
 }
 
 // ServeHTTP upgrades a request to a WebSocket, which it serves in a new goroutine.
@@ -103,8 +106,7 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, st)
 		return
 	}
-	who := accountOf(r.Context(), r.RemoteAddr)
-	own, st := c.enter(who)
+	own, st := c.enter(c.pool, accountOf(r.Context(), r.RemoteAddr), c.limit.callers.enter)
 	if st != nil {
 		fail(w, st)
 		return
@@ -115,20 +117,19 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		CompressionMode:    websocket.CompressionDisabled,
 	})
 	if err != nil {
-		c.leave(own)
+		c.leave(c.pool, own)
 		return // Accept has written the error response
 	}
-	client := newConn(c, ws, httpOrigin("websocket", codec, r), who)
-	go c.serve(context.WithoutCancel(r.Context()), client, own)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
+	client := &socket{server: c, ws: ws, conn: c.httpConn(ctx, "websocket", codec, r, respond), origin: httpOrigin("websocket", codec, r)}
+	go c.serve(ctx, cancel, client, own)
 }
 
 // serve serves a WebSocket until it closes. It runs in a separate goroutine so that net/http can
 // release the upgrade request, which would otherwise account for most of an idle connection's
 // memory.
-func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
-	defer c.leave(own)
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+func (c *sockets) serve(ctx context.Context, cancel context.CancelFunc, client *socket, own *caller) {
+	defer c.leave(c.pool, own)
 	defer context.AfterFunc(c.work, cancel)()
 	defer func() {
 		if p := recover(); p != nil {
@@ -136,7 +137,7 @@ func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
 			_ = client.ws.CloseNow()
 		}
 	}()
-	client.serve(ctx)
+	client.serve(ctx, cancel)
 }
 
 // checkUpgrade validates a WebSocket handshake before anything is allocated for it. It returns the
@@ -172,12 +173,3 @@ func headerTokens(h http.Header, name string) (out []string) {
 	}
 	return out
 }
-
-// closing is the close code and reason of a connection.
-type closing struct {
-	code   websocket.StatusCode
-	reason string
-}
-
-// Error implements error.
-func (c *closing) Error() string { return fmt.Sprintf("%d: %s", c.code, c.reason) }

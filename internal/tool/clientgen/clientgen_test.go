@@ -38,7 +38,7 @@ func TestProtosAreSelfContained(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"rpg/v1/edge.proto":              "service RpgService",
-		"rkcy/edge/v1/batch.proto":       "// BatchService runs",
+		"rkcy/edge/v1/call.proto":        "// CallService carries",
 		"rkcy/admin/v1/admin.proto":      "service TransactionService",
 		"google/rpc/error_details.proto": "message ErrorInfo",
 	} {

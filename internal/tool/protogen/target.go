@@ -29,7 +29,7 @@ const golden = "internal/tool/codegen/testdata/golden"
 // isHot reports whether the messages of one of the platform's own files are worth the methods of vtprotobuf.
 func isHot(file string) bool {
 	return slices.Contains([]string{
-		"rkcy/v1/txn.proto", "rkcy/v1/change.proto", "rkcy/edge/v1/envelope.proto", "rkcy/edge/v1/tunnel.proto", "samplev1/sample.proto",
+		"rkcy/v1/txn.proto", "rkcy/v1/change.proto", "rkcy/edge/v1/tunnel.proto", "samplev1/sample.proto",
 	}, file)
 }
 

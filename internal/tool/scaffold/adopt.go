@@ -75,7 +75,7 @@ func (p *project) adopt(ctx context.Context, source importer.Config, stdout io.W
 		p.imported = append(p.imported, compile.File{Name: "db/migrations/00001_import.sql", Content: migration})
 	}
 	// The platform's own services use these paths.
-	paths := []string{"batch", "cluster", "instances", "platform", "portal", "read", "transactions", "txns", "ws"}
+	paths := []string{"cluster", "instances", "platform", "portal", "read", "transactions", "txns", "ws"}
 	for _, m := range messages {
 		key := m.Fields[0]
 		t := table{Message: m.Name, Concern: codegen.ConcernName(m.Name), Key: key.Name, Path: m.Table.Name, Creates: !m.ReadOnly(), Reads: !m.InsertOnly}

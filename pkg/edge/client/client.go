@@ -20,9 +20,10 @@ import (
 
 // gRPC metadata keys.
 const (
-	idempotencyKey = "idempotency-key"
-	txnIDKey       = "rkcy-txn-id"
-	apiKeyKey      = "x-api-key"
+	idempotencyKey   = "idempotency-key"
+	txnIDKey         = "rkcy-txn-id"
+	apiKeyKey        = "x-api-key"
+	authorizationKey = "authorization"
 )
 
 // Client sends requests to one or more edges. It is safe for concurrent use.
@@ -32,12 +33,15 @@ type Client struct {
 	skew    atomic.Pointer[skew]
 	life    context.Context //nolint:containedctx // canceled by Close
 	end     context.CancelFunc
-	calls   sync.WaitGroup
+	calls   sync.WaitGroup // also counts the shared streams
+	waiters sync.Pool
+	home    int // index in cfg.Addrs of the first edge
 
-	mu     sync.Mutex
-	at     int // index in cfg.Addrs of the current edge
-	conns  map[string]*grpc.ClientConn
-	closed bool
+	mu      sync.Mutex
+	at      int // index in cfg.Addrs of the current edge
+	conns   map[string]*grpc.ClientConn
+	streams map[*grpc.ClientConn]*shared
+	closed  bool
 }
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
@@ -48,7 +52,10 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("edge client: %w", err)
 	}
-	c := &Client{cfg: cfg, conns: map[string]*grpc.ClientConn{}, at: rand.IntN(len(cfg.Addrs))} //nolint:gosec // load balancing needs no secure randomness
+	c := &Client{cfg: cfg, conns: map[string]*grpc.ClientConn{}, streams: map[*grpc.ClientConn]*shared{}}
+	c.home = rand.IntN(len(cfg.Addrs)) //nolint:gosec // load balancing needs no secure randomness
+	c.at = c.home
+	c.waiters.New = func() any { return newWaiter() }
 	c.life, c.end = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -69,22 +76,25 @@ func (c *Client) Close() {
 	}
 }
 
-// enter registers a call so that Close cancels it and waits for it. The caller must call the
-// returned function when the call ends.
-func (c *Client) enter(ctx context.Context) (context.Context, func(), error) {
+// enter registers a call so that Close waits for it. The caller must call c.calls.Done when the call ends.
+func (c *Client) enter() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, nil, errClosed()
+		return errClosed()
 	}
 	c.calls.Add(1)
+	return nil
+}
+
+// untilClosed returns a context that Close cancels.
+func (c *Client) untilClosed(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(c.life, cancel)
 	return ctx, func() {
 		stop()
 		cancel()
-		c.calls.Done()
-	}, nil
+	}
 }
 
 func errClosed() error { return status.Error(codes.Canceled, "the client is closed") }
@@ -117,14 +127,14 @@ func (c *Client) connection(addr string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// failed interprets the error of a call on conn; see outcome.OfAttempt. If the edge is unavailable, or has let the
-// deadline pass without a word, it switches the client to the next edge, unless another call has already done so.
+// failed interprets the error of a call on conn; see outcome.OfAttempt. If the edge is to blame,
+// it switches the client to the next edge, unless another call has already done so.
 func (c *Client) failed(ctx context.Context, conn *grpc.ClientConn, err error, sent bool) *status.Status {
 	if c.life.Err() != nil {
 		return status.Convert(errClosed())
 	}
 	st := outcome.OfAttempt(ctx, status.Convert(err), strings.TrimPrefix(conn.Target(), scheme), sent)
-	if outcome.IsFinal(st) || st.Code() != codes.Unavailable && (st.Code() != codes.DeadlineExceeded || outcome.Info(st) != nil) {
+	if !blamesEdge(st) {
 		return st
 	}
 	c.mu.Lock()
@@ -136,6 +146,11 @@ func (c *Client) failed(ctx context.Context, conn *grpc.ClientConn, err error, s
 		st, _ = st.WithDetails(&errdetails.RetryInfo{}) // fails only for the code OK
 	}
 	return st
+}
+
+// blamesEdge reports whether st says that the edge is unavailable, or has let the deadline pass without a word.
+func blamesEdge(st *status.Status) bool {
+	return st.Code() == codes.Unavailable && !outcome.IsFinal(st) || st.Code() == codes.DeadlineExceeded && outcome.Info(st) == nil
 }
 
 // NewStream implements grpc.ClientConnInterface. Unlike Subscribe and SubscribeList, it does not reopen a
@@ -151,8 +166,8 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 // withRetries calls the callback "do" with the connection to the current edge, until it succeeds or a retry would
 // not help. The callback's boolean result reports whether it made progress, which resets the attempt count. Unless
 // the request is safe to send twice (repeatable is true), it is retried only if the edge reports that it had no
-// effect.
-func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
+// effect. deadline is the zero time if there is none.
+func (c *Client) withRetries(ctx context.Context, deadline time.Time, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
 		conn, _, err := c.current()
 		if err != nil {
@@ -177,24 +192,26 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 		if safe := requested || unavailable && repeatable; !safe || attempt >= c.cfg.Attempts || ctx.Err() != nil {
 			return err
 		}
-		if !c.pause(ctx, attempt, wait) {
+		if !c.pause(ctx, deadline, attempt, wait) {
 			return err // the last attempt's error is more informative than a deadline error
 		}
 	}
 }
 
-// pause waits before the next attempt. It returns false if ctx ends during the wait, or has a
-// deadline that is too close.
-func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bool {
+// pause waits before the next attempt. It returns false if ctx ends or the client is closed during the wait, or if the
+// deadline is too close.
+func (c *Client) pause(ctx context.Context, deadline time.Time, attempt int, least time.Duration) bool {
 	d := min(c.cfg.Backoff<<min(attempt-1, 16), c.cfg.MaxBackoff)
 	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // jitter needs no secure randomness
-	if at, ok := ctx.Deadline(); ok && time.Until(at) < d {
+	if !deadline.IsZero() && time.Until(deadline) < d {
 		return false
 	}
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
+		return false
+	case <-c.life.Done():
 		return false
 	case <-timer.C:
 		return true

@@ -23,7 +23,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -399,8 +398,8 @@ func TestSessionIncludesEveryCommittedTransaction(t *testing.T) {
 	if _, err := stub.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "q"}); status.Code(err) != codes.FailedPrecondition {
 		t.Fatal(err)
 	}
-	item := client.Item{Method: rpgv1.RpgService_DeletePlayer_FullMethodName, Request: &rpgv1.DeletePlayerRequest{Id: "r"}}
-	if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item); err != nil {
+	c.AwaitStream(t)
+	if _, err := stub.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "r"}); status.Code(err) != codes.FailedPrecondition {
 		t.Fatal(err)
 	}
 	for _, id := range []string{"awaited", "repeat"} {
@@ -411,29 +410,6 @@ func TestSessionIncludesEveryCommittedTransaction(t *testing.T) {
 	want := []string{"first-of-p", "second-of-p", "first-of-q", "second-of-q", "first-of-r", "second-of-r", "awaited", "original"}
 	if got := c.Session(); !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
-	}
-}
-
-func TestBatch(t *testing.T) {
-	g := &game{before: func(n int) error {
-		if n == 2 {
-			return txn.Errorf(errcode.NotFound, "no")
-		}
-		return nil
-	}}
-	c := connect(t, serve(t, g))
-	player := &rpgv1.Player{}
-	item := client.Item{Method: rpgv1.RpgService_CreatePlayer_FullMethodName, Request: &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p"}}, Response: player}
-	read := client.Item{Method: rpgv1.RpgService_ReadPlayer_FullMethodName, Request: &rpgv1.ReadPlayerRequest{Id: "p"}}
-	faults, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item, read)
-	if err != nil || len(faults) != 2 || faults[0] != nil || status.Code(faults[1]) != codes.NotFound || player.GetId() != "p" {
-		t.Errorf("%v %v %v", faults, err, player)
-	}
-	if k := g.seen(); k[0] == "" || k[1] != "" || !slices.Equal(c.Session(), []string{"txn-of-p"}) {
-		t.Errorf("keys %q, session %q", k, c.Session())
-	}
-	if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("nothing: %v", err)
 	}
 }
 

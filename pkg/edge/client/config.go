@@ -13,7 +13,7 @@ import (
 // Config configures a Client. Fields that are left zero take their default values.
 type Config struct {
 	// Addrs lists the gRPC addresses of the edges as host:port. The client uses one edge at a time,
-	// and fails over to the next.
+	// which it chooses at random, and fails over to the next.
 	Addrs []string
 	// TLS, if set, enables TLS.
 	TLS *tls.Config
@@ -41,6 +41,10 @@ type Config struct {
 	// requests. If there is no reply within half that time, its calls move to the next edge. gRPC
 	// enforces a minimum of 10 s, which is the default: a frozen edge is left after 15 s.
 	KeepAlive time.Duration
+	// Rebalance is the age at which the client replaces the stream that its calls share, so that a load balancer can
+	// choose another edge. A client that has failed over then also returns to its first edge, if that is ready.
+	// Default 1 min.
+	Rebalance time.Duration
 }
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.
@@ -60,6 +64,9 @@ func (c Config) WithDefaults() Config {
 	if c.KeepAlive == 0 {
 		c.KeepAlive = 10 * time.Second
 	}
+	if c.Rebalance == 0 {
+		c.Rebalance = time.Minute
+	}
 	return c
 }
 
@@ -74,8 +81,8 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("the address %q is not host:port", a))
 		}
 	}
-	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 {
-		errs = append(errs, errors.New("none of Timeout, Attempts, Backoff, MaxBackoff and KeepAlive may be negative"))
+	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 || c.Rebalance < 0 {
+		errs = append(errs, errors.New("none of Timeout, Attempts, Backoff, MaxBackoff, KeepAlive and Rebalance may be negative"))
 	}
 	return errors.Join(errs...)
 }

@@ -10,31 +10,40 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
+	grpccredentials "google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // scheme is the prefix of a connection's target. Without it, gRPC could mistake a host name for a scheme.
 const scheme = "dns:///"
 
+// window is the flow control window of each stream, in bytes.
+const window = 1 << 20
+
+// connectTimeout limits a handshake. The kernel of a frozen edge still accepts connections, so the limit is that of a
+// ping.
+func (c Config) connectTimeout() time.Duration { return max(c.KeepAlive/2, time.Second) }
+
 // dial returns a connection to one edge, which connects on first use.
 func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 	security := insecure.NewCredentials()
 	if c.cfg.TLS != nil {
-		security = credentials.NewTLS(c.cfg.TLS)
+		security = grpccredentials.NewTLS(c.cfg.TLS)
 	}
 	reconnect := backoff.DefaultConfig
 	reconnect.BaseDelay, reconnect.MaxDelay = c.cfg.Backoff, c.cfg.MaxBackoff
 	return grpc.NewClient(scheme+addr,
 		grpc.WithTransportCredentials(security),
-		// The kernel of a frozen edge still accepts connections, so the handshake has the same time limit as a ping.
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: max(c.cfg.KeepAlive/2, time.Second)}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: c.cfg.connectTimeout()}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.cfg.KeepAlive, Timeout: c.cfg.KeepAlive / 2}),
+		// With a dynamic window, gRPC would measure the connection with a ping for nearly every frame.
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(4*window),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.ForceCodecV2(grpccodec.New())),
@@ -43,11 +52,14 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 
 // openStream is the interceptor that adds the client's credentials to a stream, and interprets its failures.
 func (c *Client) openStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	ctx, err := c.cfg.withCredentials(ctx)
+	if method == edgev1.CallService_Stream_FullMethodName { // its calls have credentials and failures of their own
+		return open(ctx, desc, conn, method, opts...)
+	}
+	credentials, err := c.cfg.credentials()
 	if err != nil {
 		return nil, err
 	}
-	opened, err := open(ctx, desc, conn, method, opts...)
+	opened, err := open(credentials.addTo(ctx), desc, conn, method, opts...)
 	if err != nil {
 		return nil, c.failed(ctx, conn, err, false).Err()
 	}
@@ -69,19 +81,30 @@ func (s stream) RecvMsg(m any) error {
 	return s.failed(err)
 }
 
-// withCredentials adds the API key and the token to the outgoing metadata of ctx.
-func (c Config) withCredentials(ctx context.Context) (context.Context, error) {
-	if c.APIKey != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, apiKeyKey, c.APIKey)
-	}
+// credentials holds the values of the headers that identify the client. Each may be empty.
+type credentials struct{ apiKey, authorization string }
+
+// credentials returns the API key and a fresh token.
+func (c Config) credentials() (credentials, error) {
 	if c.Token == nil {
-		return ctx, nil
+		return credentials{apiKey: c.APIKey}, nil
 	}
 	token, err := c.Token()
 	if err != nil {
-		return nil, tokenError{err}
+		return credentials{}, tokenError{err}
 	}
-	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token), nil
+	return credentials{c.APIKey, "Bearer " + token}, nil
+}
+
+// addTo adds the credentials to the outgoing metadata of ctx.
+func (c credentials) addTo(ctx context.Context) context.Context {
+	if c.apiKey != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, apiKeyKey, c.apiKey)
+	}
+	if c.authorization != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, authorizationKey, c.authorization)
+	}
+	return ctx
 }
 
 // ErrSignedOut is the error with which Config.Token reports that it will have no more tokens.

@@ -11,6 +11,9 @@
 // UnknownOutcomeError with the key. Subscribe and SubscribeList resume from their last position after a
 // failover. Read reflects every transaction whose response the client has received.
 //
+// Concurrent calls share one gRPC stream, so use one Client for the whole process. Each call still has its own
+// credentials, deadline and error, and a slow call does not delay the others.
+//
 // A slow stream receiver does not block other calls. If the edge ends its stream for being slow,
 // Subscribe and SubscribeList resume it. The client fails over from an edge that stops responding.
 //

@@ -15,11 +15,13 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -56,19 +58,25 @@ type arrival struct {
 
 // scripted is a pair of fake edges.
 type scripted struct {
+	edgev1.UnimplementedCallServiceServer
+	shares   bool // the edges accept shared streams
 	addrs    []string
 	script   chan attempt // an attempt succeeds if it is empty
 	arrivals chan arrival
 	cancel   func() // cancels the call
 }
 
-type attemptKey struct{}
+type (
+	attemptKey struct{}
+	edgeKey    struct{}
+)
 
-func newScripted(t *testing.T, cancel func()) *scripted {
+func newScripted(t *testing.T, cancel func(), shares bool) *scripted {
 	t.Helper()
-	s := &scripted{script: make(chan attempt, 3), arrivals: make(chan arrival, 10), cancel: cancel}
+	s := &scripted{script: make(chan attempt, 3), arrivals: make(chan arrival, 10), cancel: cancel, shares: shares}
 	rpc := grpc.NewServer(grpc.UnknownServiceHandler(respond))
 	edgev1.RegisterClockServiceServer(rpc, gateway.Clock{Now: time.Now})
+	edgev1.RegisterCallServiceServer(rpc, s)
 	t.Cleanup(rpc.Stop)
 	for edge := range 2 {
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve(edge, rpc, w, r) }))
@@ -82,13 +90,9 @@ func newScripted(t *testing.T, cancel func()) *scripted {
 }
 
 func (s *scripted) serve(edge int, rpc http.Handler, w http.ResponseWriter, r *http.Request) {
-	a := attempt{Do: "succeed"}
-	if r.URL.Path != edgev1.ClockService_GetTime_FullMethodName {
-		select {
-		case a = <-s.script:
-		default:
-		}
-		s.arrivals <- arrival{edge, r.Header.Get("Idempotency-Key")}
+	var a attempt
+	if path := r.URL.Path; path != edgev1.ClockService_GetTime_FullMethodName && path != edgev1.CallService_Stream_FullMethodName {
+		a = s.arrive(edge, r.Header.Get("Idempotency-Key"))
 	}
 	switch a.Do {
 	case "drop":
@@ -103,11 +107,57 @@ func (s *scripted) serve(edge int, rpc http.Handler, w http.ResponseWriter, r *h
 	case "freeze":
 		<-r.Context().Done()
 	default:
-		rpc.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), attemptKey{}, a)))
+		rpc.ServeHTTP(w, r.WithContext(context.WithValue(context.WithValue(r.Context(), edgeKey{}, edge), attemptKey{}, a)))
 		if a.Do == "fail and cancel" {
 			time.AfterFunc(20*time.Millisecond, s.cancel) // the result is the same if the response has not arrived yet
 		}
 	}
+}
+
+// arrive records an attempt, and returns what happens to it.
+func (s *scripted) arrive(edge int, key string) attempt {
+	s.arrivals <- arrival{edge, key}
+	select {
+	case a := <-s.script:
+		return a
+	default:
+		return attempt{Do: "succeed"}
+	}
+}
+
+// Stream plays the script on a shared stream. What a proxy would do to a call, it does to the stream.
+func (s *scripted) Stream(stream edgev1.CallService_StreamServer) error {
+	if !s.shares {
+		return status.Error(codes.Unimplemented, "no streams")
+	}
+	err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, "1000"))
+	for err == nil {
+		var f *edgev1.ClientFrame
+		f, err = stream.Recv()
+		for _, e := range f.GetRequests() {
+			if e.GetMethod() == edgev1.ClockService_GetTime_FullMethodName {
+				return errors.New("the clock is not a method of the stream")
+			}
+			switch a := s.arrive(stream.Context().Value(edgeKey{}).(int), e.GetIdempotencyKey()); a.Do {
+			case "drop", "page": // this status must not be mistaken for that of the call
+				return attempt{Do: "fail", Code: codes.ResourceExhausted, RetryMs: 1}.status().Err()
+			case "proxy error":
+				return a.status().Err()
+			case "cancel":
+				s.cancel()
+			case "freeze":
+			default:
+				r := &edgev1.Response{RequestId: e.GetRequestId()}
+				if a.Do != "succeed" {
+					r.Outcome = &edgev1.Response_Error{Error: a.status().Proto()}
+				}
+				if err = stream.Send(&edgev1.ServerFrame{Responses: []*edgev1.Response{r}}); a.Do == "fail and cancel" {
+					time.AfterFunc(20*time.Millisecond, s.cancel)
+				}
+			}
+		}
+	}
+	return err
 }
 
 func respond(_ any, stream grpc.ServerStream) error {
@@ -115,17 +165,21 @@ func respond(_ any, stream grpc.ServerStream) error {
 	if err := stream.RecvMsg(&emptypb.Empty{}); err != nil {
 		return err
 	}
-	st := status.New(a.Code, "rejected")
-	switch a.Do {
-	case "succeed":
+	if a.Do == "succeed" {
 		return stream.SendMsg(&emptypb.Empty{})
-	case "fail", "fail and cancel":
+	}
+	return a.status().Err()
+}
+
+func (a attempt) status() *status.Status {
+	st := status.New(a.Code, "rejected")
+	if a.Do == "fail" || a.Do == "fail and cancel" {
 		st, _ = st.WithDetails(&errdetails.ErrorInfo{Reason: "REJECTED", Metadata: a.Details})
 	}
 	if a.RetryMs > 0 {
 		st, _ = st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Duration(a.RetryMs) * time.Millisecond)})
 	}
-	return st.Err()
+	return st
 }
 
 func (s *scripted) connect(t *testing.T) *client.Client {
@@ -145,14 +199,15 @@ func TestFailures(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, row := range table {
-		t.Run(row.Name, row.run)
+		t.Run(row.Name, func(t *testing.T) { row.run(t, false) })
+		t.Run(row.Name+", on a shared stream", func(t *testing.T) { row.run(t, true) })
 	}
 }
 
-func (row failure) run(t *testing.T) {
+func (row failure) run(t *testing.T, shares bool) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	s := newScripted(t, cancel)
+	s := newScripted(t, cancel, shares)
 	c := s.connect(t)
 	method := map[string]string{
 		"": rpgv1.RpgService_Trade_FullMethodName, "read": rpgv1.RpgService_ReadPlayer_FullMethodName,
@@ -163,6 +218,9 @@ func (row failure) run(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := (<-s.arrivals).edge
+	if shares {
+		c.AwaitStream(t)
+	}
 
 	for _, a := range row.Attempts {
 		s.script <- a
@@ -204,7 +262,7 @@ func (row failure) run(t *testing.T) {
 }
 
 func TestStreamsLeaveProxyPage(t *testing.T) {
-	s := newScripted(t, nil)
+	s := newScripted(t, nil, false)
 	c := s.connect(t)
 	s.script <- attempt{Do: "page", Status: http.StatusNotFound}
 	s.script <- attempt{Do: "page", Status: http.StatusNotFound}
@@ -220,22 +278,6 @@ func TestStreamsLeaveProxyPage(t *testing.T) {
 	}
 	if a, b, c := <-s.arrivals, <-s.arrivals, <-s.arrivals; a.edge == b.edge || b.edge == c.edge {
 		t.Errorf("the attempts went to the edges %d, %d and %d", a.edge, b.edge, c.edge)
-	}
-}
-
-func TestBatchReturnsKeysOfItemsInDoubt(t *testing.T) {
-	s := newScripted(t, nil)
-	s.script <- attempt{Do: "drop"}
-	s.script <- attempt{Do: "fail", Code: codes.Unauthenticated}
-	errs, err := s.connect(t).Batch(t.Context(), edgev1.BatchRequest_ORDERED,
-		client.Item{Method: rpgv1.RpgService_Trade_FullMethodName, Request: &rpgv1.TradeRequest{}},
-		client.Item{Method: rpgv1.RpgService_ReadPlayer_FullMethodName, Request: &rpgv1.ReadPlayerRequest{}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	write, _ := errors.AsType[*client.UnknownOutcomeError](errs[0])
-	if write == nil || write.IdempotencyKey == "" || errs[1] == nil || outcome.IsUnknown(status.Convert(errs[1])) {
-		t.Errorf("got %v, want an unknown outcome with a key for the write, and a plain error for the read", errs)
 	}
 }
 

@@ -78,7 +78,7 @@ const maxTagBytes = 128
 // brace or anything but printable ASCII.
 func WithPartitionKey(ctx context.Context, value string) context.Context {
 	tag := "{" + value + "}"
-	if len(value) > maxTagBytes || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' || r == '}' }) {
+	if len(value) > maxTagBytes || !printable(value) || strings.Contains(value, "}") {
 		tag = ""
 	}
 	return context.WithValue(ctx, tagKey{}, tag)

@@ -90,10 +90,11 @@ const ownerTimeout = 2 * time.Second
 
 // readAt sends a read to one node, without retries.
 func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest) ([]*edgev1.ReadResult, error) {
-	ctx, leave, err := c.enter(ctx)
-	if err != nil {
+	if err := c.enter(); err != nil {
 		return nil, err
 	}
+	defer c.calls.Done()
+	ctx, leave := c.untilClosed(ctx)
 	defer leave()
 	ctx, cancel := context.WithTimeout(ctx, ownerTimeout)
 	defer cancel()
@@ -101,9 +102,10 @@ func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest
 	if err != nil {
 		return nil, err
 	}
-	if ctx, err = c.cfg.withCredentials(ctx); err != nil {
+	credentials, err := c.cfg.credentials()
+	if err != nil {
 		return nil, err
 	}
-	out, err := edgev1.NewReadServiceClient(conn).Read(ctx, in)
+	out, err := edgev1.NewReadServiceClient(conn).Read(credentials.addTo(ctx), in)
 	return out.GetResults(), err
 }

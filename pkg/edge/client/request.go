@@ -4,15 +4,16 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // UnknownOutcomeError reports that a request may or may not have taken effect, or may still take effect. Test for it
@@ -52,12 +53,13 @@ func IsRecorded(err error) bool { return outcome.IsRecorded(status.Convert(err))
 // effect, it returns an *UnknownOutcomeError. The only supported call option is grpc.Header.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	r := &request{method: method, in: args, out: reply, writes: !httprule.IsReadOnlyCall(method)}
-	err := c.send(ctx, r)
 	for _, o := range opts {
 		if h, ok := o.(grpc.HeaderCallOption); ok {
-			*h.HeaderAddr = r.header
+			r.wantsHeader = true
+			defer func() { *h.HeaderAddr = r.header }()
 		}
 	}
+	err := c.send(ctx, r)
 	if err != nil && r.inDoubt {
 		return &UnknownOutcomeError{IdempotencyKey: r.key, Err: err}
 	}
@@ -66,90 +68,70 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 
 // request is a unary call, with what its attempts have found out so far.
 type request struct {
-	method  string
-	in, out any
-	writes  bool // it has side effects
-	keyed   bool // its parts have idempotency keys of their own
+	method      string
+	in, out     any
+	writes      bool // it has side effects
+	wantsHeader bool
+	deadline    time.Time
+	key         string      // its idempotency key, if the method honors keys
+	metadata    metadata.MD // without that key
 
-	key     string      // its idempotency key, if the method honors keys
-	inDoubt bool        // a failed attempt may have taken effect
-	header  metadata.MD // of the last response
+	credentials credentials
+	plain       bool        // it must not use the shared stream
+	inDoubt     bool        // a failed attempt may have taken effect
+	header      metadata.MD // of the last response
 }
 
 // send makes attempts until one succeeds, or until another would be unsafe or useless.
 func (c *Client) send(ctx context.Context, r *request) error {
-	ctx, leave, err := c.enter(ctx)
-	if err != nil {
+	if err := c.enter(); err != nil {
 		return err
 	}
-	defer leave()
-	if _, has := ctx.Deadline(); !has {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.cfg.Timeout)
-		defer cancel()
+	defer c.calls.Done()
+	var has bool
+	if r.deadline, has = ctx.Deadline(); !has {
+		r.deadline = time.Now().Add(c.cfg.Timeout)
 	}
-	if ctx, r.key, err = c.withKey(ctx, r.method); err != nil {
+	if err := c.setKey(ctx, r); err != nil {
 		return err
 	}
-	var authorized context.Context
-	return c.withRetries(ctx, !r.writes || r.keyed || r.key != "", func(conn *grpc.ClientConn) (_ bool, err error) {
+	repeatable := !r.writes || r.key != ""
+	// A request that is not repeatable would fail for good if another call broke the stream. The edge serves its clock
+	// and its health only as plain calls.
+	r.plain = r.plain || !repeatable || r.method == edgev1.ClockService_GetTime_FullMethodName || strings.HasPrefix(r.method, "/grpc.")
+	return c.withRetries(ctx, r.deadline, repeatable, func(conn *grpc.ClientConn) (_ bool, err error) {
 		// Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom
 		// the request would take effect a second time.
 		if !r.inDoubt || txnctx.IsRandomKey(r.key) {
-			if authorized, err = c.cfg.withCredentials(ctx); err != nil {
+			if r.credentials, err = c.cfg.credentials(); err != nil {
 				return false, err
 			}
 		}
-		return false, c.attempt(authorized, conn, r)
+		return false, c.attempt(ctx, conn, r)
 	})
 }
 
-// withKey returns a context with the idempotency key of a request, and the key if the method honors it.
-func (c *Client) withKey(ctx context.Context, method string) (_ context.Context, key string, err error) {
-	md, _ := metadata.FromOutgoingContext(ctx)
-	md = md.Copy()
-	keys := slices.DeleteFunc(md.Get(idempotencyKey), func(k string) bool { return k == "" })
-	md.Delete(idempotencyKey)
-	if hasEffects(method) {
-		if len(keys) == 0 {
-			if key, err = c.NewIdempotencyKey(ctx); err != nil {
-				return nil, "", err
-			}
-			keys = []string{key}
-		}
-		key = keys[0] // the edge rejects a request that has several
+// setKey sets the metadata of a request, and its idempotency key if the method honors keys.
+func (c *Client) setKey(ctx context.Context, r *request) (err error) {
+	r.metadata, _ = metadata.FromOutgoingContext(ctx) // a copy
+	keys := slices.DeleteFunc(r.metadata[idempotencyKey], func(k string) bool { return k == "" })
+	delete(r.metadata, idempotencyKey)
+	switch {
+	case !r.writes || strings.HasPrefix(strings.TrimPrefix(r.method, "/"), "rkcy."): // the platform's own methods need none
+	case len(keys) == 0:
+		r.key, err = c.NewIdempotencyKey(ctx)
+	default:
+		r.key, keys = keys[0], keys[1:]
+		r.plain = !printable(r.key)
 	}
-	md.Set(idempotencyKey, keys...)
-	return metadata.NewOutgoingContext(ctx, md), key, nil
-}
-
-// attempt sends a request once.
-func (c *Client) attempt(ctx context.Context, conn *grpc.ClientConn, r *request) error {
-	var to peer.Peer
-	r.header = nil
-	err := conn.Invoke(ctx, r.method, r.in, r.out, grpc.Header(&r.header), grpc.Peer(&to))
-	if r.writes { // later reads need not wait for a read-only transaction
-		c.session.addHeader(r.header.Get(txnIDKey)...)
+	if len(keys) > 0 {
+		r.metadata[idempotencyKey] = keys // the edge rejects a request that has several
 	}
-	if err == nil {
-		return nil
-	}
-	sent := to.Addr != nil // gRPC sets the peer only if it has opened a stream
-	st := c.failed(ctx, conn, err, sent)
-	if sent && r.writes {
-		r.inDoubt = staysInDoubt(r.inDoubt, st)
-	}
-	return st.Err()
+	return err
 }
 
 // staysInDoubt reports whether a request may have taken effect after an attempt that has failed with st. before is the
 // same for the earlier attempts.
 func staysInDoubt(before bool, st *status.Status) bool {
 	return outcome.LeavesDoubt(st) || before && !outcome.IsRecorded(st)
-}
-
-// hasEffects reports whether a method needs an idempotency key. Read-only methods and the
-// platform's own methods do not.
-func hasEffects(method string) bool {
-	return !strings.HasPrefix(strings.TrimPrefix(method, "/"), "rkcy.") && !httprule.IsReadOnlyCall(method)
 }

@@ -83,10 +83,11 @@ var errSilent = status.Error(codes.Unavailable, "the stream has no heartbeats")
 // follow opens a stream, passes its events to the handle function, and reopens the stream after
 // failures. The handle function must store the position from which to resume in the request (in).
 func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error) error {
-	ctx, leave, err := c.enter(ctx)
-	if err != nil {
+	if err := c.enter(); err != nil {
 		return err
 	}
+	defer c.calls.Done()
+	ctx, leave := c.untilClosed(ctx)
 	defer leave()
 	limit := 4 * defaults.Heartbeat(heartbeatMs)
 	attempt := func(conn *grpc.ClientConn) (received bool, err error) {
@@ -116,7 +117,8 @@ func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In,
 			silence.Reset(limit)
 		}
 	}
-	err = c.withRetries(ctx, true, func(conn *grpc.ClientConn) (progress bool, err error) {
+	deadline, _ := ctx.Deadline()
+	err := c.withRetries(ctx, deadline, true, func(conn *grpc.ClientConn) (progress bool, err error) {
 		// An edge ends a stream when its token expires. Only the rejection of the next token is final.
 		for renewed := false; ; renewed = true {
 			received, err := attempt(conn)

@@ -41,10 +41,10 @@ func (c socketConn) Invoke(ctx context.Context, method string, args, reply any, 
 		return err
 	}
 	f, err := frame.Proto.Server(raw)
-	response := f.GetResponse()
-	if err != nil || response == nil {
+	if err != nil || len(f.GetResponses()) != 1 {
 		return status.Errorf(codes.Internal, "the edge sent a frame that is not a response: %.200q", raw)
 	}
+	response := f.GetResponses()[0]
 	for _, o := range opts {
 		if h, ok := o.(grpc.HeaderCallOption); ok {
 			*h.HeaderAddr = metadata.New(response.GetHeaders())
@@ -79,7 +79,7 @@ func requestFrame(ctx context.Context, method string, in proto.Message) ([]byte,
 			e.Headers[name] = value
 		}
 	}
-	return frame.Proto.Marshal(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Request{Request: e}})
+	return frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{e}})
 }
 
 // exchange opens a WebSocket, sends one frame and returns the first frame that it receives.

@@ -11,7 +11,7 @@ const (
 	TooLarge     = "REQUEST_TOO_LARGE"   // the request exceeds a size limit; do not retry
 	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached MaxInFlight
 	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate limit or its share of the edge's capacity
-	NotRun       = "NOT_RUN"             // a batch item was not started
+	NotRun       = "NOT_RUN"             // a request in the file of the batch command was not sent
 	Precondition = "PRECONDITION_FAILED" // If-Match or If-None-Match was not satisfied
 	NotModified  = "NOT_MODIFIED"        // the client's cached response is current
 	Explained    = "EXPLAINED"           // the client asked for the transaction's plan, which is in the error message

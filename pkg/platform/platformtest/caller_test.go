@@ -38,12 +38,6 @@ func TestInterceptorsOfApplicationSeeCaller(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	batch, err := edgev1.NewBatchServiceClient(vera.GRPC()).Batch(t.Context(), &edgev1.BatchRequest{
-		Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: edgev1.ReadService_Read_FullMethodName}},
-	})
-	if err != nil || batch.GetResults()[0].GetError().GetMessage() != banned {
-		t.Errorf("batch: %v, %v", batch, err)
-	}
 	for _, conn := range []grpc.ClientConnInterface{vera.GRPC(), vera.Connect(), vera.GRPCWeb()} {
 		events, err := edgev1.NewPushServiceClient(conn).Subscribe(t.Context(), &edgev1.SubscribeRequest{Concern: "account", Key: "a"})
 		if err == nil {

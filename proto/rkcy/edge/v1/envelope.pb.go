@@ -23,82 +23,26 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type BatchRequest_Mode int32
-
-const (
-	// Invalid: the client must choose a mode.
-	BatchRequest_MODE_UNSPECIFIED BatchRequest_Mode = 0
-	// Run the items concurrently, in any order.
-	BatchRequest_PARALLEL BatchRequest_Mode = 1
-	// Run the items sequentially, each after the previous one has finished.
-	BatchRequest_ORDERED BatchRequest_Mode = 2
-	// Like ORDERED, but skip all items after the first failure.
-	BatchRequest_ORDERED_STOP_ON_ERROR BatchRequest_Mode = 3
-)
-
-// Enum value maps for BatchRequest_Mode.
-var (
-	BatchRequest_Mode_name = map[int32]string{
-		0: "MODE_UNSPECIFIED",
-		1: "PARALLEL",
-		2: "ORDERED",
-		3: "ORDERED_STOP_ON_ERROR",
-	}
-	BatchRequest_Mode_value = map[string]int32{
-		"MODE_UNSPECIFIED":      0,
-		"PARALLEL":              1,
-		"ORDERED":               2,
-		"ORDERED_STOP_ON_ERROR": 3,
-	}
-)
-
-func (x BatchRequest_Mode) Enum() *BatchRequest_Mode {
-	p := new(BatchRequest_Mode)
-	*p = x
-	return p
-}
-
-func (x BatchRequest_Mode) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (BatchRequest_Mode) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_edge_v1_envelope_proto_enumTypes[0].Descriptor()
-}
-
-func (BatchRequest_Mode) Type() protoreflect.EnumType {
-	return &file_rkcy_edge_v1_envelope_proto_enumTypes[0]
-}
-
-func (x BatchRequest_Mode) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use BatchRequest_Mode.Descriptor instead.
-func (BatchRequest_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{3, 0}
-}
-
-// Envelope is one request to a service method. The caller's identity comes from the connection,
-// never from the envelope.
+// Envelope is one request to a service method.
 type Envelope struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Full name of the method, such as rpg.v1.RpgService/Trade. A leading slash is optional.
 	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
-	// Chosen by the client and echoed in the response; at most 128 bytes. On a WebSocket it is
-	// required, and must be unique among the connection's pending requests.
+	// Chosen by the client and echoed in the response; 1 to 128 bytes. It must be unique among the
+	// connection's pending requests.
 	RequestId string `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// A request that is retried with the same key takes effect only once.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
-	// Allowed names: traceparent, tracestate, x-request-id, if-match, if-none-match and prefer.
+	// Allowed names: traceparent, tracestate, x-request-id, if-match, if-none-match and prefer, and the
+	// credentials authorization and x-api-key. On a WebSocket, the default credentials are those of the
+	// connection, and a watch cannot have others.
 	Headers map[string]string `protobuf:"bytes,4,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Maximum time to wait for the response. Default: the edge's default timeout.
 	Timeout *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	// The request message, in the same encoding as the envelope: binary protobuf, or a nested JSON
 	// value. If absent, the request is an empty message.
 	Body []byte `protobuf:"bytes,6,opt,name=body,proto3" json:"body,omitempty"`
-	// WebSocket only: send an Accepted frame with the transaction ID as soon as the transaction is in
-	// the log.
+	// Send an Accepted message with the transaction ID as soon as the transaction is in the log.
 	Accepted      bool `protobuf:"varint,7,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -195,7 +139,8 @@ type Response struct {
 	Outcome isResponse_Outcome `protobuf_oneof:"outcome"`
 	// Response headers, when set: rkcy-txn-id, idempotent-replayed, etag, preference-applied,
 	// location and traceparent. If the request ran several transactions, rkcy-txn-id is a
-	// comma-separated list.
+	// comma-separated list. A gRPC stream also returns the headers that the method has set, with
+	// binary values in base64.
 	Headers       map[string]string `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -358,156 +303,22 @@ func (x *Pending) GetLocation() string {
 	return ""
 }
 
-// BatchRequest is a list of requests. It is not a transaction: each item succeeds or fails
-// independently.
-type BatchRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See Envelope.request_id.
-	RequestId string            `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Items     []*Envelope       `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
-	Mode      BatchRequest_Mode `protobuf:"varint,3,opt,name=mode,proto3,enum=rkcy.edge.v1.BatchRequest_Mode" json:"mode,omitempty"`
-	// Maximum number of concurrent items in a PARALLEL batch. Default 16.
-	MaxParallel uint32 `protobuf:"varint,4,opt,name=max_parallel,json=maxParallel,proto3" json:"max_parallel,omitempty"`
-	// Time limit for the whole batch. Items that have not started by then are not run.
-	Timeout       *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BatchRequest) Reset() {
-	*x = BatchRequest{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BatchRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BatchRequest) ProtoMessage() {}
-
-func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
-func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *BatchRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *BatchRequest) GetItems() []*Envelope {
-	if x != nil {
-		return x.Items
-	}
-	return nil
-}
-
-func (x *BatchRequest) GetMode() BatchRequest_Mode {
-	if x != nil {
-		return x.Mode
-	}
-	return BatchRequest_MODE_UNSPECIFIED
-}
-
-func (x *BatchRequest) GetMaxParallel() uint32 {
-	if x != nil {
-		return x.MaxParallel
-	}
-	return 0
-}
-
-func (x *BatchRequest) GetTimeout() *durationpb.Duration {
-	if x != nil {
-		return x.Timeout
-	}
-	return nil
-}
-
-type BatchResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// One result per item, in the same order.
-	Results       []*Response `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BatchResponse) Reset() {
-	*x = BatchResponse{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BatchResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BatchResponse) ProtoMessage() {}
-
-func (x *BatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
-func (*BatchResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *BatchResponse) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *BatchResponse) GetResults() []*Response {
-	if x != nil {
-		return x.Results
-	}
-	return nil
-}
-
-// ClientFrame is a WebSocket message from the client.
+// ClientFrame is a message from the client on a WebSocket or on CallService.Stream. It has 1 to 1,024
+// requests and cancellations. It is not a transaction: the requests run concurrently, and each
+// succeeds or fails by itself.
 type ClientFrame struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*ClientFrame_Request
-	//	*ClientFrame_Batch
-	//	*ClientFrame_Cancel
-	Kind          isClientFrame_Kind `protobuf_oneof:"kind"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Requests []*Envelope            `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
+	// IDs of requests for which the edge should stop waiting, and respond at once. A transaction that
+	// was already submitted continues to run. Cancellations apply after the frame's requests.
+	Cancels       []string `protobuf:"bytes,2,rep,name=cancels,proto3" json:"cancels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClientFrame) Reset() {
 	*x = ClientFrame{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -519,7 +330,7 @@ func (x *ClientFrame) String() string {
 func (*ClientFrame) ProtoMessage() {}
 
 func (x *ClientFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -532,128 +343,41 @@ func (x *ClientFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientFrame.ProtoReflect.Descriptor instead.
 func (*ClientFrame) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *ClientFrame) GetKind() isClientFrame_Kind {
+func (x *ClientFrame) GetRequests() []*Envelope {
 	if x != nil {
-		return x.Kind
+		return x.Requests
 	}
 	return nil
 }
 
-func (x *ClientFrame) GetRequest() *Envelope {
+func (x *ClientFrame) GetCancels() []string {
 	if x != nil {
-		if x, ok := x.Kind.(*ClientFrame_Request); ok {
-			return x.Request
-		}
+		return x.Cancels
 	}
 	return nil
 }
 
-func (x *ClientFrame) GetBatch() *BatchRequest {
-	if x != nil {
-		if x, ok := x.Kind.(*ClientFrame_Batch); ok {
-			return x.Batch
-		}
-	}
-	return nil
-}
-
-func (x *ClientFrame) GetCancel() *Cancel {
-	if x != nil {
-		if x, ok := x.Kind.(*ClientFrame_Cancel); ok {
-			return x.Cancel
-		}
-	}
-	return nil
-}
-
-type isClientFrame_Kind interface {
-	isClientFrame_Kind()
-}
-
-type ClientFrame_Request struct {
-	Request *Envelope `protobuf:"bytes,1,opt,name=request,proto3,oneof"`
-}
-
-type ClientFrame_Batch struct {
-	Batch *BatchRequest `protobuf:"bytes,2,opt,name=batch,proto3,oneof"`
-}
-
-type ClientFrame_Cancel struct {
-	Cancel *Cancel `protobuf:"bytes,3,opt,name=cancel,proto3,oneof"`
-}
-
-func (*ClientFrame_Request) isClientFrame_Kind() {}
-
-func (*ClientFrame_Batch) isClientFrame_Kind() {}
-
-func (*ClientFrame_Cancel) isClientFrame_Kind() {}
-
-// Cancel tells the edge to stop waiting for a request or batch, and to respond at once with the
-// progress so far. A transaction that was already submitted continues to run.
-type Cancel struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Cancel) Reset() {
-	*x = Cancel{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Cancel) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Cancel) ProtoMessage() {}
-
-func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
-func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Cancel) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-// ServerFrame is a WebSocket message from the server.
+// ServerFrame is a message from the edge on a WebSocket or on CallService.Stream. Process its fields
+// in this order.
 type ServerFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*ServerFrame_Response
-	//	*ServerFrame_Batch
-	//	*ServerFrame_Part
-	//	*ServerFrame_Accepted
-	Kind          isServerFrame_Kind `protobuf_oneof:"kind"`
+	// For the requests that have set Envelope.accepted.
+	Accepted []*Accepted `protobuf:"bytes,1,rep,name=accepted,proto3" json:"accepted,omitempty"`
+	// Messages of watches (see MethodOptions.lasting), which only a WebSocket carries. A watch ends
+	// with a Response that has no body.
+	Parts []*Part `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`
+	// Responses, in any order. The rejection of a malformed frame has no request_id.
+	Responses     []*Response `protobuf:"bytes,3,rep,name=responses,proto3" json:"responses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerFrame) Reset() {
 	*x = ServerFrame{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[7]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +389,7 @@ func (x *ServerFrame) String() string {
 func (*ServerFrame) ProtoMessage() {}
 
 func (x *ServerFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[7]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,84 +402,29 @@ func (x *ServerFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerFrame.ProtoReflect.Descriptor instead.
 func (*ServerFrame) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *ServerFrame) GetKind() isServerFrame_Kind {
+func (x *ServerFrame) GetAccepted() []*Accepted {
 	if x != nil {
-		return x.Kind
+		return x.Accepted
 	}
 	return nil
 }
 
-func (x *ServerFrame) GetResponse() *Response {
+func (x *ServerFrame) GetParts() []*Part {
 	if x != nil {
-		if x, ok := x.Kind.(*ServerFrame_Response); ok {
-			return x.Response
-		}
+		return x.Parts
 	}
 	return nil
 }
 
-func (x *ServerFrame) GetBatch() *BatchResponse {
+func (x *ServerFrame) GetResponses() []*Response {
 	if x != nil {
-		if x, ok := x.Kind.(*ServerFrame_Batch); ok {
-			return x.Batch
-		}
+		return x.Responses
 	}
 	return nil
 }
-
-func (x *ServerFrame) GetPart() *Part {
-	if x != nil {
-		if x, ok := x.Kind.(*ServerFrame_Part); ok {
-			return x.Part
-		}
-	}
-	return nil
-}
-
-func (x *ServerFrame) GetAccepted() *Accepted {
-	if x != nil {
-		if x, ok := x.Kind.(*ServerFrame_Accepted); ok {
-			return x.Accepted
-		}
-	}
-	return nil
-}
-
-type isServerFrame_Kind interface {
-	isServerFrame_Kind()
-}
-
-type ServerFrame_Response struct {
-	// The response to a request, or the rejection of any frame. A rejection includes the frame's
-	// request_id if it could be decoded.
-	Response *Response `protobuf:"bytes,1,opt,name=response,proto3,oneof"`
-}
-
-type ServerFrame_Batch struct {
-	Batch *BatchResponse `protobuf:"bytes,2,opt,name=batch,proto3,oneof"`
-}
-
-type ServerFrame_Part struct {
-	// One message of a watch (see MethodOptions.lasting). The stream ends with a Response that has
-	// no body.
-	Part *Part `protobuf:"bytes,3,opt,name=part,proto3,oneof"`
-}
-
-type ServerFrame_Accepted struct {
-	// Sent before the Response if the request set Envelope.accepted.
-	Accepted *Accepted `protobuf:"bytes,4,opt,name=accepted,proto3,oneof"`
-}
-
-func (*ServerFrame_Response) isServerFrame_Kind() {}
-
-func (*ServerFrame_Batch) isServerFrame_Kind() {}
-
-func (*ServerFrame_Part) isServerFrame_Kind() {}
-
-func (*ServerFrame_Accepted) isServerFrame_Kind() {}
 
 // Part is one message of a stream.
 type Part struct {
@@ -769,7 +438,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[8]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +450,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[8]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +463,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Part) GetRequestId() string {
@@ -822,7 +491,7 @@ type Accepted struct {
 
 func (x *Accepted) Reset() {
 	*x = Accepted{}
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[9]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +503,7 @@ func (x *Accepted) String() string {
 func (*Accepted) ProtoMessage() {}
 
 func (x *Accepted) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[9]
+	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +516,7 @@ func (x *Accepted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Accepted.ProtoReflect.Descriptor instead.
 func (*Accepted) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Accepted) GetRequestId() string {
@@ -894,37 +563,14 @@ const file_rkcy_edge_v1_envelope_proto_rawDesc = "" +
 	"\aoutcome\"<\n" +
 	"\aPending\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x1a\n" +
-	"\blocation\x18\x02 \x01(\tR\blocation\"\xbc\x02\n" +
-	"\fBatchRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12,\n" +
-	"\x05items\x18\x02 \x03(\v2\x16.rkcy.edge.v1.EnvelopeR\x05items\x123\n" +
-	"\x04mode\x18\x03 \x01(\x0e2\x1f.rkcy.edge.v1.BatchRequest.ModeR\x04mode\x12!\n" +
-	"\fmax_parallel\x18\x04 \x01(\rR\vmaxParallel\x123\n" +
-	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"R\n" +
-	"\x04Mode\x12\x14\n" +
-	"\x10MODE_UNSPECIFIED\x10\x00\x12\f\n" +
-	"\bPARALLEL\x10\x01\x12\v\n" +
-	"\aORDERED\x10\x02\x12\x19\n" +
-	"\x15ORDERED_STOP_ON_ERROR\x10\x03\"`\n" +
-	"\rBatchResponse\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x120\n" +
-	"\aresults\x18\x02 \x03(\v2\x16.rkcy.edge.v1.ResponseR\aresults\"\xad\x01\n" +
+	"\blocation\x18\x02 \x01(\tR\blocation\"[\n" +
 	"\vClientFrame\x122\n" +
-	"\arequest\x18\x01 \x01(\v2\x16.rkcy.edge.v1.EnvelopeH\x00R\arequest\x122\n" +
-	"\x05batch\x18\x02 \x01(\v2\x1a.rkcy.edge.v1.BatchRequestH\x00R\x05batch\x12.\n" +
-	"\x06cancel\x18\x03 \x01(\v2\x14.rkcy.edge.v1.CancelH\x00R\x06cancelB\x06\n" +
-	"\x04kind\"'\n" +
-	"\x06Cancel\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\"\xe0\x01\n" +
-	"\vServerFrame\x124\n" +
-	"\bresponse\x18\x01 \x01(\v2\x16.rkcy.edge.v1.ResponseH\x00R\bresponse\x123\n" +
-	"\x05batch\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.BatchResponseH\x00R\x05batch\x12(\n" +
-	"\x04part\x18\x03 \x01(\v2\x12.rkcy.edge.v1.PartH\x00R\x04part\x124\n" +
-	"\baccepted\x18\x04 \x01(\v2\x16.rkcy.edge.v1.AcceptedH\x00R\bacceptedB\x06\n" +
-	"\x04kind\"9\n" +
+	"\brequests\x18\x01 \x03(\v2\x16.rkcy.edge.v1.EnvelopeR\brequests\x12\x18\n" +
+	"\acancels\x18\x02 \x03(\tR\acancels\"\xa1\x01\n" +
+	"\vServerFrame\x122\n" +
+	"\baccepted\x18\x01 \x03(\v2\x16.rkcy.edge.v1.AcceptedR\baccepted\x12(\n" +
+	"\x05parts\x18\x02 \x03(\v2\x12.rkcy.edge.v1.PartR\x05parts\x124\n" +
+	"\tresponses\x18\x03 \x03(\v2\x16.rkcy.edge.v1.ResponseR\tresponses\"9\n" +
 	"\x04Part\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -946,47 +592,35 @@ func file_rkcy_edge_v1_envelope_proto_rawDescGZIP() []byte {
 	return file_rkcy_edge_v1_envelope_proto_rawDescData
 }
 
-var file_rkcy_edge_v1_envelope_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_rkcy_edge_v1_envelope_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_rkcy_edge_v1_envelope_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_rkcy_edge_v1_envelope_proto_goTypes = []any{
-	(BatchRequest_Mode)(0),      // 0: rkcy.edge.v1.BatchRequest.Mode
-	(*Envelope)(nil),            // 1: rkcy.edge.v1.Envelope
-	(*Response)(nil),            // 2: rkcy.edge.v1.Response
-	(*Pending)(nil),             // 3: rkcy.edge.v1.Pending
-	(*BatchRequest)(nil),        // 4: rkcy.edge.v1.BatchRequest
-	(*BatchResponse)(nil),       // 5: rkcy.edge.v1.BatchResponse
-	(*ClientFrame)(nil),         // 6: rkcy.edge.v1.ClientFrame
-	(*Cancel)(nil),              // 7: rkcy.edge.v1.Cancel
-	(*ServerFrame)(nil),         // 8: rkcy.edge.v1.ServerFrame
-	(*Part)(nil),                // 9: rkcy.edge.v1.Part
-	(*Accepted)(nil),            // 10: rkcy.edge.v1.Accepted
-	nil,                         // 11: rkcy.edge.v1.Envelope.HeadersEntry
-	nil,                         // 12: rkcy.edge.v1.Response.HeadersEntry
-	(*durationpb.Duration)(nil), // 13: google.protobuf.Duration
-	(*status.Status)(nil),       // 14: google.rpc.Status
+	(*Envelope)(nil),            // 0: rkcy.edge.v1.Envelope
+	(*Response)(nil),            // 1: rkcy.edge.v1.Response
+	(*Pending)(nil),             // 2: rkcy.edge.v1.Pending
+	(*ClientFrame)(nil),         // 3: rkcy.edge.v1.ClientFrame
+	(*ServerFrame)(nil),         // 4: rkcy.edge.v1.ServerFrame
+	(*Part)(nil),                // 5: rkcy.edge.v1.Part
+	(*Accepted)(nil),            // 6: rkcy.edge.v1.Accepted
+	nil,                         // 7: rkcy.edge.v1.Envelope.HeadersEntry
+	nil,                         // 8: rkcy.edge.v1.Response.HeadersEntry
+	(*durationpb.Duration)(nil), // 9: google.protobuf.Duration
+	(*status.Status)(nil),       // 10: google.rpc.Status
 }
 var file_rkcy_edge_v1_envelope_proto_depIdxs = []int32{
-	11, // 0: rkcy.edge.v1.Envelope.headers:type_name -> rkcy.edge.v1.Envelope.HeadersEntry
-	13, // 1: rkcy.edge.v1.Envelope.timeout:type_name -> google.protobuf.Duration
-	14, // 2: rkcy.edge.v1.Response.error:type_name -> google.rpc.Status
-	3,  // 3: rkcy.edge.v1.Response.pending:type_name -> rkcy.edge.v1.Pending
-	12, // 4: rkcy.edge.v1.Response.headers:type_name -> rkcy.edge.v1.Response.HeadersEntry
-	1,  // 5: rkcy.edge.v1.BatchRequest.items:type_name -> rkcy.edge.v1.Envelope
-	0,  // 6: rkcy.edge.v1.BatchRequest.mode:type_name -> rkcy.edge.v1.BatchRequest.Mode
-	13, // 7: rkcy.edge.v1.BatchRequest.timeout:type_name -> google.protobuf.Duration
-	2,  // 8: rkcy.edge.v1.BatchResponse.results:type_name -> rkcy.edge.v1.Response
-	1,  // 9: rkcy.edge.v1.ClientFrame.request:type_name -> rkcy.edge.v1.Envelope
-	4,  // 10: rkcy.edge.v1.ClientFrame.batch:type_name -> rkcy.edge.v1.BatchRequest
-	7,  // 11: rkcy.edge.v1.ClientFrame.cancel:type_name -> rkcy.edge.v1.Cancel
-	2,  // 12: rkcy.edge.v1.ServerFrame.response:type_name -> rkcy.edge.v1.Response
-	5,  // 13: rkcy.edge.v1.ServerFrame.batch:type_name -> rkcy.edge.v1.BatchResponse
-	9,  // 14: rkcy.edge.v1.ServerFrame.part:type_name -> rkcy.edge.v1.Part
-	10, // 15: rkcy.edge.v1.ServerFrame.accepted:type_name -> rkcy.edge.v1.Accepted
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	7,  // 0: rkcy.edge.v1.Envelope.headers:type_name -> rkcy.edge.v1.Envelope.HeadersEntry
+	9,  // 1: rkcy.edge.v1.Envelope.timeout:type_name -> google.protobuf.Duration
+	10, // 2: rkcy.edge.v1.Response.error:type_name -> google.rpc.Status
+	2,  // 3: rkcy.edge.v1.Response.pending:type_name -> rkcy.edge.v1.Pending
+	8,  // 4: rkcy.edge.v1.Response.headers:type_name -> rkcy.edge.v1.Response.HeadersEntry
+	0,  // 5: rkcy.edge.v1.ClientFrame.requests:type_name -> rkcy.edge.v1.Envelope
+	6,  // 6: rkcy.edge.v1.ServerFrame.accepted:type_name -> rkcy.edge.v1.Accepted
+	5,  // 7: rkcy.edge.v1.ServerFrame.parts:type_name -> rkcy.edge.v1.Part
+	1,  // 8: rkcy.edge.v1.ServerFrame.responses:type_name -> rkcy.edge.v1.Response
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_envelope_proto_init() }
@@ -999,30 +633,18 @@ func file_rkcy_edge_v1_envelope_proto_init() {
 		(*Response_Body)(nil),
 		(*Response_Pending)(nil),
 	}
-	file_rkcy_edge_v1_envelope_proto_msgTypes[5].OneofWrappers = []any{
-		(*ClientFrame_Request)(nil),
-		(*ClientFrame_Batch)(nil),
-		(*ClientFrame_Cancel)(nil),
-	}
-	file_rkcy_edge_v1_envelope_proto_msgTypes[7].OneofWrappers = []any{
-		(*ServerFrame_Response)(nil),
-		(*ServerFrame_Batch)(nil),
-		(*ServerFrame_Part)(nil),
-		(*ServerFrame_Accepted)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_envelope_proto_rawDesc), len(file_rkcy_edge_v1_envelope_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   12,
+			NumEnums:      0,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_rkcy_edge_v1_envelope_proto_goTypes,
 		DependencyIndexes: file_rkcy_edge_v1_envelope_proto_depIdxs,
-		EnumInfos:         file_rkcy_edge_v1_envelope_proto_enumTypes,
 		MessageInfos:      file_rkcy_edge_v1_envelope_proto_msgTypes,
 	}.Build()
 	File_rkcy_edge_v1_envelope_proto = out.File

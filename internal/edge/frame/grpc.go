@@ -1,0 +1,35 @@
+package frame
+
+import (
+	"bytes"
+
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+)
+
+// MaxBytesKey is the response header with which an edge accepts a gRPC stream. Its value limits the size of the
+// client's frames.
+const MaxBytesKey = "rkcy-max-frame-bytes"
+
+// Raw is a frame in protobuf.
+type Raw []byte
+
+// GRPCCodec lets a gRPC stream send and receive a *Raw. It passes other messages to the codec that it wraps.
+type GRPCCodec struct{ encoding.CodecV2 }
+
+// Marshal implements encoding.CodecV2. It copies a frame, so the sender can reuse its buffer.
+func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
+	if raw, ok := v.(*Raw); ok {
+		return mem.BufferSlice{mem.SliceBuffer(bytes.Clone(*raw))}, nil
+	}
+	return c.CodecV2.Marshal(v)
+}
+
+// Unmarshal implements encoding.CodecV2. The receiver owns the frame.
+func (c GRPCCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	if raw, ok := v.(*Raw); ok {
+		*raw = data.Materialize()
+		return nil
+	}
+	return c.CodecV2.Unmarshal(data, v)
+}

@@ -1,0 +1,194 @@
+package frame
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+)
+
+const (
+	// MaxItems limits the requests and cancellations in a frame.
+	MaxItems = 1024
+	// MaxID is the maximum length of a request ID, in bytes.
+	MaxID = 128
+	// MaxTimeout is the longest timeout that a client may request.
+	MaxTimeout = 24 * time.Hour
+
+	maxHeaders = 16
+)
+
+var (
+	errItems   = fmt.Errorf("a frame must have 1 to %d requests and cancels", MaxItems)
+	errHeaders = fmt.Errorf("an envelope can have at most %d headers", maxHeaders)
+	errTimeout = errors.New("timeout is not valid; it must be greater than 0")
+	errText    = errors.New("a string is not valid UTF-8")
+)
+
+// Field is a header. Its name is in lower case.
+type Field struct{ Name, Value string }
+
+// IsRequestHeader reports whether an envelope can set the named header. It can also set credentials.
+func IsRequestHeader(name string) bool {
+	switch name {
+	case "traceparent", "tracestate", "x-request-id", "if-match", "if-none-match", "prefer":
+		return true
+	}
+	return false
+}
+
+// IsCredential reports whether the named header identifies the caller.
+func IsCredential(name string) bool { return name == "authorization" || name == "x-api-key" }
+
+// Request is an edgev1.Envelope.
+type Request struct {
+	ID       string
+	Method   string
+	Key      string
+	Header   []Field       // read only: requests with equal headers may share it
+	Timeout  time.Duration // 0 if the request has none
+	Body     []byte        // may be part of the frame
+	Accepted bool
+}
+
+// AppendRequest appends a request to a ClientFrame in protobuf. Its timeout must be positive. It ignores Accepted.
+func AppendRequest(b []byte, r *Request) []byte {
+	var scratch [24]byte
+	timeout := appendVarint(scratch[:0], durationSeconds, uint64(r.Timeout/time.Second)) //nolint:gosec // it is positive
+	timeout = appendVarint(timeout, durationNanos, uint64(r.Timeout%time.Second))        //nolint:gosec // it is positive
+	b = appendPrefix(b, frameRequests, sizeOf(len(r.Method))+sizeOf(len(r.ID))+sizeOf(len(r.Key))+sizeOfHeader(r.Header)+
+		sizeOf(len(timeout))+sizeOf(len(r.Body)))
+	b = appendField(b, envelopeMethod, r.Method)
+	b = appendField(b, envelopeID, r.ID)
+	b = appendField(b, envelopeKey, r.Key)
+	b = appendHeader(b, envelopeHeaders, r.Header)
+	b = appendField(b, envelopeTimeout, timeout)
+	return appendField(b, envelopeBody, r.Body)
+}
+
+// AppendCancel appends a cancellation to a ClientFrame in protobuf.
+func AppendCancel(b []byte, id string) []byte { return appendField(b, frameCancels, id) }
+
+// Decoder decodes the frames of one client. It reuses the method name and the headers of the previous request if they
+// repeat. No string that it returns is part of a frame, so keeping one does not keep the frame in memory.
+type Decoder struct {
+	Codec Codec
+
+	method string
+	header []Field
+}
+
+// Split appends the envelopes of a ClientFrame to requests without decoding them, and returns its cancellations.
+func (d *Decoder) Split(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
+	if d.Codec == JSON {
+		requests, cancels, err = splitJSON(data)
+	} else {
+		requests, cancels, err = splitProto(requests, data)
+	}
+	if n := len(requests) + len(cancels); err == nil && (n == 0 || n > MaxItems) {
+		err = errItems
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return requests, cancels, nil
+}
+
+func splitProto(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
+	f := fields{rest: data}
+	for len(requests)+len(cancels) <= MaxItems && f.next() {
+		switch f.tag {
+		case frameRequests:
+			requests = append(requests, f.bytes)
+		case frameCancels:
+			if !utf8.Valid(f.bytes) {
+				return nil, nil, errText
+			}
+			cancels = append(cancels, string(f.bytes))
+		}
+	}
+	return requests, cancels, f.err
+}
+
+// Request decodes an envelope that Split has returned. On an error, the result has the request's ID, if that is known.
+func (d *Decoder) Request(data []byte) (r Request, err error) {
+	if d.Codec == JSON {
+		return requestFromJSON(data)
+	}
+	var scratch [maxHeaders]Field
+	header := scratch[:0]
+	f := fields{rest: data}
+	for err == nil && f.next() {
+		switch f.tag {
+		case envelopeMethod:
+			r.Method, err = text(f.bytes, d.method)
+		case envelopeID:
+			r.ID, err = text(f.bytes, "")
+		case envelopeKey:
+			r.Key, err = text(f.bytes, "")
+		case envelopeHeaders:
+			header, err = d.addHeader(header, f.bytes)
+		case envelopeTimeout:
+			r.Timeout, err = timeoutOf(f.bytes)
+		case envelopeBody:
+			r.Body = f.bytes
+		case envelopeAccepted:
+			r.Accepted = f.varint != 0
+		}
+	}
+	if !slices.Equal(header, d.header) {
+		d.header = make([]Field, len(header))
+		copy(d.header, header)
+	}
+	d.method, r.Header = r.Method, d.header
+	if err != nil {
+		return r, err
+	}
+	return r, f.err
+}
+
+func (d *Decoder) addHeader(header []Field, data []byte) ([]Field, error) {
+	if len(header) == maxHeaders {
+		return header, errHeaders
+	}
+	var last Field
+	if len(header) < len(d.header) {
+		last = d.header[len(header)]
+	}
+	rawName, rawValue, err := entry(data)
+	name, badName := text(rawName, last.Name)
+	value, badValue := text(rawValue, last.Value)
+	return append(header, Field{strings.ToLower(name), value}), errors.Join(err, badName, badValue)
+}
+
+// text converts data to a string, without an allocation if it equals the likely one.
+func text(data []byte, likely string) (string, error) {
+	switch {
+	case string(data) == likely:
+		return likely, nil
+	case !utf8.Valid(data):
+		return "", errText
+	}
+	return string(data), nil
+}
+
+func timeoutOf(data []byte) (time.Duration, error) {
+	var d durationpb.Duration
+	f := fields{rest: data}
+	for f.next() {
+		switch f.tag {
+		case durationSeconds:
+			d.Seconds = int64(f.varint) //nolint:gosec // this is how protobuf encodes signed numbers
+		case durationNanos:
+			d.Nanos = int32(f.varint) //nolint:gosec // this is how protobuf encodes signed numbers
+		}
+	}
+	if timeout := d.AsDuration(); f.err == nil && timeout > 0 {
+		return timeout, nil
+	}
+	return 0, errTimeout
+}

@@ -1,0 +1,89 @@
+package gateway
+
+import (
+	"errors"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// This file connects package mux, which serves the connections that calls share, to dispatchFrame.
+
+// muxConfig returns the configuration of a shared connection. takeWatch, if not nil, is offered each call first, and
+// reports whether it has taken it.
+func (s *sockets) muxConfig(conn *ConnCtx, takeWatch func(*mux.Call) bool) mux.Config {
+	d := DispatchCtx{Conn: conn}
+	dispatch := func(calls []*mux.Call) {
+		for _, call := range calls {
+			if takeWatch != nil && takeWatch(call) {
+				continue
+			}
+			r := &RequestCtx{Tag: call, Method: call.Method, Body: call.Body, Key: call.Key, Header: call.Header, Timeout: call.Timeout}
+			if call.Accepted {
+				r.Submitted = func(id txn.ID) { call.Accept(id.String()) }
+			}
+			call.Work, d.Requests = r, append(d.Requests, r)
+		}
+		s.dispatchFrame(&d)
+		clear(d.Requests)
+		d.Requests = d.Requests[:0]
+	}
+	ws := s.cfg.WebSocket
+	return mux.Config{
+		Codec: conn.codec, Dispatch: dispatch, Draining: s.draining, Stopping: s.stopping,
+		Status: func(code codes.Code, message string) *status.Status { return newStatus(code, "", nil, "%s", message) },
+		// Permits limit the calls that run. This limit is for those that wait for the authenticator.
+		MaxCalls: int(s.cfg.maxStreams()) + frame.MaxItems, Full: s.limit.pool.full,
+		OutboxBytes: ws.OutboxBytes, WriteTimeout: ws.WriteTimeout, IdleTimeout: ws.IdleTimeout,
+	}
+}
+
+// respond passes the results of a finished call to its shared connection.
+func respond(r *RequestCtx) {
+	header := r.ResponseHeader
+	if r.conn.web { // as over HTTP, a method's own headers stay on the server
+		header = slices.DeleteFunc(slices.Clone(header), func(f Field) bool { return returnedHeaders[f.Name] == "" })
+	}
+	call, _ := r.Tag.(*mux.Call)
+	call.Respond(&frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header})
+}
+
+// callService serves the gRPC streams that calls share.
+type callService struct {
+	edgev1.UnimplementedCallServiceServer
+	*sockets
+	streams *pool
+}
+
+// Stream implements edgev1.CallServiceServer.
+func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
+	ctx := stream.Context()
+	conn := s.grpcConn(ctx, "grpc stream", respond)
+	opener, err := s.identity.identifyCall(ctx, &RequestCtx{conn: conn})
+	if err != nil {
+		return s.errorMapper.clientStatus(ctx, edgev1.CallService_Stream_FullMethodName, err).Err()
+	}
+	// The calls may be those of different users, so none may run with the opener's credentials, or in its trace.
+	for _, name := range []string{authorizationKey, apiKeyKey, "traceparent", "tracestate"} {
+		delete(conn.header, name)
+	}
+	own, st := s.enter(s.streams, opener.account, s.limit.callers.hold)
+	if st != nil {
+		return st.Err()
+	}
+	switch err := mux.ServeStream(s.muxConfig(conn, nil), stream, s.cfg.MaxRequestBytes, func() { s.leave(s.streams, own) }); {
+	case errors.Is(err, mux.ErrDrained), errors.Is(err, mux.ErrIdle):
+		return nil
+	case errors.Is(err, mux.ErrSlowReader):
+		return newStatus(codes.ResourceExhausted, errreason.SlowReader, nil, "%s", err).Err()
+	default:
+		return newStatus(codes.Unavailable, "", nil, "the stream has failed: %s", err).Err()
+	}
+}

@@ -1,0 +1,175 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/coder/websocket"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
+)
+
+// socket is one WebSocket. It is the mux.Transport of its calls, and adds watches and pings.
+type socket struct {
+	server  *sockets
+	ws      *websocket.Conn
+	conn    *ConnCtx
+	origin  origin
+	watches sync.WaitGroup
+}
+
+// serve runs the connection until it has closed and its watches have ended. Canceling ctx aborts it.
+func (s *socket) serve(ctx context.Context, cancel context.CancelFunc) {
+	s.ws.SetReadLimit(int64(s.server.cfg.MaxRequestBytes))
+	calls := mux.New(s.server.muxConfig(s.conn, s.takeWatch), s)
+	valid, stop := s.server.identity.whileValid(ctx)
+	defer stop()
+	defer context.AfterFunc(valid, func() {
+		if err := credentialsError(valid); err != nil {
+			calls.Close(err)
+		}
+	})()
+	defer s.keepAlive(ctx, calls).Stop()
+	defer s.watches.Wait()
+	defer cancel()
+	calls.Serve(ctx)
+}
+
+func (s *socket) kind() websocket.MessageType {
+	if s.conn.codec == frame.JSON {
+		return websocket.MessageText
+	}
+	return websocket.MessageBinary
+}
+
+// Read implements mux.Transport.
+func (s *socket) Read() ([]byte, error) {
+	kind, data, err := s.ws.Read(context.Background())
+	if err == nil && kind != s.kind() {
+		return nil, fmt.Errorf("%w: a %v message is not valid with the subprotocol %s", mux.ErrBadFrame, kind, s.conn.codec)
+	}
+	return data, err
+}
+
+// Write implements mux.Transport.
+func (s *socket) Write(data []byte) error { return s.ws.Write(context.Background(), s.kind(), data) }
+
+// Abort implements mux.Transport.
+func (s *socket) Abort() { _ = s.ws.CloseNow() }
+
+// Close implements mux.Transport.
+func (s *socket) Close(reason error) {
+	code, text := websocket.StatusGoingAway, reason.Error()
+	switch {
+	case errors.Is(reason, mux.ErrDrained), errors.Is(reason, mux.ErrIdle), errors.Is(reason, context.Canceled):
+	case errors.Is(reason, mux.ErrSlowReader):
+		code = websocket.StatusTryAgainLater
+	case errors.Is(reason, errCredentialsExpired), errors.Is(reason, errCredentialsChanged):
+		code = statusUnauthorized
+	default:
+		code, text = websocket.StatusInternalError, "a frame cannot be encoded"
+		s.server.cfg.Logger.Error(text, "error", reason)
+	}
+	_ = s.ws.Close(code, text) // the library applies a timeout
+}
+
+// keepAlive pings the client until ctx ends, and aborts the connection if the client is unresponsive.
+func (s *socket) keepAlive(ctx context.Context, calls *mux.Conn) *time.Timer {
+	cfg := s.server.cfg.WebSocket
+	var last uint64
+	var timer *time.Timer
+	timer = time.AfterFunc(math.MaxInt64, func() {
+		// A client that has sent frames since the last tick is alive, and its pong would queue behind its requests.
+		// A paused reader would not see the pong at all.
+		frames, paused := calls.Progress()
+		if frames == last && !paused {
+			within, cancel := context.WithTimeout(ctx, cfg.WriteTimeout)
+			err := s.ws.Ping(within)
+			cancel()
+			if frames, paused = calls.Progress(); err != nil && frames == last && !paused {
+				s.Abort()
+			}
+		}
+		if last = frames; ctx.Err() == nil {
+			timer.Reset(cfg.PingInterval)
+		}
+	})
+	timer.Reset(cfg.PingInterval) // the function uses the variable, so the timer must not start earlier
+	return timer
+}
+
+// takeWatch starts a call if it is a watch, which is a server-streaming call that needs no deadline. A watch holds no
+// request permit, because the number of watches has a separate limit.
+func (s *socket) takeWatch(call *mux.Call) bool {
+	m := s.server.methods[call.Method]
+	if m == nil {
+		m = s.server.methods["/"+strings.TrimPrefix(call.Method, "/")]
+	}
+	if m == nil || !m.lasting || m.internal {
+		return false
+	}
+	md, st := s.watchMetadata(call)
+	if st != nil {
+		call.Respond(&frame.Response{Status: st})
+		return true
+	}
+	ctx, cancel := context.WithCancel(s.conn.ctx)
+	call.Work = mux.CancelFunc(cancel)
+	s.watches.Go(func() {
+		defer cancel()
+		ctx := ctx
+		if call.Timeout > 0 {
+			var stop context.CancelFunc
+			ctx, stop = context.WithTimeout(ctx, call.Timeout)
+			defer stop()
+		}
+		decode := func(v any) error { return decodeBody(s.conn.codec, m, call.Body, v) }
+		response := &frame.Response{}
+		if err := m.inProcess(m.impl, &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Watch()}); err != nil {
+			response.Status = complete(status.Convert(err))
+		}
+		call.Respond(response)
+	})
+	return true
+}
+
+// watchMetadata validates the request of a watch, and returns its headers together with those of the connection.
+func (s *socket) watchMetadata(call *mux.Call) (metadata.MD, *status.Status) {
+	r := &RequestCtx{conn: s.conn, Key: call.Key, Header: call.Header}
+	if _, n := r.credential(); n > 0 {
+		return nil, newStatus(codes.InvalidArgument, "", nil, "a watch has the credentials of its WebSocket; remove them from its headers")
+	}
+	if call.Timeout > maxTimeout {
+		return nil, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", call.Timeout, maxTimeout)
+	}
+	if st := checkHeader(r); st != nil {
+		return nil, st
+	}
+	return maps.Clone(r.metadata()), nil
+}
+
+// partStream sends the messages of a watch as parts. Only the watch's handler uses it.
+type partStream struct {
+	*localStream
+	codec frame.Codec
+	watch *mux.Watch
+}
+
+// SendMsg implements grpc.ServerStream. It blocks until the previous part has left the outbox.
+func (s *partStream) SendMsg(m any) error {
+	body, err := encodeAny(s.codec, m)
+	if err != nil {
+		return err
+	}
+	return s.watch.Send(s.Context(), body)
+}

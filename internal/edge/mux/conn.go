@@ -1,0 +1,272 @@
+package mux
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+)
+
+// Reasons for which a Conn closes its transport.
+var (
+	ErrDrained    = errors.New("the edge is stopping")
+	ErrIdle       = errors.New("idle")
+	ErrSlowReader = errors.New("responses are not read fast enough; retry with the same idempotency keys and resume watches from the last position")
+)
+
+var (
+	// ErrBadFrame marks an error of Transport.Read after which the connection is still usable.
+	ErrBadFrame = errors.New("invalid frame")
+	// errLastFrame is the error of Transport.Read if the client has nothing more to send, but still reads.
+	errLastFrame = errors.New("the client has sent its last frame")
+)
+
+// Transport carries frames. One goroutine reads, and another writes and closes.
+type Transport interface {
+	// Read returns the next frame, which then belongs to the caller.
+	Read() ([]byte, error)
+	// Write sends a frame, and does not keep it.
+	Write(data []byte) error
+	// Close tells the client why the connection ends.
+	Close(reason error)
+	// Abort makes Read and Write fail. Any goroutine may call it, more than once.
+	Abort()
+}
+
+// Config configures a Conn. All fields but Draining are required.
+type Config struct {
+	Codec frame.Codec
+	// Dispatch starts the calls of a frame, and sets Work in each that it has not answered. It must not block or keep
+	// the slice.
+	Dispatch func([]*Call)
+	// Status returns the error with which to reject a request or a frame.
+	Status func(codes.Code, string) *status.Status
+	// Draining is closed when the connection must reject new calls with Stopping, and close after the running ones.
+	Draining <-chan struct{}
+	Stopping *status.Status
+	// MaxCalls limits the pending calls. Further ones are rejected with Full.
+	MaxCalls int
+	Full     *status.Status
+	// OutboxBytes limits the unsent frames.
+	OutboxBytes  int
+	WriteTimeout time.Duration
+	IdleTimeout  time.Duration
+}
+
+// Conn serves one connection with two goroutines, however many calls are running.
+//
+//	reader ─► Dispatch ┄┄► Call.Respond ─► outbox ─► writer
+type Conn struct {
+	cfg       Config
+	transport Transport
+	wake      chan struct{} // wakes the writer
+	paused    atomic.Bool   // the reader is waiting for the outbox to shrink
+	frames    atomic.Uint64 // number of frames read
+
+	// The reader owns these fields. It reuses the slices for each frame.
+	decoder   frame.Decoder
+	envelopes [][]byte
+	calls     []*Call
+
+	mu       sync.Mutex
+	pending  map[string]*Call
+	outbox   outbox
+	space    chan struct{} // closed when the outbox shrinks; nil if there are no waiters
+	draining bool
+	end      error // set once; nothing is sent after that
+}
+
+// Call is a request that has not been answered yet.
+type Call struct {
+	frame.Request
+	// Work is canceled when the client cancels the call or leaves. The call must still be answered.
+	Work interface{ Cancel() }
+
+	conn *Conn
+}
+
+// New returns a connection, which Serve starts.
+func New(cfg Config, t Transport) *Conn {
+	return &Conn{
+		cfg: cfg, transport: t, wake: make(chan struct{}, 1), decoder: frame.Decoder{Codec: cfg.Codec}, pending: map[string]*Call{},
+	}
+}
+
+// Serve runs the connection until it has closed or ctx ends. It then cancels the running calls, but does not wait for
+// them.
+func (c *Conn) Serve(ctx context.Context) {
+	defer context.AfterFunc(ctx, c.abort)()
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		c.write()
+	}()
+	defer func() { // also after a panic in Dispatch
+		c.abort()
+		c.cancelAll()
+		<-written
+	}()
+	if err := c.read(ctx); errors.Is(err, errLastFrame) {
+		c.drain()
+		<-written
+	}
+}
+
+// Close makes the writer close the connection, without sending what is queued.
+func (c *Conn) Close(reason error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.close(reason)
+}
+
+// close is Close with c.mu held.
+func (c *Conn) close(reason error) {
+	if c.end == nil {
+		c.end, c.outbox = reason, outbox{}
+		c.freed()
+		c.wakeWriter()
+	}
+}
+
+func (c *Conn) abort() {
+	c.transport.Abort()
+	c.Close(context.Canceled)
+}
+
+func (c *Conn) drain() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.draining = true
+	c.wakeWriter()
+}
+
+// Progress returns the number of frames read, and whether reading has paused until the client reads its responses.
+func (c *Conn) Progress() (frames uint64, paused bool) { return c.frames.Load(), c.paused.Load() }
+
+// read handles frames until the transport fails.
+func (c *Conn) read(ctx context.Context) error {
+	for {
+		if err := c.awaitRoom(ctx); err != nil {
+			return err
+		}
+		data, err := c.transport.Read()
+		if err != nil && !errors.Is(err, ErrBadFrame) {
+			return err
+		}
+		c.frames.Add(1)
+		if err == nil {
+			err = c.take(data)
+		}
+		if err != nil {
+			c.reject("", c.cfg.Status(codes.InvalidArgument, err.Error()))
+		}
+	}
+}
+
+// take starts the requests of a frame, and applies its cancellations. If it returns an error, it has done neither.
+func (c *Conn) take(data []byte) error {
+	envelopes, cancels, err := c.decoder.Split(c.envelopes[:0], data)
+	if err != nil {
+		return err
+	}
+	calls := c.calls[:0]
+	for _, e := range envelopes {
+		call := &Call{conn: c}
+		call.Request, err = c.decoder.Request(e)
+		if st := c.register(call, err); st != nil {
+			c.reject(call.ID, st)
+			continue
+		}
+		calls = append(calls, call)
+	}
+	if len(calls) > 0 {
+		c.cfg.Dispatch(calls)
+	}
+	clear(envelopes)
+	clear(calls)
+	c.envelopes, c.calls = envelopes, calls
+	for _, id := range cancels {
+		c.cancel(id)
+	}
+	return nil
+}
+
+// register makes a call pending, or returns the status with which to reject it. malformed is the decoder's error.
+func (c *Conn) register(call *Call, malformed error) *status.Status {
+	switch {
+	case malformed != nil:
+		return c.cfg.Status(codes.InvalidArgument, malformed.Error())
+	case call.ID == "":
+		return c.cfg.Status(codes.InvalidArgument, "request_id is missing; it is required to match responses to requests")
+	case len(call.ID) > frame.MaxID:
+		return c.cfg.Status(codes.InvalidArgument, fmt.Sprintf("request_id is longer than %d bytes", frame.MaxID))
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.end != nil || c.draining:
+		return c.cfg.Stopping
+	case len(c.pending) >= c.cfg.MaxCalls:
+		return c.cfg.Full
+	case c.pending[call.ID] != nil:
+		return c.cfg.Status(codes.AlreadyExists, fmt.Sprintf("request_id %q is already used by a pending request", call.ID))
+	}
+	c.pending[call.ID] = call
+	return nil
+}
+
+// reject answers a request that is not pending, or a whole frame.
+func (c *Conn) reject(id string, st *status.Status) {
+	if len(id) > frame.MaxID {
+		id = "" // too long to be a request ID; don't echo it
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.respond(id, &frame.Response{Status: st})
+}
+
+// cancel cancels a pending call. If it succeeds, the cancellation gets no response of its own.
+func (c *Conn) cancel(id string) {
+	c.mu.Lock()
+	call := c.pending[id]
+	c.mu.Unlock()
+	if call == nil {
+		c.reject(id, c.cfg.Status(codes.NotFound, "no pending request has this request_id"))
+		return
+	}
+	call.Work.Cancel() // it may respond at once, so c.mu must not be held
+}
+
+func (c *Conn) cancelAll() {
+	c.mu.Lock()
+	pending := c.pending
+	c.pending = nil
+	c.mu.Unlock()
+	for _, call := range pending {
+		if call.Work != nil { // it is nil only if Dispatch has panicked
+			call.Work.Cancel()
+		}
+	}
+}
+
+// Respond ends the call. It copies r and never waits for the client. Any goroutine may call it, once.
+func (call *Call) Respond(r *frame.Response) {
+	c := call.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.pending, call.ID)
+	c.respond(call.ID, r)
+}
+
+// CancelFunc adapts a function to Call.Work.
+type CancelFunc func()
+
+// Cancel calls f.
+func (f CancelFunc) Cancel() { f() }

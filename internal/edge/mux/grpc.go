@@ -1,0 +1,57 @@
+package mux
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strconv"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+)
+
+// ServeStream serves a call of CallService.Stream on a server whose codec is a frame.GRPCCodec, and returns the reason
+// why it has ended. The handler must then return, because nothing else interrupts gRPC's reads and writes. The
+// connection's goroutines end after that, and call done.
+func ServeStream(cfg Config, stream grpc.ServerStream, maxFrameBytes int, done func()) error {
+	if err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, strconv.Itoa(maxFrameBytes))); err != nil {
+		done()
+		return err
+	}
+	ended, end := context.WithCancelCause(stream.Context())
+	go func() {
+		defer done()
+		New(cfg, &grpcTransport{stream: stream, end: end}).Serve(stream.Context())
+	}()
+	<-ended.Done()
+	return context.Cause(ended)
+}
+
+type grpcTransport struct {
+	stream  grpc.ServerStream
+	end     context.CancelCauseFunc
+	in, out frame.Raw
+}
+
+func (t *grpcTransport) Read() ([]byte, error) {
+	err := t.stream.RecvMsg(&t.in)
+	if errors.Is(err, io.EOF) {
+		return nil, errLastFrame
+	}
+	data := t.in
+	t.in = nil
+	return data, err
+}
+
+func (t *grpcTransport) Write(data []byte) error {
+	t.out = data
+	err := t.stream.SendMsg(&t.out)
+	t.out = nil
+	return err
+}
+
+func (t *grpcTransport) Close(reason error) { t.end(reason) }
+
+func (t *grpcTransport) Abort() { t.end(nil) }

@@ -1,0 +1,230 @@
+package client
+
+import (
+	"context"
+	"runtime"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+)
+
+const (
+	// largeBytes is the size above which a message would delay the other calls on a stream.
+	largeBytes = 16 << 10
+	// frameBytes limits the size of a frame, unless the edge's limit is lower.
+	frameBytes = 32 << 10
+	// queuedFrames limits the frames that wait for an edge that is not reading.
+	queuedFrames = 128
+	// idBase is the base in which the numbers of calls are written as request IDs.
+	idBase = 36
+)
+
+// shared is a stream that carries the unary calls to one edge. See docs/design/call-stream.md.
+//
+// It is opening, open, retired or broken, and takes calls only while it is open.
+type shared struct {
+	// retire ends the open state. The stream closes after its last call.
+	retire context.CancelFunc
+	end    context.CancelFunc // closes the stream; set by start
+	wake   chan struct{}      // wakes the writer
+
+	mu       sync.Mutex
+	open     bool
+	maxFrame int
+	lastID   uint64
+	waiting  map[uint64]*waiter
+	large    map[string]bool // the methods that have returned a large response
+	frames   [][]byte        // the unsent frames
+	items    int             // number of requests and cancellations in the last frame
+	spare    []byte          // the buffer of a frame that has been sent
+}
+
+// waiter is what a call needs to wait on a stream. Calls reuse waiters.
+type waiter struct {
+	done     chan struct{} // receives one value, from whoever removes the waiter from shared.waiting
+	response frame.Encoded // nil if the stream has broken
+	broken   error
+	timer    *time.Timer
+	body     []byte // the encoded request
+	item     []byte // the encoded envelope
+}
+
+func newWaiter() *waiter {
+	w := &waiter{done: make(chan struct{}, 1), timer: time.NewTimer(time.Hour)}
+	w.timer.Stop()
+	return w
+}
+
+// send queues a request, and returns its number. It returns 0 if the stream cannot take it.
+func (s *shared) send(r *frame.Request, w *waiter) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.open || s.large[r.Method] || len(s.frames) >= queuedFrames {
+		return 0
+	}
+	s.lastID++
+	var digits [16]byte
+	numbered := *r
+	numbered.ID = string(strconv.AppendUint(digits[:0], s.lastID, idBase))
+	if w.item = frame.AppendRequest(w.item[:0], &numbered); len(w.item) > s.maxFrame {
+		return 0
+	}
+	s.waiting[s.lastID] = w
+	s.queue(w.item)
+	return s.lastID
+}
+
+// queue appends an item to the last unsent frame, or to a new one. s.mu must be held.
+func (s *shared) queue(item []byte) {
+	if n := len(s.frames); n == 0 || s.items == frame.MaxItems || len(s.frames[n-1])+len(item) > s.maxFrame {
+		s.frames, s.spare, s.items = append(s.frames, s.spare), nil, 0
+		select {
+		case s.wake <- struct{}{}:
+		default:
+		}
+	}
+	last := &s.frames[len(s.frames)-1]
+	*last = append(*last, item...)
+	s.items++
+}
+
+// wait returns the response to a call, or the status of gRPC for a call that has none. ctx may lack the deadline.
+func (s *shared) wait(ctx context.Context, deadline time.Time, id uint64, w *waiter) (frame.Encoded, error) {
+	var expired <-chan time.Time
+	if _, has := ctx.Deadline(); !has {
+		w.timer.Reset(time.Until(deadline))
+		defer w.timer.Stop()
+		expired = w.timer.C
+	}
+	var cause error
+	select {
+	case <-w.done:
+	case <-ctx.Done():
+		cause = ctx.Err()
+	case <-expired:
+		cause = context.DeadlineExceeded
+	}
+	if cause != nil {
+		if s.abandon(id) {
+			return nil, status.FromContextError(cause).Err()
+		}
+		<-w.done // the reader is about to deliver the result
+	}
+	response, err := w.response, w.broken
+	w.response, w.broken = nil, nil
+	return response, err
+}
+
+// abandon cancels a call at the edge. It returns false if the call has already ended.
+func (s *shared) abandon(id uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.waiting[id] == nil {
+		return false
+	}
+	delete(s.waiting, id)
+	s.queue(frame.AppendCancel(nil, strconv.FormatUint(id, idBase)))
+	s.endIfUnused()
+	return true
+}
+
+// avoid makes further calls of a method bypass the stream.
+func (s *shared) avoid(method string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.large[method] = true
+}
+
+// start opens the stream for calls.
+func (s *shared) start(maxFrame int, end context.CancelFunc) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.open, s.maxFrame, s.end = true, min(maxFrame, frameBytes), end
+	s.waiting, s.large = map[uint64]*waiter{}, map[string]bool{}
+}
+
+// stop makes the stream refuse new calls. If broken is not nil, the waiting calls fail with it.
+func (s *shared) stop(broken error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.open = false
+	s.endIfUnused()
+	if broken == nil {
+		return
+	}
+	for id, w := range s.waiting {
+		delete(s.waiting, id)
+		w.broken = broken
+		w.done <- struct{}{}
+	}
+}
+
+// endIfUnused closes a retired stream that has no calls left. s.mu must be held.
+func (s *shared) endIfUnused() {
+	if !s.open && len(s.waiting) == 0 {
+		s.end()
+	}
+}
+
+// write sends frames until ctx ends or the stream breaks.
+func (s *shared) write(ctx context.Context, stream grpc.ClientStream) {
+	var frames [][]byte
+	var raw frame.Raw
+	for {
+		select {
+		case <-s.wake:
+		case <-ctx.Done():
+			return
+		}
+		// The scheduler runs a goroutine that was just woken before all others, so each frame would have one call.
+		// Let the callers that are already runnable add theirs.
+		runtime.Gosched()
+		s.mu.Lock()
+		frames, s.frames = s.frames, frames[:0]
+		if s.spare == nil {
+			s.spare, raw = raw[:0], nil
+		}
+		s.mu.Unlock()
+		for i := range frames {
+			raw, frames[i] = frames[i], nil
+			if stream.SendMsg(&raw) != nil {
+				return // the reader gets the cause
+			}
+		}
+	}
+}
+
+// read delivers responses until the stream ends, and then fails the calls that are left.
+func (s *shared) read(stream grpc.ClientStream) {
+	var raw frame.Raw
+	var answered []*waiter
+	var err error
+	for err == nil {
+		if err = stream.RecvMsg(&raw); err != nil {
+			break
+		}
+		s.mu.Lock()
+		err = frame.Responses(raw, func(text []byte, r frame.Encoded) {
+			id, _ := strconv.ParseUint(string(text), idBase, 64) // no call has the number 0
+			if w := s.waiting[id]; w != nil {
+				delete(s.waiting, id)
+				w.response = r
+				answered = append(answered, w)
+			}
+		})
+		s.endIfUnused()
+		s.mu.Unlock()
+		for _, w := range answered {
+			w.done <- struct{}{}
+		}
+		answered = answered[:0]
+	}
+	// The status of the stream says nothing about its calls, so its code and details must not reach them.
+	s.stop(status.Errorf(codes.Unavailable, "the stream has ended: %s", status.Convert(err).Message()))
+}
