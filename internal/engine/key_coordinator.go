@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
@@ -206,7 +204,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted, "%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
 	default:
 		k.env.stats.Repeats++
-		rec = proto.CloneOf(rec)
+		rec = codec.Clone(rec)
 		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
 		p.keys.running.Replace(rec)
 	}
@@ -266,7 +264,7 @@ func (k *keyCoordinator) mayHaveExpired(t *rkcyv1.Transaction) bool {
 
 // retryResponse returns the outcome of rec's transaction, addressed to a retry.
 func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retryID []byte) *rkcyv1.Response {
-	r := proto.CloneOf(outcome)
+	r := codec.Clone(outcome)
 	r.OriginalTxnId, r.TxnId, r.Signature = rec.GetTxnId(), retryID, rec.GetSignature()
 	return r
 }
@@ -326,7 +324,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	p.touched = true
 	for i, w := range rec.GetWaiters() {
 		if k.out.mustPause() {
-			rest := proto.CloneOf(rec)
+			rest := codec.Clone(rec)
 			rest.Waiters = rest.GetWaiters()[i:]
 			running.Replace(rest)
 			return false, false

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -132,7 +130,7 @@ func (r *Restorer) AddState(rec record.Record) error {
 	}
 	record := &rkcyv1.StateRecord{}
 	if len(rec.Value) > 0 {
-		err := proto.Unmarshal(rec.Value, record)
+		err := codec.UnmarshalUntrusted(rec.Value, record)
 		if err == nil {
 			err = checkState(record)
 		}

@@ -3,6 +3,7 @@ package model
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -64,7 +65,7 @@ func (s *Concern) constrain(key string, before []string, after proto.Message) (o
 				return nil, txn.Errorf(errcode.InvalidArgument, "%s is unique, so its value must be a valid key: %w", u.Field, err).
 					With(errdetail.Field, u.Field)
 			}
-			payload, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: now, Owner: key})
+			payload, err := codec.Marshal(&rkcyv1.UniqueEntry{Value: now, Owner: key})
 			if err != nil {
 				return nil, txn.Errorf(errcode.Internal, "%w", err)
 			}

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -25,7 +26,7 @@ func (s *Concern) events(c *Command, published []proto.Message) (events []*rkcyv
 			return nil, txn.Errorf(errcode.Internal,
 				"%s cannot be published: topic %s is not part of the platform; import the event's file from the .proto file of a Concern", name, topic)
 		}
-		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+		value, err := codec.Marshal(m)
 		if err != nil {
 			return nil, txn.Errorf(errcode.Internal, "%s cannot be serialized: %w", name, err)
 		}

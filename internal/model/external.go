@@ -3,6 +3,7 @@ package model
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -76,7 +77,7 @@ func (e *ExternalCall) Run(ctx concern.Call) (value []byte, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	return proto.Marshal(c.concern.maskResult(c, result, &e.permit))
+	return codec.Marshal(c.concern.maskResult(c, result, &e.permit))
 }
 
 // Conceal returns an error of Run as the transaction of v, whose unit is still the call, may see it.

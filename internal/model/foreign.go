@@ -3,8 +3,7 @@ package model
 import (
 	"hash/fnv"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -37,7 +36,7 @@ func (s *Concern) Merge(to, from *rkcyv1.Instance) *rkcyv1.Instance {
 	if err != nil || other != nil || s.Definition.Keep(after, before) == nil {
 		return to
 	}
-	value, marshalErr := proto.MarshalOptions{Deterministic: true}.Marshal(after)
+	value, marshalErr := codec.Marshal(after)
 	if marshalErr != nil {
 		return to
 	}

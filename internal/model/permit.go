@@ -3,6 +3,7 @@ package model
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
@@ -71,7 +72,7 @@ func (s *Concern) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
 	if err := s.rule.PrepareCreate(caller, in); err != nil {
 		return nil, err
 	}
-	return proto.Marshal(in)
+	return codec.Marshal(in)
 }
 
 // prepareUpdate returns the payload of an end user's update, which names only fields that the caller may set.
@@ -83,7 +84,7 @@ func (s *Concern) prepareUpdate(instance proto.Message, raw []byte) (_ []byte, e
 	if change.Paths, err = s.rule.PrepareUpdate(instance, change.GetPaths()); err != nil {
 		return nil, err
 	}
-	return proto.Marshal(change)
+	return codec.Marshal(change)
 }
 
 // runRestricted is like call for a step with a restricted permit.
@@ -180,7 +181,7 @@ func (s *Concern) ReadBy(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Inst
 	case access.None:
 		return nil, 0
 	case access.Shared:
-		value, _ = proto.MarshalOptions{Deterministic: true}.Marshal(s.rule.Mask(instance)) // cannot fail: it has just been decoded
+		value, _ = codec.Marshal(s.rule.Mask(instance)) // cannot fail: it has just been decoded
 		return value, stored.GetVersion()
 	default:
 		return stored.GetValue(), stored.GetVersion()

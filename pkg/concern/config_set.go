@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 )
 
 // ConfigSet is an immutable snapshot of the instances of all config Concerns.
@@ -36,7 +38,7 @@ func ConfigOf[M proto.Message](c Context, concern, key string) (m M, ok bool) {
 	if !ok {
 		return m, false
 	}
-	if m, ok = proto.Clone(found).(M); !ok {
+	if m, ok = codec.Clone(found).(M); !ok {
 		panic(fmt.Sprintf("config Concern %s has instances of type %T, not %T", concern, found, m))
 	}
 	return m, true

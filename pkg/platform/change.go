@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -72,7 +73,7 @@ func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) 
 			return none, nil
 		}
 		m := message.New().Interface()
-		err := proto.Unmarshal(raw, m)
+		err := codec.Unmarshal(raw, m)
 		return m.(M), err //nolint:forcetypeassert // created from the type of M
 	}
 	return ChangeHandler{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -196,11 +197,11 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if slices.Contains(paths, AllFields) {
 		paths = nil
 	}
-	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(txnlimit.Canonical(txnlimit.WithoutUnknown(in)))
+	value, err := codec.Marshal(txnlimit.WithoutUnknown(in))
 	if err != nil {
 		return unserializable{err}
 	}
-	return &rkcyv1.UpdatePayload{Value: value, Paths: paths}
+	return &rkcyv1.UpdatePayload{Value: codec.Canonical(in.ProtoReflect().Type(), value), Paths: paths}
 }
 
 // unserializable stands in for an invalid payload. It carries the error to the point where the step is

@@ -42,33 +42,37 @@ func Marshal(m proto.Message) ([]byte, error) {
 
 // Append appends the deterministic encoding of m, which may be nil, to b. It fails if a string is not valid UTF-8.
 func Append(b []byte, m proto.Message) ([]byte, error) {
-	if _, ok := m.(generated); !ok {
-		return appendSlowly(b, m)
+	if out, _, ok := appendQuickly(b, m); ok {
+		return out, nil
 	}
-	b, _, err := AppendReport(b, m)
-	return b, err
+	return appendSlowly(b, m)
 }
 
 // AppendReport is like Append, and also reports what the encoding contains.
 func AppendReport(b []byte, m proto.Message) ([]byte, Report, error) {
-	if m == nil {
-		return b, Report{}, nil
+	if out, r, ok := appendQuickly(b, m); ok {
+		return out, r, nil
 	}
-	start, md := len(b), m.ProtoReflect().Descriptor()
-	if g, ok := m.(generated); ok {
-		size := g.SizeVT()
-		b = slices.Grow(b, size)
-		if n, err := g.MarshalToSizedBufferVT(b[start : start+size]); err == nil && n == size {
-			if r := Scan(md, b[start:start+size]); r.flags&(irregular|unordered) == 0 {
-				return b[:start+size], r, nil
-			}
-		}
+	out, err := appendSlowly(b, m)
+	if err != nil || m == nil {
+		return out, Report{}, err
 	}
-	b, err := appendSlowly(b, m)
-	if err != nil {
-		return nil, Report{}, err
+	return out, Scan(m.ProtoReflect().Descriptor(), out[len(b):]), nil
+}
+
+// appendQuickly uses the generated methods. It returns false if m has none, or if the runtime might write other bytes.
+func appendQuickly(b []byte, m proto.Message) ([]byte, Report, bool) {
+	g, ok := m.(generated)
+	if !ok {
+		return nil, Report{}, false
 	}
-	return b, Scan(md, b[start:]), nil
+	size := g.SizeVT()
+	out := slices.Grow(b, size)[:len(b)+size]
+	if n, err := g.MarshalToSizedBufferVT(out[len(b):]); err != nil || n != size {
+		return nil, Report{}, false
+	}
+	r := Scan(m.ProtoReflect().Descriptor(), out[len(b):])
+	return out, r, r.flags&(irregular|unordered) == 0
 }
 
 func appendSlowly(b []byte, m proto.Message) ([]byte, error) {

@@ -172,6 +172,20 @@ func TestAppendRefusesInvalidText(t *testing.T) {
 	}
 }
 
+func TestEveryByteOfTextIsChecked(t *testing.T) {
+	for size := 1; size < 20; size++ {
+		for at := range size {
+			with := func(c string) *sample {
+				return &sample{Text: strings.Repeat("a", at) + c + strings.Repeat("a", size-at-1)}
+			}
+			_, report, err := codec.AppendReport(nil, with("\x00"))
+			if _, invalid := codec.Marshal(with("\x80")); invalid == nil || err != nil || report.CheckText() == nil {
+				t.Errorf("byte %d of %d: %v, %v, %+v", at, size, invalid, err, report)
+			}
+		}
+	}
+}
+
 func TestDeepNestingIsRefused(t *testing.T) {
 	m := &sample{}
 	for range protowire.DefaultRecursionLimit {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"math"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -55,21 +54,18 @@ func (r *Report) message(t *table, b []byte, depth int) {
 	r.flags |= t.flags
 	var previous int32 // the rank of the previous field
 	count := 0
-	for ; len(b) > 0; count++ {
-		tag, n := uint64(b[0]), 1
-		if tag >= 0x80 {
-			if tag, n = r.varint(b); n < 0 {
+	for i := 0; i < len(b); count++ {
+		f := t.short[b[i]]
+		if f != nil {
+			i++
+		} else {
+			var n int
+			if f, n = r.tag(t, b[i:]); n < 0 {
 				return
 			}
-		}
-		b = b[n:]
-		f := t.field(tag >> 3)
-		if f == nil || f.tag != tag {
-			if n = r.other(f, tag, b); n < 0 {
-				return
+			if i += n; f == nil {
+				continue
 			}
-			b = b[n:]
-			continue
 		}
 		if f.rank <= previous {
 			r.flags |= f.again
@@ -81,55 +77,67 @@ func (r *Report) message(t *table, b []byte, depth int) {
 
 		// v is the value of a number, or the length of anything else.
 		var v uint64
-		if len(b) > 0 && b[0] < 0x80 && f.kind < kindFixed32 {
-			v, n = uint64(b[0]), 1
-			if v > 1 && f.kind == kindBool && !f.packed {
-				r.flags |= irregular
+		switch rest := b[i:]; {
+		case f.kind < kindFixed32 && len(rest) > 0 && rest[0] < 0x80:
+			v, i = uint64(rest[0]), i+1
+		case f.kind < kindFixed32 && len(rest) > 1 && rest[1]-1 < 0x7f:
+			v, i = uint64(rest[0]&0x7f)|uint64(rest[1])<<7, i+2
+		default:
+			var n int
+			if v, n = r.number(f, rest); n < 0 {
+				return
 			}
-		} else if f.packed {
-			v, n = r.varint(b)
-		} else {
-			v, n = r.number(f, b)
+			i += n
 		}
-		if n < 0 {
-			return
-		}
-		b = b[n:]
-		if v == 0 && f.omitZero {
+		if v+f.bias > f.limit || v == 0 && f.omitZero {
 			r.flags |= irregular
 		}
-		if protowire.Type(tag&7) != protowire.BytesType {
+		if f.kind >= kindVarint {
 			continue
 		}
-		if v > uint64(len(b)) {
+		if v > uint64(len(b[i:])) {
 			r.flags |= irregular
 			return
 		}
-		switch value := b[:v]; {
-		case f.kind == kindString:
+		value := b[i:][:v]
+		i += len(value)
+		switch f.kind {
+		case kindString:
 			r.text(f, value)
-		case f.kind == kindMessage:
+		case kindMessage:
 			r.message(f.nested, value, depth-1)
-		case f.packed:
-			r.packed(f, value)
+		case kindPacked:
+			r.packed(f.element, value)
+		default:
 		}
-		b = b[v:]
 	}
 	if t.mapEntry && count != 2 {
 		r.flags |= irregular
 	}
 }
 
-// other skips a value whose tag is not the one that the runtime writes for f, which may be nil. Like the following
-// methods, it returns the length of the value, which is negative if the value is malformed.
-func (r *Report) other(f *field, tag uint64, b []byte) int {
+// tag reads a tag and returns its field. If the runtime does not write such a tag, it also skips the value, and the
+// field is nil. Like the following methods, it returns the number of bytes read, which is negative if they are malformed.
+func (r *Report) tag(t *table, b []byte) (*field, int) {
+	tag, n := r.varint(b)
+	if n < 0 {
+		return nil, n
+	}
+	f := t.field(tag >> 3)
+	if f != nil && f.tag == tag {
+		return f, n
+	}
 	r.flags |= irregular
 	number, wire := protowire.DecodeTag(tag)
 	// A list of numbers may be packed or not, whatever its declaration says.
-	if f == nil || !f.numbers || wire != protowire.BytesType && wire != f.kind.wire() {
+	if f == nil || f.element == nil || wire != protowire.BytesType && wire != f.element.kind.wire() {
 		r.flags |= hasUnknown
 	}
-	return protowire.ConsumeFieldValue(number, wire, b)
+	size := protowire.ConsumeFieldValue(number, wire, b[n:])
+	if size < 0 {
+		return nil, size
+	}
+	return nil, n + size
 }
 
 func (r *Report) varint(b []byte) (v uint64, n int) {
@@ -139,47 +147,55 @@ func (r *Report) varint(b []byte) (v uint64, n int) {
 	return v, n
 }
 
-// number reads one number of the field f, or the length of a string, bytes or a message.
+// number reads one number of the field f, or the length of a value that is not a number.
 func (r *Report) number(f *field, b []byte) (v uint64, n int) {
-	regular := true
 	switch f.kind {
-	case kindFixed32, kindFloat:
+	case kindFixed32:
 		var bits uint32
 		bits, n = protowire.ConsumeFixed32(b)
-		v, regular = uint64(bits), f.kind != kindFloat || bits != 1<<31 // negative zero
-	case kindFixed64, kindDouble:
+		v = uint64(bits)
+	case kindFixed64:
 		v, n = protowire.ConsumeFixed64(b)
-		regular = f.kind != kindDouble || v != 1<<63
-	case kindBool:
-		v, n = r.varint(b)
-		regular = v <= 1
-	case kindInt32:
-		v, n = r.varint(b)
-		regular = v+1<<31 <= math.MaxUint32 // a negative number is sign-extended to 64 bits
-	case kindUint32:
-		v, n = r.varint(b)
-		regular = v <= math.MaxUint32
 	default:
 		return r.varint(b)
 	}
-	if n < 0 || !regular {
+	if n < 0 || v != 0 && v == f.negativeZero {
 		r.flags |= irregular
 	}
 	return v, n
 }
 
-func (r *Report) packed(f *field, b []byte) {
+func (r *Report) packed(element *field, b []byte) {
 	for len(b) > 0 {
-		_, n := r.number(f, b)
+		v, n := r.number(element, b)
 		if n < 0 {
 			return
+		}
+		if v+element.bias > element.limit {
+			r.flags |= irregular
 		}
 		b = b[n:]
 	}
 }
 
 func (r *Report) text(f *field, s []byte) {
-	if isPlain(s) {
+	// Most strings are ASCII without NUL: in each byte, the high bit is clear both before and after subtracting 1.
+	var seen uint64
+	switch n := len(s); {
+	case n >= 8:
+		for i := 0; i < n; i += 8 {
+			word := binary.LittleEndian.Uint64(s[min(i, n-8):])
+			seen |= word | (word - 0x0101010101010101)
+		}
+	case n >= 4:
+		word := uint64(binary.LittleEndian.Uint32(s))<<32 | uint64(binary.LittleEndian.Uint32(s[n-4:]))
+		seen = word | (word - 0x0101010101010101)
+	default:
+		for _, c := range s {
+			seen |= uint64(c | (c - 1))
+		}
+	}
+	if seen&0x8080808080808080 == 0 {
 		return
 	}
 	if !utf8.Valid(s) {
@@ -188,18 +204,4 @@ func (r *Report) text(f *field, s []byte) {
 	if r.nul == nil && bytes.IndexByte(s, 0) >= 0 {
 		r.nul = f
 	}
-}
-
-// isPlain reports whether s is ASCII without NUL. Those are the bytes in which the high bit is clear both before and
-// after subtracting 1.
-func isPlain(s []byte) bool {
-	var seen uint64
-	for ; len(s) >= 8; s = s[8:] {
-		word := binary.LittleEndian.Uint64(s)
-		seen |= word | (word - 0x0101010101010101)
-	}
-	for _, c := range s {
-		seen |= uint64(c | (c - 1))
-	}
-	return seen&0x8080808080808080 == 0
 }

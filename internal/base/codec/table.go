@@ -1,7 +1,10 @@
 package codec
 
 import (
+	"math"
+	"reflect"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -9,7 +12,9 @@ import (
 
 // table describes a message type to the scanner. It is immutable.
 type table struct {
-	dense    []*field // by number, below maxDense
+	of       protoreflect.MessageDescriptor
+	short    [256]*field // by tag, for tags of one byte
+	dense    []*field    // by number, below maxDense
 	sparse   map[uint64]*field
 	flags    flags // apply to every message of the type
 	mapEntry bool
@@ -32,81 +37,69 @@ type field struct {
 	kind kind
 	// again is what it means if the field follows one of the same rank.
 	again flags
-	// numbers is set for a list of numbers, and packed if they are written as one value.
-	numbers, packed bool
 	// omitZero is set if a zero or empty value is not written.
 	omitZero bool
-	nested   *table
-	name     protoreflect.Name
+	// A number v is in the range of its type if v+bias <= limit.
+	bias, limit uint64
+	// negativeZero holds the bits of that value if the field is a floating-point number.
+	negativeZero uint64
+	nested       *table // of a message
+	element      *field // of a list of numbers
+	name         protoreflect.Name
 }
 
-// kind is a class of field types that the scanner treats alike. Values of the kinds below kindFixed32 start with a varint.
+// kind is a class of field types that the scanner treats alike. Values of the kinds below kindVarint have a length prefix.
 type kind uint8
 
 const (
 	kindString kind = iota
 	kindBytes
 	kindMessage
-	kindBool
-	kindInt32
-	kindUint32
-	kindVarint64
+	kindPacked
+	kindVarint
 	kindFixed32
-	kindFloat
 	kindFixed64
-	kindDouble
 )
 
-func kindOf(k protoreflect.Kind) kind {
-	switch k {
-	case protoreflect.StringKind:
-		return kindString
-	case protoreflect.BytesKind:
-		return kindBytes
-	case protoreflect.MessageKind:
-		return kindMessage
-	case protoreflect.BoolKind:
-		return kindBool
-	case protoreflect.Int32Kind, protoreflect.EnumKind:
-		return kindInt32
-	case protoreflect.Uint32Kind, protoreflect.Sint32Kind:
-		return kindUint32
-	case protoreflect.Fixed32Kind, protoreflect.Sfixed32Kind:
-		return kindFixed32
-	case protoreflect.FloatKind:
-		return kindFloat
-	case protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
-		return kindFixed64
-	case protoreflect.DoubleKind:
-		return kindDouble
-	default:
-		return kindVarint64
-	}
-}
-
-// wire returns the wire type of a single value.
 func (k kind) wire() protowire.Type {
-	switch {
-	case k <= kindMessage:
-		return protowire.BytesType
-	case k <= kindVarint64:
+	switch k {
+	case kindVarint:
 		return protowire.VarintType
-	case k <= kindFloat:
+	case kindFixed32:
 		return protowire.Fixed32Type
+	case kindFixed64:
+		return protowire.Fixed64Type
+	default:
+		return protowire.BytesType
 	}
-	return protowire.Fixed64Type
 }
 
-// tables caches the results of tableOf.
-var tables sync.Map // protoreflect.MessageDescriptor to *table
+var (
+	// tables holds the results of tableOf.
+	tables sync.Map // protoreflect.MessageDescriptor to *table
+	// recent is a faster cache in front of tables. Its index is a hash of the descriptor's address.
+	recent [1 << recentBits]atomic.Pointer[table]
+)
+
+const recentBits = 12
 
 func tableOf(md protoreflect.MessageDescriptor) *table {
-	t, ok := tables.Load(md)
-	if !ok {
-		t = newTable(md, map[protoreflect.MessageDescriptor]*table{})
-		tables.Store(md, t)
+	var address uint64
+	if v := reflect.ValueOf(md); v.Kind() == reflect.Pointer {
+		address = uint64(v.Pointer())
 	}
-	return t.(*table) //nolint:forcetypeassert // the map holds no other type
+	cached := &recent[address*0x9e3779b97f4a7c15>>(64-recentBits)]
+	if t := cached.Load(); t != nil && t.of == md {
+		return t
+	}
+	found, ok := tables.Load(md)
+	if !ok {
+		found = newTable(md, map[protoreflect.MessageDescriptor]*table{})
+		tables.Store(md, found)
+	}
+	t := found.(*table) //nolint:forcetypeassert // the map holds no other type
+	cached.Store(t)
+	return t
 }
 
 // newTable builds the table of a type. seen holds the tables that have been started, since types can be recursive.
@@ -114,7 +107,7 @@ func newTable(md protoreflect.MessageDescriptor, seen map[protoreflect.MessageDe
 	if t := seen[md]; t != nil {
 		return t
 	}
-	t := &table{sparse: map[uint64]*field{}, mapEntry: md.IsMapEntry()}
+	t := &table{of: md, sparse: map[uint64]*field{}, mapEntry: md.IsMapEntry()}
 	seen[md] = t
 	if md.RequiredNumbers().Len() > 0 {
 		t.flags |= irregular
@@ -131,6 +124,9 @@ func newTable(md protoreflect.MessageDescriptor, seen map[protoreflect.MessageDe
 		if fd.Message() != nil {
 			f.nested = newTable(fd.Message(), seen)
 		}
+		if f.tag < 0x80 {
+			t.short[f.tag] = f
+		}
 		if n := int(fd.Number()); n < maxDense {
 			t.dense = append(t.dense, make([]*field, max(n+1-len(t.dense), 0))...)
 			t.dense[n] = f
@@ -142,21 +138,52 @@ func newTable(md protoreflect.MessageDescriptor, seen map[protoreflect.MessageDe
 }
 
 func newField(fd protoreflect.FieldDescriptor) *field {
-	f := &field{rank: int32(fd.Number()), kind: kindOf(fd.Kind()), again: irregular, name: fd.Name()}
-	wire := f.kind.wire()
-	f.numbers = fd.IsList() && wire != protowire.BytesType
+	f := newValue(fd.Kind())
+	if fd.IsList() && f.kind >= kindVarint {
+		if fd.IsPacked() {
+			f = &field{kind: kindPacked, limit: math.MaxUint64}
+		}
+		f.element = newValue(fd.Kind())
+	}
+	f.tag, f.rank, f.again, f.name = protowire.EncodeTag(fd.Number(), f.kind.wire()), int32(fd.Number()), irregular, fd.Name()
 	switch oneof := fd.ContainingOneof(); {
 	case fd.IsMap():
 		f.again = unordered
-	case f.numbers && fd.IsPacked():
-		wire, f.packed, f.omitZero = protowire.BytesType, true, true
-	case fd.IsList():
+	case fd.IsList() && f.kind != kindPacked:
 		f.again = 0
 	case oneof != nil && !oneof.IsSynthetic(): // the runtime writes oneofs last
 		f.rank = int32(protowire.MaxValidNumber) + 1 + int32(oneof.Index()) //nolint:gosec // a type has few oneofs
 	default:
 		f.omitZero = !fd.HasPresence() && !fd.ContainingMessage().IsMapEntry()
 	}
-	f.tag = protowire.EncodeTag(fd.Number(), wire)
+	return f
+}
+
+// newValue returns the part of a field that its type determines.
+func newValue(k protoreflect.Kind) *field {
+	f := &field{kind: kindVarint, limit: math.MaxUint64}
+	switch k {
+	case protoreflect.StringKind:
+		f.kind = kindString
+	case protoreflect.BytesKind:
+		f.kind = kindBytes
+	case protoreflect.MessageKind:
+		f.kind = kindMessage
+	case protoreflect.BoolKind:
+		f.limit = 1
+	case protoreflect.Int32Kind, protoreflect.EnumKind: // a negative number is sign-extended to 64 bits
+		f.bias, f.limit = 1<<31, math.MaxUint32
+	case protoreflect.Uint32Kind, protoreflect.Sint32Kind:
+		f.limit = math.MaxUint32
+	case protoreflect.Fixed32Kind, protoreflect.Sfixed32Kind:
+		f.kind = kindFixed32
+	case protoreflect.FloatKind:
+		f.kind, f.negativeZero = kindFixed32, 1<<31
+	case protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
+		f.kind = kindFixed64
+	case protoreflect.DoubleKind:
+		f.kind, f.negativeZero = kindFixed64, 1<<63
+	default:
+	}
 	return f
 }

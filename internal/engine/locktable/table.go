@@ -14,8 +14,7 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -59,7 +58,7 @@ func (l *Lock) Intent() *rkcyv1.Instance {
 
 // SetIntent replaces the instance that a commit writes.
 func (l *Lock) SetIntent(intent *rkcyv1.Instance) {
-	l.Change = proto.CloneOf(l.Change)
+	l.Change = codec.Clone(l.Change)
 	l.Change.After = intent
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -361,9 +362,13 @@ func repeats(s, recorded *rkcyv1.Step, payload proto.Message) bool {
 	}
 	// Another build of the program may serialize the same message differently, and so may another run if the message
 	// contains an Any.
-	now, then := payload.ProtoReflect().New().Interface(), payload.ProtoReflect().New().Interface()
-	return proto.Unmarshal(s.GetPayload(), now) == nil && proto.Unmarshal(recorded.GetPayload(), then) == nil &&
-		proto.Equal(txnlimit.Canonical(now), txnlimit.Canonical(then))
+	mt := payload.ProtoReflect().Type()
+	then := mt.New().Interface()
+	if codec.UnmarshalUntrusted(recorded.GetPayload(), then) != nil {
+		return false
+	}
+	raw, err := codec.Marshal(then)
+	return err == nil && bytes.Equal(codec.Canonical(mt, s.GetPayload()), codec.Canonical(mt, raw))
 }
 
 func sameTarget(a, b *rkcyv1.Step) bool {

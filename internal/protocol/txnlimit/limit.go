@@ -3,14 +3,10 @@
 package txnlimit
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"strings"
 	"unicode/utf8"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // Limits of a transaction. They bound the size of the record that is forwarded from visit to visit.
@@ -53,46 +49,6 @@ func CheckKey(key string) error {
 		return errors.New("the key contains a NUL character")
 	}
 	return nil
-}
-
-// CheckText returns an error if a string field of m contains a NUL character, which PostgreSQL
-// cannot store in text or jsonb. raw is the encoding of m; if it has no zero byte, the fields are
-// not inspected.
-func CheckText(m proto.Message, raw []byte) error {
-	if bytes.IndexByte(raw, 0) < 0 {
-		return nil
-	}
-	return checkText(m.ProtoReflect())
-}
-
-func checkText(m protoreflect.Message) (err error) {
-	check := func(fd protoreflect.FieldDescriptor, v protoreflect.Value) {
-		switch {
-		case err != nil:
-		case fd.Kind() == protoreflect.StringKind && strings.IndexByte(v.String(), 0) >= 0:
-			err = fmt.Errorf("field %s contains a NUL character", fd.Name())
-		case fd.Kind() == protoreflect.MessageKind:
-			err = checkText(v.Message())
-		}
-	}
-	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		switch {
-		case fd.IsMap():
-			v.Map().Range(func(k protoreflect.MapKey, mv protoreflect.Value) bool {
-				check(fd.MapKey(), k.Value())
-				check(fd.MapValue(), mv)
-				return err == nil
-			})
-		case fd.IsList():
-			for i := range v.List().Len() {
-				check(fd, v.List().Get(i))
-			}
-		default:
-			check(fd, v)
-		}
-		return err == nil
-	})
-	return err
 }
 
 // MaxIdempotencyKeyBytes is the maximum length of an idempotency key.

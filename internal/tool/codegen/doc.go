@@ -7,5 +7,5 @@
 //
 // First, collect reads the options into a model and reports every error with its file and line.
 // Then writeGo and writeSQL print the model. cmd/protoc-gen-rkcy wraps this package as a protoc
-// plugin, and internal/tool/protogen runs the plugin without protoc.
+// plugin, and internal/tool/protogen runs the plugin without protoc. Package vtproto adds <file>_vtproto.pb.go.
 package codegen

@@ -240,6 +240,9 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
 		t.Error("a leftover file was not removed")
 	}
+	if code, err := os.ReadFile("proto/a_vtproto.pb.go"); err != nil || !bytes.Contains(code, []byte("func (m *A) UnmarshalVT(")) {
+		t.Errorf("the methods of vtprotobuf were not generated: %v", err)
+	}
 	// Removing a field without reserving it is rejected, because stored data may still contain it.
 	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
 		message A { option (rkcy.v1.concern) = {}; string key = 2 [(rkcy.v1.field).key = true]; }`), 0o600))
