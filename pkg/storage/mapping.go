@@ -153,7 +153,7 @@ func (m Mapping) Shared() (some, all bool) {
 
 // KeyOf returns the instance key of a row, or "" if a key column does not hold a string.
 func (m Mapping) KeyOf(values []any) string {
-	var parts []string
+	parts := make([]string, 0, 4)
 	for i, c := range m.Columns {
 		if c.Key {
 			part, ok := values[i].(string)

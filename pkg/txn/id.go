@@ -48,11 +48,14 @@ func JoinKey(parts ...string) string {
 	if len(parts) == 1 {
 		return parts[0]
 	}
-	escaped := make([]string, len(parts))
+	key := make([]byte, 0, 64)
 	for i, p := range parts {
-		escaped[i] = escapePart.Replace(p)
+		if i > 0 {
+			key = append(key, '/')
+		}
+		key = append(key, escapePart.Replace(p)...)
 	}
-	return strings.Join(escaped, "/")
+	return string(key)
 }
 
 // SplitKey is the inverse of JoinKey for a key with n parts. It rejects a key that is not escaped

@@ -2,6 +2,7 @@ package store
 
 import (
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -34,13 +35,15 @@ func CharacterMapping() storage.Mapping {
 		if err != nil {
 			return nil, err
 		}
-		bare := proto.CloneOf(c)
-		bare.Items = nil
-		row, err := encode(bare)
+		if len(c.GetItems()) > 0 {
+			c = proto.CloneOf(c)
+			c.Items = nil
+		}
+		row, err := encode(c)
 		if err != nil {
 			return nil, err
 		}
-		return append(row[:at:at], row[at+1:]...), nil
+		return slices.Delete(row, at, at+1), nil
 	}
 	m.Decode = func(row []any) (proto.Message, error) {
 		if len(row) != len(kept) {

@@ -13,17 +13,22 @@ import (
 type Codec struct {
 	newMessage func() proto.Message
 	desc       protoreflect.MessageDescriptor
-	fields     []protoreflect.FieldDescriptor
-	// described is parallel to fields. An entry is non-nil if the field's columns are transferred
-	// as text.
-	described []*described
-	columns   int
-	// planned is parallel to fields. An entry has a non-nil fd if the field's JSON can be written
-	// without protojson.
-	planned []plannedField
-	// doubtful is parallel to fields. An entry is true if the field's JSON may not round-trip, and
-	// so must be verified by decoding it.
-	doubtful []bool
+	fields     []codecField
+	columns    int
+}
+
+// codecField has what a Codec needs to know about a field, so that it need not ask the descriptor for every row.
+type codecField struct {
+	fd protoreflect.FieldDescriptor
+	// described is non-nil if the field's columns are transferred as text.
+	described *described
+	// width is the number of the field's columns.
+	width            int
+	nullable, isJSON bool
+	// planned has a non-nil fd if the field's JSON can be written without protojson.
+	planned plannedField
+	// doubtful is true if the field's JSON may not round-trip, and so must be verified by decoding it.
+	doubtful bool
 }
 
 // NewCodec returns a codec for the fields with the given numbers, listed in column order. It panics
@@ -40,39 +45,30 @@ func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Cod
 		if err != nil {
 			panic(fmt.Sprintf("column: field %s: %v", fd.FullName(), err))
 		}
-		if d != nil && d.forms == nil {
-			d = nil
+		f := codecField{fd: fd, width: 1, nullable: Nullable(fd), isJSON: Type(fd) == JSONB}
+		if d != nil && d.forms != nil {
+			f.described, f.width, f.isJSON = d, len(d.columns), false
 		}
-		c.fields, c.described = append(c.fields, fd), append(c.described, d)
-		c.columns += c.width(len(c.fields) - 1)
+		c.fields, c.columns = append(c.fields, f), c.columns+f.width
 	}
 	c.plan()
 	return c
 }
 
-// width returns the number of columns of the ith field.
-func (c *Codec) width(i int) int {
-	if d := c.described[i]; d != nil {
-		return len(d.columns)
-	}
-	return 1
-}
-
 func (c *Codec) plan() {
 	known := plans{}
-	c.planned, c.doubtful = make([]plannedField, len(c.fields)), make([]bool, len(c.fields))
-	for i, fd := range c.fields {
-		if c.described[i] == nil && Type(fd) == JSONB {
-			c.doubtful[i] = doubtfulField(fd)
-			if f, ok := known.field(fd); ok {
-				c.planned[i] = f
+	for i := range c.fields {
+		if f := &c.fields[i]; f.isJSON {
+			f.doubtful = doubtfulField(f.fd)
+			if planned, ok := known.field(f.fd); ok {
+				f.planned = planned
 			}
 		}
 	}
 	known.propagate()
-	for i, f := range c.planned {
-		if f.message != nil && !f.message.plain {
-			c.planned[i] = plannedField{}
+	for i := range c.fields {
+		if f := &c.fields[i]; f.planned.message != nil && !f.planned.message.plain {
+			f.planned = plannedField{}
 		}
 	}
 }
@@ -87,27 +83,24 @@ func (c *Codec) Encode(m proto.Message) ([]any, error) {
 		return nil, fmt.Errorf("column: got message type %s, want %s", r.Descriptor().FullName(), c.desc.FullName())
 	}
 	row := make([]any, 0, c.columns)
-	for i, fd := range c.fields {
-		if Nullable(fd) && !r.Has(fd) {
-			row = append(row, make([]any, c.width(i))...)
-			continue
-		}
+	for i := range c.fields {
+		f := &c.fields[i]
 		var value any
 		var err error
-		switch d := c.described[i]; {
-		case d != nil:
-			var texts []any
-			texts, err = d.encode(r.Get(fd))
-			row = append(row, texts...)
-		case Type(fd) == JSONB:
-			value, err = encodeJSON(r, fd, &c.planned[i], c.doubtful[i])
+		switch {
+		case f.nullable && !r.Has(f.fd):
+			row = row[:len(row)+f.width]
+		case f.described != nil:
+			row, err = f.described.appendValues(row, r.Get(f.fd))
+		case f.isJSON:
+			value, err = encodeJSON(r, f.fd, &f.planned, f.doubtful)
 			row = append(row, value)
 		default:
-			value, err = encodeScalar(fd, r.Get(fd))
+			value, err = encodeScalar(f.fd, r.Get(f.fd))
 			row = append(row, value)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("column %s of %s: %w", fd.Name(), c.desc.FullName(), err)
+			return nil, fmt.Errorf("column %s of %s: %w", f.fd.Name(), c.desc.FullName(), err)
 		}
 	}
 	return row, nil
@@ -120,20 +113,21 @@ func (c *Codec) Decode(row []any) (proto.Message, error) {
 	}
 	m := c.newMessage()
 	r := m.ProtoReflect()
-	for i, fd := range c.fields {
-		values := row[:c.width(i)]
+	for i := range c.fields {
+		f := &c.fields[i]
+		values := row[:f.width]
 		row = row[len(values):]
 		if values[0] == nil {
 			continue
 		}
 		var err error
-		if d := c.described[i]; d != nil {
-			err = d.decode(r, values)
+		if f.described != nil {
+			err = f.described.decode(r, values)
 		} else {
-			err = decodeField(r, fd, values[0])
+			err = decodeField(r, f.fd, values[0])
 		}
 		if err != nil {
-			return nil, fmt.Errorf("column %s of %s: %w", fd.Name(), c.desc.FullName(), err)
+			return nil, fmt.Errorf("column %s of %s: %w", f.fd.Name(), c.desc.FullName(), err)
 		}
 	}
 	return m, nil

@@ -80,7 +80,7 @@ func (c storedColumn) value(r protoreflect.Message) (any, error) {
 	case Nullable(c.fd) && !r.Has(c.fd):
 		return nil, nil //nolint:nilnil // nil stands for NULL
 	case c.described != nil && c.described.forms != nil:
-		texts, err := c.described.encode(r.Get(c.fd))
+		texts, err := c.described.appendValues(nil, r.Get(c.fd))
 		if err != nil {
 			return nil, err
 		}

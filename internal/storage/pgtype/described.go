@@ -3,6 +3,7 @@ package pgtype
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -44,7 +45,12 @@ type described struct {
 	forms []Form
 	// isTime is true if the field is a google.protobuf.Timestamp.
 	isTime bool
+	// layout and unit are the format and the precision of such a field's column.
+	layout string
+	unit   time.Duration
 	key    bool
+	// nullable is the result of Nullable.
+	nullable bool
 	// zone is the time zone whose local time the default "now" stores.
 	zone *time.Location
 }
@@ -55,7 +61,7 @@ func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 
 // describe parses and validates a field's column option. It returns nil if there is none.
 func describe(fd protoreflect.FieldDescriptor) (*described, error) {
-	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd)}
+	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd), nullable: Nullable(fd)}
 	if d.columns == nil {
 		return nil, nil //nolint:nilnil // nil means an ordinary field
 	}
@@ -88,6 +94,9 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 				return nil, fmt.Errorf("a key cannot be of type %s, whose values have no unique text form; %s", c.GetType(), remedy)
 			}
 			d.forms = append(d.forms, f)
+			if d.isTime {
+				d.layout, d.unit = layouts[typ[1]+typ[4]], max(time.Duration(math.Pow10(9-digitsOf(typ[2]))), time.Microsecond)
+			}
 		case c.GetType() == Type(fd), c.GetType() == Smallint && Type(fd) == Integer && fd.Kind() != protoreflect.EnumKind:
 		default:
 			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string", c.GetType(), Type(fd))
@@ -122,40 +131,42 @@ func Textual(fd protoreflect.FieldDescriptor) bool {
 	return err == nil && d != nil && d.forms != nil
 }
 
-// encode returns one string per column.
-func (d *described) encode(v protoreflect.Value) ([]any, error) {
-	if d.isTime {
-		text, err := d.timeText(v)
-		return []any{text}, err
+// appendValues appends one string per column to row.
+func (d *described) appendValues(row []any, v protoreflect.Value) ([]any, error) {
+	switch {
+	case d.isTime:
+		t, err := timeOf(v)
+		return append(row, t.Truncate(d.unit).Format(d.layout)), err
+	case len(d.columns) == 1:
+		return append(row, v.String()), nil
 	}
 	parts, err := txn.SplitKey(v.String(), len(d.columns))
-	out := make([]any, len(parts))
-	for i, p := range parts {
-		out[i] = p
+	for _, p := range parts {
+		row = append(row, p)
 	}
-	return out, err
+	return row, err
 }
 
-func (d *described) timeText(v protoreflect.Value) (string, error) {
+// timeOf returns the time in a google.protobuf.Timestamp.
+func timeOf(v protoreflect.Value) (time.Time, error) {
 	stamp, ok := v.Message().Interface().(*timestamppb.Timestamp)
 	if !ok { // a dynamic message
 		stamp = &timestamppb.Timestamp{}
 		raw, err := proto.Marshal(v.Message().Interface())
+		if err == nil {
+			err = proto.Unmarshal(raw, stamp)
+		}
 		if err != nil {
-			return "", err
-		}
-		if err := proto.Unmarshal(raw, stamp); err != nil {
-			return "", err
+			return time.Time{}, err
 		}
 	}
-	if err := stamp.CheckValid(); err != nil {
-		return "", errors.New("the time is outside the years 1 to 9999")
+	if !stamp.IsValid() {
+		return time.Time{}, errors.New("the time is outside the years 1 to 9999")
 	}
-	parts := typeParts.FindStringSubmatch(d.columns[0].GetType())
-	return d.forms[0](stamp.AsTime().Format(layouts[parts[1]+parts[4]]))
+	return stamp.AsTime(), nil
 }
 
-// decode is the inverse of encode.
+// decode is the inverse of appendValues.
 func (d *described) decode(r protoreflect.Message, row []any) error {
 	texts := make([]string, len(row))
 	for i, v := range row {
@@ -168,8 +179,7 @@ func (d *described) decode(r protoreflect.Message, row []any) error {
 		r.Set(d.fd, protoreflect.ValueOfString(txn.JoinKey(texts...)))
 		return nil
 	}
-	parts := typeParts.FindStringSubmatch(d.columns[0].GetType())
-	t, err := time.Parse(layouts[parts[1]+parts[4]], texts[0])
+	t, err := time.Parse(d.layout, texts[0])
 	if err != nil {
 		return fmt.Errorf("a google.protobuf.Timestamp cannot represent %s; use a string field", texts[0])
 	}
@@ -241,7 +251,7 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 
 func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Column, error) {
 	first := d.columns[0]
-	if Nullable(d.fd) && !r.Has(d.fd) {
+	if d.nullable && !r.Has(d.fd) {
 		switch {
 		case first.GetDefault() == "now":
 			_, offset := effective.In(d.zone).Zone()
@@ -255,24 +265,27 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 	v := r.Get(d.fd)
 	switch {
 	case d.forms == nil:
-		if n := d.number(v); first.GetType() == Smallint && n != int64(int16(n)) { //nolint:gosec // the conversion is how overflow is detected
+		if first.GetType() == Smallint && (v.Int() < math.MinInt16 || v.Int() > math.MaxInt16) {
 			return first, errors.New("the number does not fit into 16 bits")
 		}
 		return nil, nil //nolint:nilnil // nil means that the value is valid
 	case d.isTime:
-		text, err := d.timeText(v)
-		if err != nil {
-			return first, err
+		t, err := timeOf(v)
+		if stored := t.Truncate(d.unit); err == nil && (!stored.Equal(t) || len(v.Message().GetUnknown()) > 0) {
+			d.setTime(r, stored)
 		}
-		return first, d.decode(r, []any{text})
+		return first, err
 	}
 	text := v.String()
 	if text == "" {
 		text = first.GetDefault()
 	}
-	parts, err := txn.SplitKey(text, len(d.columns))
-	if err != nil {
-		return first, err
+	parts := []string{text}
+	if len(d.columns) > 1 {
+		var err error
+		if parts, err = txn.SplitKey(text, len(d.columns)); err != nil {
+			return first, err
+		}
 	}
 	for i, part := range parts {
 		written, err := d.forms[i](part)
@@ -286,13 +299,6 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		}
 	}
 	return nil, nil //nolint:nilnil // nil means that the value is valid
-}
-
-func (d *described) number(v protoreflect.Value) int64 {
-	if n, ok := v.Interface().(int32); ok {
-		return int64(n)
-	}
-	return 0
 }
 
 // Key returns a function that splits a key into the values of columns with the given types. Its ok

@@ -1,16 +1,21 @@
 package pgtype
 
+import "slices"
+
 // WithoutPlans returns a codec that uses protojson for all JSON.
 func (c *Codec) WithoutPlans() *Codec {
 	bare := *c
-	bare.planned = make([]plannedField, len(c.fields))
+	bare.fields = slices.Clone(c.fields)
+	for i := range bare.fields {
+		bare.fields[i].planned = plannedField{}
+	}
 	return &bare
 }
 
 // Planned returns the names of the fields that are encoded without protojson.
 func (c *Codec) Planned() (names []string) {
-	for _, f := range c.planned {
-		if f.fd != nil {
+	for _, f := range c.fields {
+		if f.planned.fd != nil {
 			names = append(names, string(f.fd.Name()))
 		}
 	}

@@ -1,6 +1,7 @@
 package pgtype
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -10,6 +11,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/google/uuid"
 )
 
 // A Form converts text to PostgreSQL's output format for one type, so that the value in memory
@@ -88,8 +91,8 @@ func KeyRemedy(typ string, labels []string) string {
 
 func textForm(limit int) Form {
 	return func(s string) (string, error) {
-		if n := utf8.RuneCountInString(s); limit > 0 && n > limit {
-			return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", n, limit)
+		if limit > 0 && len(s) > limit && utf8.RuneCountInString(s) > limit {
+			return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", utf8.RuneCountInString(s), limit)
 		}
 		return s, checkText(s)
 	}
@@ -120,6 +123,9 @@ func integerForm(bits int) Form {
 		if err != nil {
 			return "", errors.New("the value is not an integer")
 		}
+		if s[0] >= '1' && s[0] <= '9' { // no sign and no leading zero
+			return s, nil
+		}
 		return strconv.FormatInt(n, 10), nil
 	}
 }
@@ -131,16 +137,36 @@ func booleanForm(s string) (string, error) {
 	return s, nil
 }
 
-var uuidParts = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
-
 func uuidForm(s string) (string, error) {
-	if s = strings.ToLower(s); !uuidParts.MatchString(s) {
+	if s = strings.ToLower(s); len(s) != 36 || uuid.Validate(s) != nil { // other lengths are other notations
 		return "", errors.New("the value is not a UUID such as 018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83")
 	}
 	return s, nil
 }
 
-var numberParts = regexp.MustCompile(`^([+-]?)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d+))?$`)
+// splitNumber splits a number such as -12.50e+3, in which every part but one digit may be missing.
+func splitNumber(s string) (sign, whole, fraction, exponent string, ok bool) {
+	cutSign := func(s string) (sign, rest string) {
+		if s != "" && (s[0] == '+' || s[0] == '-') {
+			return s[:1], s[1:]
+		}
+		return "", s
+	}
+	isDigits := func(s string) bool { return !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' }) }
+	if i := strings.IndexAny(s, "eE"); i >= 0 {
+		s, exponent = s[:i], s[i+1:]
+		if _, digits := cutSign(exponent); digits == "" || !isDigits(digits) {
+			return "", "", "", "", false
+		}
+	}
+	sign, s = cutSign(s)
+	whole, fraction, _ = strings.Cut(s, ".")
+	return sign, whole, fraction, exponent, len(whole)+len(fraction) > 0 && isDigits(whole) && isDigits(fraction)
+}
+
+func isZero(whole, fraction string) bool {
+	return strings.Trim(whole, "0") == "" && strings.Trim(fraction, "0") == ""
+}
 
 const (
 	// The maximum number of digits before and after the decimal point in an unconstrained numeric.
@@ -153,21 +179,21 @@ func numericForm(precision, scale int) Form {
 		if s == "NaN" || precision == 0 && (s == "Infinity" || s == "-Infinity") {
 			return s, nil
 		}
-		parts := numberParts.FindStringSubmatch(s)
-		if parts == nil || parts[2]+parts[3] == "" {
+		sign, whole, fraction, power, ok := splitNumber(s)
+		if !ok {
 			return "", errors.New("the value is not a number")
 		}
 		exponent := 0
-		if parts[4] != "" {
+		if power != "" {
 			var err error
-			if exponent, err = strconv.Atoi(parts[4]); err != nil || exponent > maxWhole || exponent < -maxFraction {
+			if exponent, err = strconv.Atoi(power); err != nil || exponent > maxWhole || exponent < -maxFraction {
 				return "", fmt.Errorf("the exponent is not between -%d and %d", maxFraction, maxWhole)
 			}
 		}
-		if strings.Trim(parts[2]+parts[3], "0") == "" { // do not build a long zero only to trim it
-			exponent = min(exponent, len(parts[3]))
+		if isZero(whole, fraction) { // do not build a long zero only to trim it
+			exponent = min(exponent, len(fraction))
 		}
-		whole, fraction := shift(parts[2], parts[3], exponent)
+		whole, fraction = shift(whole, fraction, exponent)
 		if precision > 0 {
 			var err error
 			if whole, fraction, err = fit(whole, fraction, precision, scale); err != nil {
@@ -177,17 +203,18 @@ func numericForm(precision, scale int) Form {
 		if len(whole) > maxWhole || len(fraction) > maxFraction {
 			return "", fmt.Errorf("the number has too many digits; at most %d are allowed before the decimal point, and %d after it", maxWhole, maxFraction)
 		}
-		out := whole
-		if out == "" {
-			out = "0"
+		out := make([]byte, 0, 32)
+		if sign == "-" && !isZero(whole, fraction) {
+			out = append(out, '-')
 		}
+		out = append(out, cmp.Or(whole, "0")...)
 		if fraction != "" {
-			out += "." + fraction
+			out = append(append(out, '.'), fraction...)
 		}
-		if parts[1] == "-" && strings.Trim(whole+fraction, "0") != "" {
-			out = "-" + out
+		if string(out) == s { // save the copy
+			return s, nil
 		}
-		return out, nil
+		return string(out), nil
 	}
 }
 
