@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -17,6 +19,9 @@ import (
 
 // ErrInvalidChange is wrapped by the error for a storage record that cannot be decoded.
 var ErrInvalidChange = errors.New("not a valid change")
+
+// maxReused is the number of instances above which the memory of a cut is not kept for the next one.
+const maxReused = 1 << 16
 
 // Collector picks the changes of successive cuts from the records of the storage partitions.
 //
@@ -39,10 +44,14 @@ type Collector struct {
 	end uint64
 	// err is the result of Err.
 	err error
-	// selected summarizes the changes of each instance in the current cut.
-	selected map[instance]selection
+	// selections summarizes the changes of each instance in the current cut, and selected has their indexes.
+	selections []selection
+	selected   map[instance]int
+	// scratch and scratchAfter are the messages that Collector.peek reuses.
+	scratch      rkcyv1.Change
+	scratchAfter rkcyv1.Instance
 	// pending holds the last Pending record of each transaction in the current cut, by transaction ID.
-	pending map[string]*entry
+	pending map[string]entry
 	// unresolved is the result of Frontier.Unresolved for the current cut.
 	unresolved map[Attempt]storage.Partition
 	// attempts lists the same attempts by transaction.
@@ -76,10 +85,10 @@ type feed struct {
 	limit uint64
 	// queue lists the changes that have been read but whose sequence numbers are above f.limit, so that they
 	// cannot belong to the current cut.
-	queue []*entry
+	queue []entry
 	// postponed lists the changes whose sequence numbers are at most f.limit, but whose cut number is too late
 	// for the current cut.
-	postponed []*entry
+	postponed []entry
 	// blocks lists the idempotency records in the current cut.
 	blocks []*rkcyv1.Change
 	// applied is the applied offset of the last cut.
@@ -92,53 +101,95 @@ type feed struct {
 // generation has its own partition.
 type selection struct {
 	// last is the last change.
-	last *entry
-	// first is the first change that the database lacks, or nil if it has all of them.
-	first *entry
+	last entry
+	// first is the place of the first change that the database lacks, or zero if it has all of them. origin is the
+	// origin of that change.
+	first  place
+	origin rkcyv1.Origin
 	// interrupted is true if a change that the database lacks has deleted or replaced the instance.
 	interrupted bool
 	// repeated lists the creations that another creation follows without a deletion between them. That happens when
 	// the key of an insert-only table is reused, and each of them is a row.
-	repeated []*entry
+	repeated []entry
 }
 
-// add returns s with another change. applied is true if the database has that change.
-func (s selection) add(e *entry, applied bool) selection {
+// add adds a change. applied is true if the database has it.
+func (s *selection) add(e entry, applied bool) {
 	earlier := e
-	if s.last == nil || e.follows(s.last) {
+	if s.last.feed == nil || e.follows(s.last.place) {
 		earlier, s.last = s.last, e
 	}
-	if earlier != nil && earlier.creates() && s.last.creates() {
+	if earlier.creates() && s.last.creates() {
 		s.repeated = append(s.repeated, earlier)
 	}
 	if !applied {
-		if s.first == nil || s.first.follows(e) {
-			s.first = e
+		if s.first.feed == nil || s.first.follows(e.place) {
+			s.first, s.origin = e.place, e.origin
 		}
-		s.interrupted = s.interrupted || record.Interrupts(e.change)
+		s.interrupted = s.interrupted || e.interrupts
 	}
 	if s.interrupted {
 		s.repeated = nil
 	}
-	return s
 }
 
-// entry is a change with its place in the log.
-type entry struct {
-	change *rkcyv1.Change
+// place is the place of a change in the log.
+type place struct {
 	feed   *feed
 	number uint64
+}
+
+// follows reports whether the change at p was committed after another change of the same instance.
+func (p place) follows(other place) bool {
+	return cmp.Or(cmp.Compare(p.feed.partition.Generation, other.feed.partition.Generation), cmp.Compare(p.number, other.number)) > 0
+}
+
+// entry is a storage record. A later change often overwrites the change of an instance before the cut ends, so that
+// stays serialized until then.
+type entry struct {
+	place
 	// before is the partition's read position just before this change. While the change is left for a later
 	// cut, the applied offset must not pass this position, so that a restart reads the change again.
 	before storage.AppliedOffset
-	bytes  int
+	raw    []byte
+	// change is the decoded record, or nil if decoding has been put off.
+	change *rkcyv1.Change
+
+	// The remaining fields are taken from the change.
+
+	key        string
+	cutNumber  uint64
+	origin     rkcyv1.Origin
+	interrupts bool
 }
 
-func (e *entry) creates() bool { return e.change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED }
+func (e *entry) creates() bool { return e.origin == rkcyv1.Origin_ORIGIN_CREATED }
 
-// follows reports whether e was committed after another change of the same instance.
-func (e *entry) follows(other *entry) bool {
-	return cmp.Or(cmp.Compare(e.feed.partition.Generation, other.feed.partition.Generation), cmp.Compare(e.number, other.number)) > 0
+// decode returns the change of an entry.
+func (e *entry) decode() *rkcyv1.Change {
+	if e.change != nil {
+		return e.change
+	}
+	both := &struct {
+		change rkcyv1.Change
+		after  rkcyv1.Instance
+	}{}
+	both.change.After = &both.after
+	_ = both.change.UnmarshalVT(e.raw) // it has succeeded in Collector.peek
+	return &both.change
+}
+
+// peek decodes the change of an instance into a message that is valid until the next call. It returns nil for any other
+// record.
+func (c *Collector) peek(raw []byte) *rkcyv1.Change {
+	const keyTag = 1<<3 | byte(protowire.BytesType)
+	c.scratchAfter = rkcyv1.Instance{Value: c.scratchAfter.Value[:0]}
+	c.scratch = rkcyv1.Change{After: &c.scratchAfter, TxnId: c.scratch.TxnId[:0]}
+	if len(raw) == 0 || raw[0] != keyTag || c.scratch.UnmarshalVT(raw) != nil || !utf8.ValidString(c.scratch.GetKey()) ||
+		c.scratch.GetOutcomes() != nil || c.scratch.GetPending() != nil {
+		return nil
+	}
+	return &c.scratch
 }
 
 // supersedes reports whether e is a later Pending record than other, which belongs to the same
@@ -157,16 +208,16 @@ func (e *entry) supersedes(other *entry) bool {
 		}
 	}
 	order := slices.Compare(progress(e), progress(other))
-	return order > 0 || order == 0 && e.follows(other)
+	return order > 0 || order == 0 && e.follows(other.place)
 }
 
-func (e *entry) instance() instance { return instance{e.feed.partition.Concern, e.change.GetKey()} }
+func (e *entry) instance() instance { return instance{e.feed.partition.Concern, e.key} }
 
 // NewCollector returns a Collector that resumes at the cut number and the applied offsets of a
 // database. It overflows if it has to postpone more than maxPostponed bytes of changes.
 func NewCollector(from storage.Position, maxPostponed int) *Collector {
 	c := &Collector{
-		feeds: map[storage.Partition]*feed{}, selected: map[instance]selection{}, pending: map[string]*entry{}, torn: map[Attempt]bool{},
+		feeds: map[storage.Partition]*feed{}, selected: map[instance]int{}, pending: map[string]entry{}, torn: map[Attempt]bool{},
 		first: from.CutNumber, maxPostponed: maxPostponed,
 	}
 	for p, at := range from.Applied {
@@ -204,7 +255,7 @@ func (c *Collector) Bytes() int { return c.bytes }
 func (c *Collector) CutBytes() int { return c.cutBytes }
 
 // Add consumes the next record of a storage partition, and reports whether it is a new change. It
-// returns an error if the record is corrupt, and has then not consumed it.
+// returns an error if the record is corrupt, and has then not consumed it. The Collector keeps r.Value.
 func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 	f := c.feed(p)
 	if r.Offset < f.read.Next {
@@ -224,19 +275,25 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		}
 		return false, nil
 	}
-	change, err := record.DecodeChange(r.Value)
+	e := entry{place: place{f, r.Sequence}, before: f.read, raw: r.Value}
+	var err error
+	change := c.peek(r.Value)
+	if change == nil {
+		change, err = record.DecodeChange(r.Value)
+		e.change = change
+	}
 	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetOutcomes() == nil && change.GetPending() == nil) {
 		err = errors.New("it lacks a key or a sequence number")
 	}
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
 		return false, fmt.Errorf("storage record at %s[%d]@%d is %w: %w", r.Topic, r.Partition, r.Offset, ErrInvalidChange, err)
 	}
-	e := &entry{change: change, feed: f, number: r.Sequence, before: f.read, bytes: len(r.Value)}
+	e.key, e.cutNumber, e.origin, e.interrupts = change.GetKey(), change.GetCutNumber(), change.GetOrigin(), record.Interrupts(change)
 	f.order, f.read, f.gap = order, storage.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
 	if e.number <= f.limit {
 		c.classify(e)
 	} else {
-		f.queue, c.bytes = append(f.queue, e), c.bytes+e.bytes
+		f.queue, c.bytes = append(f.queue, e), c.bytes+len(e.raw)
 	}
 	return true, nil
 }
@@ -257,30 +314,33 @@ func (c *Collector) Begin(at *Frontier) {
 		for n < len(f.queue) && f.queue[n].number <= f.limit {
 			n++
 		}
-		candidates := append(f.postponed, f.queue[:n]...) //nolint:gocritic // f.postponed is replaced below
-		f.postponed, f.queue = nil, slices.Delete(f.queue, 0, n)
-		for _, e := range candidates {
-			c.bytes -= e.bytes
-			c.classify(e)
+		postponed := f.postponed
+		f.postponed = nil
+		for _, candidates := range [...][]entry{postponed, f.queue[:n]} {
+			for _, e := range candidates {
+				c.bytes -= len(e.raw)
+				c.classify(e)
+			}
 		}
+		f.queue = slices.Delete(f.queue, 0, n)
 	}
 }
 
 // classify adds a change to the current cut, or postpones it if its cut number is too late for that cut. The
 // change's sequence number must not be above e.feed.limit.
-func (c *Collector) classify(e *entry) {
+func (c *Collector) classify(e entry) {
 	f := e.feed
 	switch {
-	case e.change.GetCutNumber() >= c.end:
+	case e.cutNumber >= c.end:
 		c.err = fmt.Errorf("%w: change %d in partition %d of %s was made after it had been reported, so it has replaced a lost change",
 			ErrDiverged, e.number, f.partition.Partition, f.partition.Concern)
-	case e.change.GetCutNumber() >= c.cutNumber && !failpoint.Off(failpoint.ConsistentCuts):
+	case e.cutNumber >= c.cutNumber && !failpoint.Off(failpoint.ConsistentCuts):
 		c.overflowed = c.overflowed || c.postponedBytes > c.maxPostponed
 		// After an overflow, keep only the partition's first postponed change, which determines its applied
 		// offset.
 		if !c.overflowed || len(f.postponed) == 0 {
 			f.postponed = append(f.postponed, e)
-			c.bytes, c.postponedBytes = c.bytes+e.bytes, c.postponedBytes+e.bytes
+			c.bytes, c.postponedBytes = c.bytes+len(e.raw), c.postponedBytes+len(e.raw)
 		}
 		return
 	case e.change.GetOutcomes() != nil:
@@ -290,20 +350,31 @@ func (c *Collector) classify(e *entry) {
 		// may be in a partition that is not read again, so reapplying this record could revive a
 		// transaction that has ended.
 		id := string(e.change.GetPending().GetTxnId())
-		if last := c.pending[id]; e.change.GetCutNumber() >= c.first && (last == nil || e.supersedes(last)) {
+		if last, known := c.pending[id]; e.cutNumber >= c.first && (!known || e.supersedes(&last)) {
 			c.pending[id] = e
 		}
 	default:
-		c.selected[e.instance()] = c.selected[e.instance()].add(e, c.hasApplied(e))
+		i, known := c.selected[e.instance()]
+		if !known {
+			i, c.selections = len(c.selections), append(c.selections, selection{})
+			c.selected[e.instance()] = i
+		}
+		c.selections[i].add(e, c.hasApplied(e))
 	}
-	c.cutBytes += e.bytes
-	c.checkResolved(e.change)
+	c.cutBytes += len(e.raw)
+	if len(c.unresolved) > 0 {
+		change := e.change
+		if change == nil {
+			change = c.peek(e.raw)
+		}
+		c.checkResolved(change)
+	}
 }
 
 // hasApplied reports whether the database had a change when the Collector was created. The cut number alone
 // does not show that, because resolving a lock can commit a change in a past cut number.
-func (c *Collector) hasApplied(e *entry) bool {
-	return e.change.GetCutNumber() < c.first && e.number <= e.feed.reported
+func (c *Collector) hasApplied(e entry) bool {
+	return e.cutNumber < c.first && e.number <= e.feed.reported
 }
 
 // Err returns an error that wraps ErrDiverged if the current cut contradicts the reports. Such a cut
@@ -329,14 +400,27 @@ func (c *Collector) Missing() (missing []storage.Partition) {
 // returns only the offsets that have moved past duplicates.
 func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Partition]storage.AppliedOffset) {
 	changes := map[*feed][]*rkcyv1.Change{}
-	entries := slices.AppendSeq(make([]*entry, 0, len(c.selected)+len(c.pending)), maps.Values(c.pending))
-	for _, s := range c.selected {
-		if !c.hasApplied(s.last) {
-			s.last.change.Origin = record.CombinedOrigin(s.first.change, s.interrupted)
-			entries = append(append(entries, s.last), slices.DeleteFunc(s.repeated, c.hasApplied)...)
+	type placed struct {
+		place
+		change *rkcyv1.Change
+	}
+	entries := make([]placed, 0, len(c.selections)+len(c.pending))
+	for _, e := range c.pending {
+		entries = append(entries, placed{e.place, e.change})
+	}
+	for i := range c.selections {
+		s := &c.selections[i]
+		if c.hasApplied(s.last) {
+			continue
+		}
+		last := s.last.decode()
+		last.Origin = record.CombinedOrigin(s.origin, s.interrupted)
+		entries = append(entries, placed{s.last.place, last})
+		for _, e := range slices.DeleteFunc(s.repeated, c.hasApplied) {
+			entries = append(entries, placed{e.place, e.decode()})
 		}
 	}
-	slices.SortFunc(entries, func(a, b *entry) int { return cmp.Compare(a.number, b.number) })
+	slices.SortFunc(entries, func(a, b placed) int { return cmp.Compare(a.number, b.number) })
 	for _, e := range entries {
 		changes[e.feed] = append(changes[e.feed], e.change)
 	}
@@ -369,7 +453,12 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 			f.applied, applied[f.partition] = at, at
 		}
 	}
-	c.selected, c.pending = map[instance]selection{}, map[string]*entry{}
+	clear(c.selected)
+	clear(c.selections)
+	c.selections, c.pending = c.selections[:0], map[string]entry{}
+	if cap(c.selections) > maxReused {
+		c.selections, c.selected = nil, map[instance]int{}
+	}
 	return batches, applied
 }
 
@@ -380,12 +469,11 @@ func (c *Collector) dropSuperseded(f *feed) {
 	if c.overflowed { // dropping the first entry would move the applied offset past changes that were not kept
 		return
 	}
-	f.postponed = slices.DeleteFunc(f.postponed, func(e *entry) bool {
-		last := c.selected[e.instance()].last
-		if last == nil || !last.follows(e) {
+	f.postponed = slices.DeleteFunc(f.postponed, func(e entry) bool {
+		if i, known := c.selected[e.instance()]; !known || !c.selections[i].last.follows(e.place) {
 			return false
 		}
-		c.bytes -= e.bytes
+		c.bytes -= len(e.raw)
 		return true
 	})
 }

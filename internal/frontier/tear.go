@@ -72,9 +72,6 @@ func (c *Collector) setUnresolved(unresolved map[Attempt]storage.Partition) {
 // change never proves that a later attempt has ended: a step of a saga holds its locks after the earlier steps
 // have committed.
 func (c *Collector) checkResolved(change *rkcyv1.Change) {
-	if len(c.unresolved) == 0 {
-		return
-	}
 	ended := func(id []byte, first, last uint32) {
 		for _, a := range c.attempts[idOf(id)] {
 			if first <= a.Number && a.Number <= last {
@@ -84,12 +81,18 @@ func (c *Collector) checkResolved(change *rkcyv1.Change) {
 	}
 	switch pending := change.GetPending(); {
 	case change.GetOutcomes() != nil:
-		records, _ := idempotency.Records(change.GetOutcomes()) // no retry gets a response from a corrupt record
-		for _, r := range records {
-			if r.GetOutcome().GetError() == nil {
+		// Ignore errors, because no retry gets a response from a corrupt record.
+		entries, _ := idempotency.Decompress(nil, change.GetOutcomes())
+		_ = idempotency.Each(entries, func(e idempotency.Entry) error {
+			if len(c.attempts[idOf(e.TxnID())]) == 0 {
+				return nil
+			}
+			r, err := e.Decode()
+			if err == nil && r.GetOutcome().GetError() == nil {
 				ended(r.GetTxnId(), 0, math.MaxUint32)
 			}
-		}
+			return err
+		})
 	case pending == nil:
 		ended(change.GetTxnId(), 0, change.GetAttempt())
 	case pending.GetNext() == nil:

@@ -8,10 +8,10 @@ func Interrupts(c *rkcyv1.Change) bool {
 }
 
 // CombinedOrigin returns the origin of a change that replaces consecutive changes of one key. first is the
-// earliest of them, and interrupted is true if Interrupts holds for any.
-func CombinedOrigin(first *rkcyv1.Change, interrupted bool) rkcyv1.Origin {
-	if interrupted && first.GetOrigin() != rkcyv1.Origin_ORIGIN_CREATED {
+// origin of the earliest of them, and interrupted is true if Interrupts holds for any.
+func CombinedOrigin(first rkcyv1.Origin, interrupted bool) rkcyv1.Origin {
+	if interrupted && first != rkcyv1.Origin_ORIGIN_CREATED {
 		return rkcyv1.Origin_ORIGIN_REPLACED
 	}
-	return first.GetOrigin()
+	return first
 }

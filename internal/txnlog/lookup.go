@@ -128,10 +128,16 @@ func addBlock(change []byte, outcomes map[txn.ID]*Outcome) error {
 	if err != nil || c.GetOutcomes() == nil {
 		return err
 	}
-	entries, err := idempotency.Decompress(c.GetOutcomes())
+	entries, err := idempotency.Decompress(nil, c.GetOutcomes())
 	if err != nil {
 		return err
 	}
+	return AddEntries(outcomes, entries)
+}
+
+// AddEntries adds the outcome records among entries, which have the form that idempotency.Each reads, to the outcomes
+// of their transactions. It ignores other transactions.
+func AddEntries(outcomes map[txn.ID]*Outcome, entries []byte) error {
 	return idempotency.Each(entries, func(e idempotency.Entry) error {
 		o := outcomes[idOf(e.TxnID())]
 		if o == nil {

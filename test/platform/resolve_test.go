@@ -360,8 +360,8 @@ func TestResolveUsesResponseHistoryAndChanges(t *testing.T) {
 		id := w.loseCommitMarker()
 		eventually(t, "the history has the response", func() bool {
 			parsed, _ := txn.ParseID(id)
-			_, ok, _ := ended.Find(t.Context(), parsed)
-			return ok
+			o := &txnlog.Outcome{}
+			return ended.AddResponses(t.Context(), map[txn.ID]*txnlog.Outcome{parsed: o}) == nil && o.Response != nil
 		})
 		w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions())
 		return id

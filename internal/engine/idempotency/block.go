@@ -116,9 +116,9 @@ func Hashes(to []int64, block *rkcyv1.OutcomeBlock) []int64 {
 	return to
 }
 
-// Decompress returns the entries of a block, in the form that Each reads.
-func Decompress(block *rkcyv1.OutcomeBlock) ([]byte, error) {
-	entries, err := s2.Decode(nil, block.GetEntries())
+// Decompress returns the entries of a block, in the form that Each reads. It overwrites buffer, which may be nil.
+func Decompress(buffer []byte, block *rkcyv1.OutcomeBlock) ([]byte, error) {
+	entries, err := s2.Decode(buffer[:cap(buffer)], block.GetEntries())
 	if err != nil {
 		return nil, fmt.Errorf("corrupt block of outcome records: %w", err)
 	}
@@ -127,7 +127,7 @@ func Decompress(block *rkcyv1.OutcomeBlock) ([]byte, error) {
 
 // Records returns the records of a block.
 func Records(block *rkcyv1.OutcomeBlock) (out []*rkcyv1.IdempotencyRecord, err error) {
-	entries, err := Decompress(block)
+	entries, err := Decompress(nil, block)
 	if err != nil {
 		return nil, err
 	}

@@ -126,7 +126,7 @@ func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err err
 	}
 	entries, search := s.open.entries, NewSearch(key)
 	if id < s.openID() {
-		entries, err = Decompress(s.blocks[id-s.first].OutcomeBlock)
+		entries, err = Decompress(nil, s.blocks[id-s.first].OutcomeBlock)
 	}
 	if err == nil {
 		err = search.Read(entries)

@@ -36,7 +36,7 @@ func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Idempot
 	search := NewSearch(keys...)
 	for _, r := range t.rows {
 		if r.written.After(since) && overlap(r.block.GetTerms(), terms) && overlap(Hashes(nil, r.block), hashes) {
-			entries, err := Decompress(r.block)
+			entries, err := Decompress(nil, r.block)
 			if err == nil {
 				err = search.Read(entries)
 			}

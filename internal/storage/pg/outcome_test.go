@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -169,7 +170,9 @@ func TestErasedOutcomesKeepTheirKeys(t *testing.T) {
 			t.Errorf("record of %q = %v, %v; erased should be %t", keys[i], found[keys[i]], err, erased)
 		}
 	}
-	if e, _, err := table.Find(t.Context(), first); err != nil || e.State != "committed" || e.Answer.GetValue() != nil {
-		t.Errorf("Find = %v, %v; want a commit without a value", e, err)
+	outcome := &txnlog.Outcome{}
+	err = table.AddResponses(t.Context(), map[txn.ID]*txnlog.Outcome{first: outcome})
+	if e := outcome.Response; err != nil || outcome.Rank() != txnlog.RankCommitted || e.GetValue() != nil {
+		t.Errorf("AddResponses has found %v, %v; want a commit without a value", e, err)
 	}
 }

@@ -68,7 +68,7 @@ func isReplace(l batchChange) bool { return l.op == opReplace }
 
 // combined returns a change that has the effect of two consecutive changes of one key.
 func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
-	if origin := record.CombinedOrigin(earlier, record.Interrupts(earlier) || record.Interrupts(later)); origin != later.GetOrigin() {
+	if origin := record.CombinedOrigin(earlier.GetOrigin(), record.Interrupts(earlier) || record.Interrupts(later)); origin != later.GetOrigin() {
 		later = proto.CloneOf(later)
 		later.Origin = origin
 	}

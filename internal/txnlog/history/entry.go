@@ -7,8 +7,8 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -39,15 +39,12 @@ func slow() []time.Duration {
 	return []time.Duration{time.Second, 10 * time.Second, time.Minute, 10 * time.Minute}
 }
 
-// term returns the 64-bit FNV-1a hash of kind and words.
+// term returns a hash of kind and words.
 func term[S ~string | ~[]byte](kind string, words ...S) int64 {
-	const offset, prime = 14695981039346656037, 1099511628211
-	sum := (uint64(offset) ^ uint64(kind[0])) * prime
+	const odd = 0x9e3779b97f4a7c15 // multiplying by it makes the order of the words matter
+	sum := uint64(kind[0])
 	for _, w := range words {
-		for i := range len(w) {
-			sum = (sum ^ uint64(w[i])) * prime
-		}
-		sum = (sum ^ 0xff) * prime // separator; 0xff never occurs in UTF-8
+		sum = sum*odd + xxhash.Sum64([]byte(w))
 	}
 	return int64(sum) //nolint:gosec // a hash may wrap around
 }
@@ -86,55 +83,71 @@ func idTerm(id txn.ID) int64 {
 	return term(termID, interval[:])
 }
 
-// read scans a serialized response and passes each of its search terms to the add function,
-// possibly more than once. The end time is zero if the response is only the copy of a reply.
+// read scans a serialized response and passes each of its search terms to the add function, possibly more than once.
+// If the response is only the copy of a reply, it has no terms, and its end time is zero.
 func read(response []byte, add func(int64)) (entry, error) {
-	e, identified := entry{rank: txnlog.RankCommitted}, false
-	err := codec.Fields(response, func(number protowire.Number, value []byte) (err error) {
+	e, failed := entry{rank: txnlog.RankCommitted}, false
+	var id, original, transaction, calls []byte
+	err := codec.Fields(response, func(number protowire.Number, value []byte) error {
 		switch number {
 		case responseID:
-			e.id, err = protocol.IDFromBytes(value)
-			identified = true
-			add(idTerm(e.id))
+			id = value
 		case responseError:
-			err = e.readError(response, add)
+			failed = true
 		case responseOriginal:
-			add(term(termOriginal, value))
+			original = value
 		case responseTxn:
-			err = codec.Fields(value, func(number protowire.Number, value []byte) error {
-				switch number {
-				case txnCall:
-					return step(value, add)
-				case txnRequest:
-					add(term(termRequest, bytes.ToLower(value)))
-				case txnCaller:
-					add(term(termCaller, value))
-				}
-				return nil
-			})
+			transaction = value
 		case responseCalls:
-			err = codec.Fields(value, func(_ protowire.Number, value []byte) error { return step(value, add) })
+			calls = value
 		case responseEnded:
 			ms, _ := protowire.ConsumeVarint(value)
 			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // the field was encoded from an int64, so it fits
 		}
-		return err
+		return nil
 	})
-	if err == nil && !identified {
-		err = errors.New("the response has no transaction ID")
+	if err == nil {
+		e.id, err = protocol.IDFromBytes(id)
 	}
+	if err != nil || e.ended.IsZero() {
+		return e, err
+	}
+	add(idTerm(e.id))
+	if original != nil {
+		add(term(termOriginal, original))
+	}
+	took := e.took()
 	for _, d := range slow() {
-		if !e.ended.IsZero() && e.took() >= d {
+		if took >= d {
 			add(term(termSlow, d.String()))
 		}
 	}
-	return e, err
+	if failed {
+		err = e.readError(response, add)
+	}
+	return e, errors.Join(err, readTransaction(transaction, add),
+		codec.Fields(calls, func(_ protowire.Number, value []byte) error { return step(value, add) }))
+}
+
+// readTransaction adds the terms of a serialized transaction.
+func readTransaction(transaction []byte, add func(int64)) error {
+	return codec.Fields(transaction, func(number protowire.Number, value []byte) error {
+		switch number {
+		case txnCall:
+			return step(value, add)
+		case txnRequest:
+			add(term(termRequest, bytes.ToLower(value)))
+		case txnCaller:
+			add(term(termCaller, value))
+		}
+		return nil
+	})
 }
 
 // readError sets the rank of a response that has an error, and adds the error's terms.
 func (e *entry) readError(response []byte, add func(int64)) error {
 	r := &rkcyv1.Response{}
-	err := proto.Unmarshal(response, r)
+	err := codec.Unmarshal(response, r)
 	e.rank = txnlog.RankOf(r)
 	add(term(termState, e.rank.State()))
 	failure := r.GetError()

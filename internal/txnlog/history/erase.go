@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/jackc/pgx/v5"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
@@ -171,7 +170,11 @@ func (b *rowBuilder) addRecord(rec *rkcyv1.IdempotencyRecord) error {
 	if err != nil {
 		return err
 	}
-	return idempotency.Each(protowire.AppendBytes(nil, raw), func(e idempotency.Entry) error { return b.add(e.Raw, e.Outcome) })
+	outcome, err := proto.Marshal(rec.GetOutcome())
+	if err != nil {
+		return err
+	}
+	return b.add(raw, outcome)
 }
 
 // erased returns what remains of a serialized outcome record.

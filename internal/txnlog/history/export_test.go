@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -57,4 +58,14 @@ func IDAt(at time.Time, number int) txn.ID {
 		id[15-i] = byte(number >> (8 * i)) //nolint:gosec // truncation to one byte is intended
 	}
 	return id
+}
+
+// Find returns the entry that is a transaction's outcome. ok is false if there is none.
+func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err error) {
+	o := &txnlog.Outcome{}
+	if err := t.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o}); err != nil || o.Response == nil {
+		return found, false, err
+	}
+	found, err = newEnded(Place{o.Time, id}, o.Response)
+	return found, true, err
 }

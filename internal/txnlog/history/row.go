@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/klauspost/compress/zstd"
+	"github.com/klauspost/compress/s2"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
@@ -29,21 +29,9 @@ type Row struct {
 	Records []byte
 }
 
-// The codecs are safe for concurrent use. Their options are valid, so creating them cannot fail.
-var (
-	encoder = sync.OnceValue(func() *zstd.Encoder {
-		e, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(2*rowBytes))
-		return e
-	})
-	decoder = sync.OnceValue(func() *zstd.Decoder {
-		d, _ := zstd.NewReader(nil)
-		return d
-	})
-)
-
 // Unpack returns the entries in Row.Records, in the form that idempotency.Each reads.
 func Unpack(records []byte) ([]byte, error) {
-	entries, err := decoder().DecodeAll(records, nil)
+	entries, err := s2.Decode(nil, records)
 	if err != nil {
 		return nil, fmt.Errorf("corrupt row of outcome records: %w", err)
 	}
@@ -52,10 +40,10 @@ func Unpack(records []byte) ([]byte, error) {
 
 // Rows packs blocks into rows. Of a block that was written with the history off, it keeps only the entries with a key.
 func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
-	var b rowBuilder
+	b := builders.Get().(*rowBuilder) //nolint:forcetypeassert // the pool holds no other type
+	var entries []byte
 	for i, block := range blocks {
-		entries, err := idempotency.Decompress(block)
-		if err != nil {
+		if entries, err = idempotency.Decompress(entries, block); err != nil {
 			return nil, err
 		}
 		err = idempotency.Each(entries, func(e idempotency.Entry) error {
@@ -73,25 +61,35 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 			rows = append(rows, b.finish())
 		}
 	}
+	b.reset()
+	builders.Put(b)
 	return rows, nil
 }
 
 // rowBuilder collects the entries of a row. The zero value is ready to use.
 type rowBuilder struct {
 	Row
-	entries []byte
+	entries, compressed []byte
+	// recent holds some of the row's terms, by their low bits. Most terms repeat, and this keeps them from being sorted.
+	recent [1024]int64
+}
+
+// builders saves allocating a builder's buffers, which are larger than most updates.
+var builders = sync.Pool{New: func() any { return &rowBuilder{} }}
+
+func (b *rowBuilder) addTerm(t int64) {
+	if seen := &b.recent[t&int64(len(b.recent)-1)]; *seen != t || t == 0 {
+		*seen, b.Terms = t, append(b.Terms, t)
+	}
 }
 
 // add appends a serialized rkcyv1.IdempotencyRecord, which contains the given outcome.
 func (b *rowBuilder) add(raw, outcome []byte) error {
-	before := len(b.Terms)
-	e, err := read(outcome, func(t int64) { b.Terms = append(b.Terms, t) })
+	e, err := read(outcome, b.addTerm)
 	if err != nil {
 		return fmt.Errorf("corrupt outcome record: %w", err)
 	}
-	if e.ended.IsZero() {
-		b.Terms = b.Terms[:before]
-	} else {
+	if !e.ended.IsZero() {
 		b.cover(e.ended)
 	}
 	b.entries = protowire.AppendBytes(b.entries, raw)
@@ -111,13 +109,20 @@ func (b *rowBuilder) cover(at time.Time) {
 // finish returns the row and resets b.
 func (b *rowBuilder) finish() Row {
 	r := b.Row
-	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), set(r.Hashes)
-	r.Records = encoder().EncodeAll(b.entries, []byte{})
-	*b = rowBuilder{entries: b.entries[:0]}
+	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), append([]int64{}, r.Hashes...)
+	b.compressed = s2.Encode(b.compressed[:cap(b.compressed)], b.entries)
+	r.Records = append([]byte{}, b.compressed...)
+	b.reset()
 	return r
 }
 
-// set sorts list and removes its duplicates. The result is never nil, which would be stored as NULL.
+// reset empties b, and keeps its buffers.
+func (b *rowBuilder) reset() {
+	b.Row, b.entries = Row{KeyTerms: b.KeyTerms[:0], Hashes: b.Hashes[:0], Terms: b.Terms[:0]}, b.entries[:0]
+	clear(b.recent[:])
+}
+
+// set sorts list, and returns a copy without duplicates. The result is never nil, which would be stored as NULL.
 func set(list []int64) []int64 {
 	slices.Sort(list)
 	return append([]int64{}, slices.Compact(list)...)

@@ -335,16 +335,6 @@ func (t *Table) dropSuperseded(ctx context.Context, list []Ended) ([]Ended, erro
 	}), nil
 }
 
-// Find returns the entry that is a transaction's outcome. ok is false if there is none.
-func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err error) {
-	o := &txnlog.Outcome{}
-	if err := t.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o}); err != nil || o.Response == nil {
-		return found, false, err
-	}
-	found, err = newEnded(Place{o.Time, id}, o.Response)
-	return found, true, err
-}
-
 // AddResponses adds the recorded responses of the given transactions to their outcomes.
 func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*txnlog.Outcome) error {
 	if len(outcomes) == 0 {
@@ -353,17 +343,10 @@ func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*txnlog.Ou
 	var records []byte
 	terms := termsOf(slices.Collect(maps.Keys(outcomes)), idTerm)
 	return t.query(ctx, false, "SELECT records FROM rkcy_outcome WHERE terms && $1", []any{terms}, []any{&records}, func() error {
-		return each(records, func(e entry, _ []int64, response []byte) error {
-			o := outcomes[e.id]
-			if o == nil {
-				return nil
-			}
-			r := &rkcyv1.Response{}
-			if err := proto.Unmarshal(response, r); err != nil {
-				return err
-			}
-			o.Add(r, e.ended)
-			return nil
-		})
+		entries, err := Unpack(records)
+		if err != nil {
+			return err
+		}
+		return txnlog.AddEntries(outcomes, entries)
 	})
 }
