@@ -80,6 +80,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			}
 			raw, err := proto.Marshal(&rkcyv1.Change{
 				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:], //nolint:gosec // the value is too small to overflow
+				Origin:    choose(version == 0, rkcyv1.Origin_ORIGIN_CREATED, rkcyv1.Origin_ORIGIN_UNSPECIFIED),
 				CutNumber: cutNumber, Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // a small number, distinct so that no change looks like a duplicate
 			})
 			if err != nil {

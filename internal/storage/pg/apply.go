@@ -11,9 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	pgxtype "github.com/jackc/pgx/v5/pgtype"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -160,18 +159,22 @@ func transactionTimeout(ctx context.Context) string {
 // lastChanges returns the last change of each instance, sorted by the given order of Concerns and
 // then by key. All writers thus lock rows in the same order.
 func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []batchChange, err error) {
-	of := map[string][]batchChange{}
+	of, total := map[string][]batchChange{}, 0
 	for _, b := range batches {
 		name := b.Partition.Concern
 		if t.tables[name] == nil {
 			return nil, fmt.Errorf("postgres: %w: no mapping for the Concern %q; run the storage workers of a program that has this Concern", storage.ErrPermanent, name)
 		}
+		changes := slices.Grow(of[name], len(b.Changes))
 		for _, c := range b.Changes {
 			if c.GetKey() != "" {
-				of[name] = append(of[name], batchChange{partition: b.Partition, change: c})
+				changes = append(changes, batchChange{partition: b.Partition, change: c})
+				total++
 			}
 		}
+		of[name] = changes
 	}
+	all = make([]batchChange, 0, total)
 	for _, name := range order {
 		all = t.tables[name].appendLast(all, of[name])
 	}
@@ -189,7 +192,6 @@ func (t *table) appendLast(to, changes []batchChange) []batchChange {
 		places[i] = place{l.change.GetKey(), i}
 	}
 	slices.SortFunc(places, func(a, b place) int { return cmp.Or(strings.Compare(a.key, b.key), a.index-b.index) })
-	to = slices.Grow(to, len(places))
 	for i, p := range places {
 		l := changes[p.index]
 		if i > 0 && places[i-1].key == p.key && !t.mapping.InsertOnly { // there, each change is a row, even if a key is reused
@@ -238,32 +240,32 @@ func (t *Target) queueRows(work *pgx.Batch, changes []batchChange, spares []spar
 }
 
 // storableKeys returns the keys of changes, except for those that a text column cannot hold.
-func storableKeys(changes []batchChange) pgxtype.FlatArray[string] {
-	keys := make(pgxtype.FlatArray[string], 0, len(changes))
+func storableKeys(changes []batchChange) *array {
+	keys := make([]string, 0, len(changes))
 	for _, l := range changes {
 		if storable(l.change.GetKey()) {
 			keys = append(keys, l.change.GetKey())
 		}
 	}
-	return keys
+	return textArray(keys)
 }
 
 // queueWrites adds the statements for the changes that leave a row in the table.
 func (t *table) queueWrites(work *pgx.Batch, changes []batchChange) error {
-	rows := make([]row, 0, len(changes))
 	// New rows precede the updates, which may refer to them.
 	for _, op := range [...]operation{opReplace, opOverwrite, opInsert, opReinsert, opUpsert} {
-		if err := t.queueOperation(work, changes, op, rows); err != nil {
+		if err := t.queueOperation(work, changes, op); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// queueOperation is like queueWrites, for the changes with one operation. rows is an empty buffer.
-func (t *table) queueOperation(work *pgx.Batch, changes []batchChange, op operation, rows []row) error {
+// queueOperation is like queueWrites, for the changes with one operation.
+func (t *table) queueOperation(work *pgx.Batch, changes []batchChange, op operation) error {
+	var rows []row
 	size := 0
-	for _, l := range changes {
+	for i, l := range changes {
 		if l.op != op {
 			continue
 		}
@@ -272,18 +274,19 @@ func (t *table) queueOperation(work *pgx.Batch, changes []batchChange, op operat
 			return err
 		}
 		if len(rows) > 0 && size+r.bytes > maxStatementBytes {
-			if err := t.queuePut(work, rows); err != nil {
-				return err
-			}
-			rows, size = rows[:0], 0 // queuePut has copied the values, so the slice can be reused
+			t.queuePut(work, rows)
+			rows, size = rows[len(rows):], 0
+		}
+		if rows == nil {
+			rows = make([]row, 0, len(changes)-i)
 		}
 		rows = append(rows, r)
 		size += r.bytes
 	}
-	if len(rows) == 0 {
-		return nil
+	if len(rows) > 0 {
+		t.queuePut(work, rows)
 	}
-	return t.queuePut(work, rows)
+	return nil
 }
 
 // queueDeletes adds the statements for the changes that delete an instance.
@@ -305,43 +308,47 @@ func (t *table) queueDeletes(work *pgx.Batch, changes []batchChange) {
 	}
 }
 
-// queuePut adds the statements that write instances.
-func (t *table) queuePut(work *pgx.Batch, rows []row) error {
-	if err := t.queueUpsert(work, rows); err != nil {
-		return err
-	}
+// queuePut adds the statements that write instances. They refer to rows until they have been sent.
+func (t *table) queuePut(work *pgx.Batch, rows []row) {
+	t.queueUpsert(work, rows)
 	for i, c := range t.children {
-		if err := c.queue(work, rows, i, t.merged.Load()); err != nil {
-			return err
-		}
+		c.queue(work, rows, i, t.merged.Load())
 	}
 	if t.tracked() {
 		t.queueInstances(work, rows)
 	}
-	return nil
 }
 
+// encode decodes the instance of a change, and returns its values, whose types suit the columns.
 func (t *table) encode(l batchChange) (row, error) {
-	m := t.mapping.New()
-	if err := proto.Unmarshal(l.change.GetAfter().GetValue(), m); err != nil {
+	m, value := t.mapping.New(), l.change.GetAfter().GetValue()
+	if err := codec.Unmarshal(value, m); err != nil {
 		return row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
-	if in, number := txnlimit.UnknownField(m); in != nil { // the row would silently drop the field
-		// Block the update instead of setting this row aside, because the newer program's other
-		// changes need a newer storage worker too.
-		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this program does not know: run the newer program's storage workers, or reserve the number if the field was removed",
-			number, in.FullName()))
+	if codec.Scan(m.ProtoReflect().Descriptor(), value).Unknown() {
+		if in, number := txnlimit.UnknownField(m); in != nil { // the row would silently drop the field
+			// Block the update instead of setting this row aside, because the newer program's other
+			// changes need a newer storage worker too.
+			return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this program does not know: run the newer program's storage workers, or reserve the number if the field was removed",
+				number, in.FullName()))
+		}
 	}
 	if l.change.GetAfter().GetVersion() > math.MaxInt64 {
 		return row{}, l.reject(fmt.Errorf("version %d is too large for a bigint column", l.change.GetAfter().GetVersion()))
 	}
 	rows, err := t.mapping.Rows(l.change.GetKey(), m)
+	if err == nil {
+		err = checkTypes(t.mapping.Columns, rows.Values)
+	}
 	if err != nil {
 		return row{}, l.reject(err)
 	}
-	r := row{change: l, values: rows.Values, children: rows.Children, bytes: 16 + sizeOf(rows.Values)}
-	for _, table := range rows.Children {
+	r := row{change: l, values: rows.Values, children: rows.Children, bytes: platformBytes + sizeOf(rows.Values)}
+	for i, table := range rows.Children {
 		for _, values := range table {
+			if err := checkTypes(t.mapping.Children[i].Columns, values); err != nil {
+				return row{}, l.reject(err)
+			}
 			r.bytes += sizeOf(values)
 		}
 	}
@@ -364,15 +371,8 @@ func sizeOf(values []any) (bytes int) {
 }
 
 // queueUpsert adds the statement that writes rows, whose changes must have the same operation.
-func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
-	args := make([]any, 0, len(t.mapping.Columns)+2)
-	for i, c := range t.mapping.Columns {
-		a, err := arrayOf(c).make(rows, i)
-		if err != nil {
-			return err
-		}
-		args = append(args, a)
-	}
+func (t *table) queueUpsert(work *pgx.Batch, rows []row) {
+	args := columnArrays(t.mapping.Columns, rows)
 	if !t.mapping.Existing {
 		versions, times := platformValues(rows)
 		args = append(args, versions, times)
@@ -389,5 +389,4 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 	default:
 		t.queueReplace(work, rows, args)
 	}
-	return nil
 }

@@ -1,132 +1,242 @@
 package pg
 
 import (
+	"context"
+	"encoding/binary"
 	"fmt"
+	"math"
+	"slices"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgproto3"
 	pgxtype "github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// array builds the array parameter that holds one column of many rows.
-type array struct {
-	sql  string
-	make func(rows []row, column int) (any, error)
-}
+// A transfer is the type in which the values of a column are sent to the server, named as an array type.
+type transfer string
 
-// arrays has an entry for each supported column type.
-var arrays = map[string]array{
-	pgtype.Text:     {"text[]", func(rows []row, c int) (any, error) { return collect(rows, c, toText) }},
-	pgtype.Boolean:  {"boolean[]", func(rows []row, c int) (any, error) { return collect(rows, c, toBool) }},
-	pgtype.Smallint: {"integer[]", func(rows []row, c int) (any, error) { return collect(rows, c, toInt4) }},
-	pgtype.Integer:  {"integer[]", func(rows []row, c int) (any, error) { return collect(rows, c, toInt4) }},
-	pgtype.Bigint:   {"bigint[]", func(rows []row, c int) (any, error) { return collect(rows, c, toInt8) }},
-	pgtype.Real:     {"real[]", func(rows []row, c int) (any, error) { return collect(rows, c, toFloat4) }},
-	pgtype.Double:   {"double precision[]", func(rows []row, c int) (any, error) { return collect(rows, c, toFloat8) }},
-	pgtype.Bytea:    {"bytea[]", func(rows []row, c int) (any, error) { return flat(collect(rows, c, toBytes)) }},
-	pgtype.JSONB:    {"text[]", func(rows []row, c int) (any, error) { return collect(rows, c, toText) }},
-}
+const (
+	asText   transfer = "text[]"
+	asBool   transfer = "boolean[]"
+	asInt4   transfer = "integer[]"
+	asInt8   transfer = "bigint[]"
+	asFloat4 transfer = "real[]"
+	asFloat8 transfer = "double precision[]"
+	asBytea  transfer = "bytea[]"
+	asTime   transfer = "timestamptz[]"
+)
 
-// arrayOf returns the array builder for a column. Its make field is nil if the type is unsupported.
-func arrayOf(c storage.Column) array {
+// transferOf returns the transfer of a column, or "" if its type is unsupported.
+func transferOf(c storage.Column) transfer {
 	switch {
-	case c.Text:
-		return arrays[pgtype.Text]
-	case c.Name == storage.TimeColumn: // platformValues builds it
-		return array{sql: "timestamptz[]"}
+	case c.Text, c.Type == pgtype.Text, c.Type == pgtype.JSONB:
+		return asText
+	case c.Name == storage.TimeColumn:
+		return asTime
 	}
-	return arrays[c.Type]
+	switch c.Type {
+	case pgtype.Boolean:
+		return asBool
+	case pgtype.Smallint, pgtype.Integer:
+		return asInt4
+	case pgtype.Bigint:
+		return asInt8
+	case pgtype.Real:
+		return asFloat4
+	case pgtype.Double:
+		return asFloat8
+	case pgtype.Bytea:
+		return asBytea
+	}
+	return ""
 }
 
-// cells holds the values of one column as an array parameter. Unlike pgxtype.FlatArray, it does not
-// allocate for each element.
-type cells[T any] []T
-
-// Dimensions implements pgxtype.ArrayGetter.
-func (c cells[T]) Dimensions() []pgxtype.ArrayDimension {
-	return []pgxtype.ArrayDimension{{Length: int32(len(c)), LowerBound: 1}} //nolint:gosec // a batch has far fewer than 2^31 rows
-}
-
-// Index implements pgxtype.ArrayGetter.
-func (c cells[T]) Index(i int) any { return &c[i] }
-
-// IndexType implements pgxtype.ArrayGetter.
-func (c cells[T]) IndexType() any { return new(T) }
-
-// collect applies the convert function to column c of every row. A nil value is not converted; it
-// becomes the zero value of T, which represents NULL.
-func collect[T any](rows []row, c int, convert func(any) (T, bool)) (cells[T], error) {
-	out := make(cells[T], len(rows))
-	for i, r := range rows {
-		v := r.values[c]
-		if v == nil {
-			continue
+// checkTypes returns an error if a value that a mapping has returned does not suit its column. The encoders of arrays
+// and of COPY rely on that check.
+func checkTypes(columns []storage.Column, values []any) error {
+	for i, value := range values {
+		as, fits := transferOf(columns[i]), false
+		switch value.(type) {
+		case nil:
+			fits = true
+		case string:
+			fits = as == asText
+		case []byte:
+			fits = as == asText || as == asBytea
+		case bool:
+			fits = as == asBool
+		case int32:
+			fits = as == asInt4 || as == asInt8
+		case int64:
+			fits = as == asInt8
+		case float32:
+			fits = as == asFloat4
+		case float64:
+			fits = as == asFloat8
 		}
-		var ok bool
-		if out[i], ok = convert(v); !ok {
-			return nil, r.change.reject(unexpectedType(v, c))
+		if !fits {
+			return fmt.Errorf("the mapping returned an unexpected %T for column number %d", value, i+1)
 		}
 	}
-	return out, nil
+	return nil
 }
 
-// unexpectedType returns the error for a value that does not suit the column with the given index.
-func unexpectedType(value any, column int) error {
-	return fmt.Errorf("the mapping returned an unexpected %T for column number %d", value, column+1)
+// array is a parameter that is written in PostgreSQL's binary format straight into the driver's buffer, when its
+// statement is sent. Its source must not change until then.
+type array struct {
+	length int
+	// element appends the ith element, preceded by its size.
+	element func(b []byte, i int) []byte
+	// reserve is the expected size of this parameter and the following ones. Without it, the buffer would be
+	// reallocated dozens of times for each statement.
+	reserve int
 }
 
-func toText(v any) (pgxtype.Text, bool) {
-	switch v := v.(type) {
-	case string:
-		return pgxtype.Text{String: v, Valid: true}, true
-	case []byte:
-		return pgxtype.Text{String: string(v), Valid: true}, true
+const (
+	arrayHeaderBytes = 20
+	// nullSize is the size of an element that is NULL: -1.
+	nullSize = math.MaxUint32
+)
+
+// columnArray returns the values in the column with index c of rows, whose types must have been checked.
+func columnArray(columns []storage.Column, rows []row, c int) *array {
+	wide := transferOf(columns[c]) == asInt8
+	return &array{length: len(rows), element: func(b []byte, i int) []byte {
+		switch v := rows[i].values[c].(type) {
+		case string:
+			return appendSized(b, v)
+		case []byte:
+			return appendSized(b, v)
+		case bool:
+			if v {
+				return appendSized(b, "\x01")
+			}
+			return appendSized(b, "\x00")
+		case int32:
+			if wide {
+				return appendInt8(b, int64(v))
+			}
+			return append4(b, uint32(v)) //nolint:gosec // the same bits
+		case int64:
+			return appendInt8(b, v)
+		case float32:
+			return append4(b, math.Float32bits(v))
+		case float64:
+			return append8(b, math.Float64bits(v))
+		}
+		return binary.BigEndian.AppendUint32(b, nullSize)
+	}}
+}
+
+// columnArrays returns one array for each column of rows. The first reserves room for all, and for the platform's
+// columns.
+func columnArrays(columns []storage.Column, rows []row) []any {
+	args, reserve := make([]any, len(columns), len(columns)+2), arrayHeaderBytes*(len(columns)+2)
+	for i := range rows {
+		reserve += sizeOf(rows[i].values) + platformBytes
 	}
-	return pgxtype.Text{}, false
-}
-
-func toBool(v any) (pgxtype.Bool, bool) {
-	b, ok := v.(bool)
-	return pgxtype.Bool{Bool: b, Valid: true}, ok
-}
-
-func toInt4(v any) (pgxtype.Int4, bool) {
-	n, ok := v.(int32)
-	return pgxtype.Int4{Int32: n, Valid: true}, ok
-}
-
-func toInt8(v any) (pgxtype.Int8, bool) {
-	switch n := v.(type) {
-	case int64:
-		return pgxtype.Int8{Int64: n, Valid: true}, true
-	case int32:
-		return pgxtype.Int8{Int64: int64(n), Valid: true}, true
+	for c := range columns {
+		a := columnArray(columns, rows, c)
+		args[c], a.reserve, reserve = a, reserve, 0
 	}
-	return pgxtype.Int8{}, false
+	return args
 }
 
-func toFloat4(v any) (pgxtype.Float4, bool) {
-	f, ok := v.(float32)
-	return pgxtype.Float4{Float32: f, Valid: true}, ok
-}
-
-func toFloat8(v any) (pgxtype.Float8, bool) {
-	f, ok := v.(float64)
-	return pgxtype.Float8{Float64: f, Valid: true}, ok
-}
-
-// toBytes converts a bytea value. An empty value must not be nil, which would mean NULL.
-func toBytes(v any) ([]byte, bool) {
-	b, ok := v.([]byte)
-	if ok && b == nil {
-		b = []byte{}
+// textArray returns an array of type text[].
+func textArray(texts []string) *array {
+	a := &array{length: len(texts), element: func(b []byte, i int) []byte { return appendSized(b, texts[i]) }, reserve: arrayHeaderBytes}
+	for _, s := range texts {
+		a.reserve += 4 + len(s)
 	}
-	return b, ok
+	return a
 }
 
-// flat converts cells to a pgxtype.FlatArray. Use it if the elements are already references, such
-// as byte slices.
-func flat[T any](c cells[T], err error) (pgxtype.FlatArray[T], error) {
-	return pgxtype.FlatArray[T](c), err
+// int8Array returns an array of type bigint[] or timestamptz[].
+func int8Array(length int, at func(i int) int64) *array {
+	return &array{length: length, element: func(b []byte, i int) []byte { return appendInt8(b, at(i)) }, reserve: arrayHeaderBytes + 12*length}
 }
+
+func appendSized[T string | []byte](b []byte, v T) []byte {
+	return append(binary.BigEndian.AppendUint32(b, uint32(len(v))), v...) //nolint:gosec // a value is far smaller than 2 GiB
+}
+
+func append4(b []byte, v uint32) []byte {
+	return binary.BigEndian.AppendUint32(append(b, 0, 0, 0, 4), v)
+}
+
+func append8(b []byte, v uint64) []byte {
+	return binary.BigEndian.AppendUint64(append(b, 0, 0, 0, 8), v)
+}
+
+func appendInt8(b []byte, v int64) []byte { return append8(b, uint64(v)) } //nolint:gosec // the same bits
+
+// arrayCodec extends the driver's codec of an array type to values of type *array.
+type arrayCodec struct{ *pgxtype.ArrayCodec }
+
+// registerArrays lets a connection send parameters of type *array.
+func registerArrays(_ context.Context, conn *pgx.Conn) error {
+	types := conn.TypeMap()
+	for _, oid := range []uint32{
+		pgxtype.TextArrayOID, pgxtype.BoolArrayOID, pgxtype.Int4ArrayOID, pgxtype.Int8ArrayOID,
+		pgxtype.Float4ArrayOID, pgxtype.Float8ArrayOID, pgxtype.ByteaArrayOID, pgxtype.TimestamptzArrayOID,
+	} {
+		t, _ := types.TypeForOID(oid)
+		types.RegisterType(&pgxtype.Type{Name: t.Name, OID: oid, Codec: arrayCodec{t.Codec.(*pgxtype.ArrayCodec)}}) //nolint:forcetypeassert // built in
+	}
+	return nil
+}
+
+// PlanEncode implements pgxtype.Codec.
+func (c arrayCodec) PlanEncode(m *pgxtype.Map, oid uint32, format int16, value any) pgxtype.EncodePlan {
+	if _, ok := value.(*array); ok && format == pgxtype.BinaryFormatCode {
+		return c
+	}
+	return c.ArrayCodec.PlanEncode(m, oid, format, value)
+}
+
+// Encode implements pgxtype.EncodePlan.
+func (c arrayCodec) Encode(value any, b []byte) ([]byte, error) {
+	a := value.(*array) //nolint:forcetypeassert // see PlanEncode
+	b = slices.Grow(b, a.reserve)
+	// The header has the number of dimensions, a flag for NULLs that the server ignores, the type of the elements, and
+	// the length and lower bound of the dimension.
+	for _, n := range [...]uint32{1, 1, c.ElementType.OID, uint32(a.length), 1} { //nolint:gosec // far fewer than 2^31 rows
+		b = binary.BigEndian.AppendUint32(b, n)
+	}
+	for i := range a.length {
+		b = a.element(b, i)
+	}
+	return b, nil
+}
+
+// send runs statements. It first makes room for their arrays in the connection's send buffer, which the driver discards
+// after each request, and would otherwise regrow in so many steps that they allocate four times its size.
+func send(ctx context.Context, conn *pgx.Conn, work *pgx.Batch) error {
+	const statementBytes = 256
+	size := 0
+	for _, q := range work.QueuedQueries {
+		size += statementBytes
+		for _, arg := range q.Arguments {
+			switch arg := arg.(type) {
+			case *array:
+				size += arg.reserve
+			case []byte:
+				size += len(arg)
+			}
+		}
+	}
+	conn.PgConn().Frontend().Send(room{size: size})
+	return conn.SendBatch(ctx, work).Close()
+}
+
+// room is a message that has no bytes, but grows the buffer to which it is appended.
+type room struct {
+	pgproto3.FrontendMessage
+	size int
+}
+
+// Encode implements pgproto3.Message.
+func (r room) Encode(b []byte) ([]byte, error) { return slices.Grow(b, r.size), nil }

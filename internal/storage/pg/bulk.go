@@ -42,7 +42,7 @@ func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
 		probes[i] = b.tables[run[0].partition.Concern].queueProbe(b.work, run)
 	}
 	if slices.ContainsFunc(probes, func(p *probe) bool { return p != nil }) {
-		if err := b.conn.SendBatch(ctx, b.work).Close(); err != nil {
+		if err := send(ctx, b.conn, b.work); err != nil {
 			return err
 		}
 		b.work = &pgx.Batch{}
@@ -54,9 +54,9 @@ func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
 		return b.encode(encoding, runs, probes)
 	})
 	g.Go(func() error {
-		for send := range b.requests {
+		for request := range b.requests {
 			// An encoding error must not cancel a request, because that would close the connection.
-			if err := send(ctx); err != nil {
+			if err := request(ctx); err != nil {
 				return err
 			}
 		}
@@ -133,7 +133,7 @@ func (b *bulkWriter) flush(ctx context.Context) error {
 		return nil
 	}
 	b.work = &pgx.Batch{}
-	return b.submit(ctx, func(ctx context.Context) error { return b.conn.SendBatch(ctx, work).Close() })
+	return b.submit(ctx, func(ctx context.Context) error { return send(ctx, b.conn, work) })
 }
 
 func (b *bulkWriter) submit(ctx context.Context, request func(context.Context) error) error {

@@ -11,9 +11,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -29,11 +29,13 @@ FROM unnest($1::text[]) AS name`
 	endProbe   = `SET LOCAL plan_cache_mode TO DEFAULT`
 )
 
-// probe finds the instances that have no row yet. COPY can write those, at about half the cost of an
+// probe finds the new instances that have no row yet. COPY can write those, at about half the cost of an
 // upsert.
 type probe struct {
-	// stored holds the keys that have a row.
-	stored map[string]bool
+	// created is the number of changes that create an instance. If there are enough, stored holds those of their keys
+	// that have a row nevertheless, as they do when the log is applied again.
+	created int
+	stored  map[string]bool
 	// rowSecurity and rejected are the results of selectObstacles.
 	rowSecurity, rejected bool
 }
@@ -44,21 +46,24 @@ func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
 	if len(changes) < minBulkRows || t.mapping.Existing || t.tracked() {
 		return nil
 	}
-	all := make([]string, len(changes))
-	for i, l := range changes {
-		all[i] = l.change.GetKey()
+	var created []string
+	for _, l := range changes {
+		if l.creates() {
+			created = append(created, l.change.GetKey())
+		}
 	}
-	keys, some := t.keyArgs(all)
-	if !some {
-		return nil
-	}
-	p := &probe{stored: map[string]bool{}}
+	p := &probe{created: len(created), stored: map[string]bool{}}
 	names := []string{nameOf(t.mapping)}
 	for _, c := range t.children {
 		names = append(names, quote(c.child.Table))
 	}
 	work.Queue(selectObstacles, names, t.mapping.Concern).QueryRow(func(row pgx.Row) error { return row.Scan(&p.rowSecurity, &p.rejected) })
 	work.Queue(beginProbe)
+	defer work.Queue(endProbe)
+	if p.created < minBulkRows {
+		return p
+	}
+	keys, _ := t.keyArgs(created)
 	work.Queue(t.selectKeys, keys...).Query(func(rows pgx.Rows) error {
 		parts := make([]string, len(keys))
 		for rows.Next() {
@@ -69,19 +74,23 @@ func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
 		}
 		return rows.Err()
 	})
-	work.Queue(endProbe)
 	return p
+}
+
+// creates reports whether a change writes the first row of an instance.
+func (l batchChange) creates() bool {
+	return l.op.writes() && l.change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED
 }
 
 // split divides changes into those that insert a new row and can be written with COPY (added), and all others.
 // added is empty if p is nil, if row-level security rules out COPY, or if there are too few new rows.
 func (p *probe) split(changes []batchChange) (others, added []batchChange) {
-	if p == nil || p.rowSecurity || len(changes)-len(p.stored) < minBulkRows {
+	if p == nil || p.rowSecurity || p.created-len(p.stored) < minBulkRows {
 		return changes, nil
 	}
-	added = make([]batchChange, 0, len(changes)-len(p.stored))
+	added = make([]batchChange, 0, p.created-len(p.stored))
 	for _, l := range changes {
-		if !l.op.writes() || p.stored[l.change.GetKey()] {
+		if !l.creates() || p.stored[l.change.GetKey()] {
 			others = append(others, l)
 		} else {
 			added = append(added, l)
@@ -133,16 +142,11 @@ func (t *table) encodeCopies(changes []batchChange) ([]copyIn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if copies[0].data, err = t.appendRow(copies[0].data, r); err != nil {
-			return nil, l.reject(err)
-		}
+		copies[0].data = t.appendRow(copies[0].data, r)
 		for i, rows := range r.children {
 			to := &copies[1+i]
 			for _, values := range rows {
-				if to.data, err = appendFields(to.data, t.children[i].child.Columns, values); err != nil {
-					return nil, l.reject(err)
-				}
-				to.data = append(to.data, '\n')
+				to.data = append(appendFields(to.data, t.children[i].child.Columns, values), '\n')
 			}
 		}
 	}
@@ -150,59 +154,47 @@ func (t *table) encodeCopies(changes []batchChange) ([]copyIn, error) {
 }
 
 // appendRow appends the line for an instance's own row, including the platform's columns.
-func (t *table) appendRow(b []byte, r row) ([]byte, error) {
-	b, err := appendFields(b, t.mapping.Columns, r.values)
-	if err != nil {
-		return nil, err
-	}
+func (t *table) appendRow(b []byte, r row) []byte {
+	b = appendFields(b, t.mapping.Columns, r.values)
 	c := r.change.change
 	b = strconv.AppendUint(append(b, '\t'), c.GetAfter().GetVersion(), 10)
 	b = time.UnixMilli(c.GetEffectiveTimeMs()).UTC().AppendFormat(append(b, '\t'), time.RFC3339Nano)
-	return append(b, '\n'), nil
+	return append(b, '\n')
 }
 
 // copyNull represents NULL in COPY's text format.
 const copyNull = `\N`
 
-// appendFields appends values, separated by tabs. It accepts the same Go types as the upserts do; see
-// the arrays map.
-func appendFields(b []byte, columns []storage.Column, values []any) ([]byte, error) {
+// appendFields appends values, separated by tabs. Their types must have been checked.
+func appendFields(b []byte, columns []storage.Column, values []any) []byte {
 	for i, value := range values {
 		if i > 0 {
 			b = append(b, '\t')
 		}
-		typ := columns[i].Type
-		if columns[i].Text || typ == pgtype.JSONB {
-			typ = pgtype.Text
-		}
-		fits := false
 		switch v := value.(type) {
 		case nil:
-			b, fits = append(b, copyNull...), true
+			b = append(b, copyNull...)
 		case string:
-			b, fits = appendEscaped(b, v), typ == pgtype.Text
+			b = appendEscaped(b, v)
 		case []byte:
-			if typ == pgtype.Text {
-				b, fits = appendEscaped(b, v), true
+			if transferOf(columns[i]) == asText {
+				b = appendEscaped(b, v)
 			} else {
-				b, fits = appendBytea(b, v), typ == pgtype.Bytea
+				b = appendBytea(b, v)
 			}
 		case bool:
-			b, fits = strconv.AppendBool(b, v), typ == pgtype.Boolean
+			b = strconv.AppendBool(b, v)
 		case int32:
-			b, fits = strconv.AppendInt(b, int64(v), 10), typ == pgtype.Smallint || typ == pgtype.Integer || typ == pgtype.Bigint
+			b = strconv.AppendInt(b, int64(v), 10)
 		case int64:
-			b, fits = strconv.AppendInt(b, v, 10), typ == pgtype.Bigint
+			b = strconv.AppendInt(b, v, 10)
 		case float32:
-			b, fits = strconv.AppendFloat(b, float64(v), 'g', -1, 32), typ == pgtype.Real
+			b = strconv.AppendFloat(b, float64(v), 'g', -1, 32)
 		case float64:
-			b, fits = strconv.AppendFloat(b, v, 'g', -1, 64), typ == pgtype.Double
-		}
-		if !fits {
-			return nil, unexpectedType(value, i)
+			b = strconv.AppendFloat(b, v, 'g', -1, 64)
 		}
 	}
-	return b, nil
+	return b
 }
 
 func appendBytea(b, value []byte) []byte { return hex.AppendEncode(append(b, `\\x`...), value) }

@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -59,6 +61,14 @@ func numbered(from, to int, version uint64, instance func(key string, i int) pro
 	return changes
 }
 
+// creations marks changes as the first of their instances.
+func creations(changes []*rkcyv1.Change) []*rkcyv1.Change {
+	for _, c := range changes {
+		c.Origin = rkcyv1.Origin_ORIGIN_CREATED
+	}
+	return changes
+}
+
 func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
@@ -77,7 +87,7 @@ func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 		m.Mutable(m.Descriptor().Fields().ByName("words")).List().Append(protoreflect.ValueOfString(text))
 		return m.Interface()
 	})
-	for i, c := range changes {
+	for i, c := range creations(changes) {
 		c.EffectiveTimeMs = int64(i) * 17_000_000_001
 	}
 	const rows = `SELECT string_agg(first::text, E'\n' ORDER BY id) FROM first`
@@ -100,10 +110,12 @@ func TestBulkUpdateWithChildRows(t *testing.T) {
 	withWords := func(words int) func(string, int) proto.Message {
 		return func(key string, _ int) proto.Message { return worded(k, key, words, 0) }
 	}
-	writeInBulk(t, target, batch("own", numbered(0, n+10, 1, withWords(3))...))
+	writeInBulk(t, target, batch("own", creations(numbered(0, n+10, 1, withWords(3)))...))
 	wantStatements(t, target, "COPY own, COPY own_word")
 	execute(t, target.cfg.DSN, `DELETE FROM own WHERE id = '00010'`) // leaves its child rows behind
 	changes := numbered(10, 2*n+10, 2, withWords(2))
+	creations(changes[:1])
+	creations(changes[n:])
 	for i := range 10 {
 		changes = append(changes, storagetest.Delete(fmt.Sprintf("%05d", i)))
 	}
@@ -124,7 +136,7 @@ func TestCopyWithCompositeKey(t *testing.T) {
 	target := open(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
 	logStatements(t, target, "pair")
 	changes := numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, map[string]any{"user": "a/b"}) })
-	for _, c := range changes {
+	for _, c := range creations(changes) {
 		c.Key = txn.JoinKey(c.GetKey(), "a/b")
 	}
 	for _, want := range []string{"COPY pair", "INSERT pair"} {
@@ -144,11 +156,11 @@ func TestRejectedRowInBulkUpdate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			target := constrained(t, k, decent)
-			sift(t, target, batch(storagetest.First, append(numbered(0, n, 1, plain), bad)...))
+			sift(t, target, batch(storagetest.First, append(creations(numbered(0, n, 1, plain)), bad)...))
 			if got := query[string](t, target, `SELECT (SELECT count(*) FROM first) || ' ' || string_agg(key, ' ') FROM `+rejectedTable); got != fmt.Sprint(n, " last") {
 				t.Errorf("the rows and the rejected keys are %s, want %d last", got, n)
 			}
-			writeInBulk(t, target, batch(storagetest.First, append(numbered(n, n+minBulkRows, 1, plain), named(k, "last", ""))...))
+			writeInBulk(t, target, batch(storagetest.First, append(creations(numbered(n, n+minBulkRows, 1, plain)), named(k, "last", ""))...))
 			wantRejected(t, target, "")
 		})
 	}
@@ -158,7 +170,7 @@ func TestRejectedRowInBulkUpdate(t *testing.T) {
 func TestBulkUpdateIsAtomic(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
-	changes := numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) })
+	changes := creations(numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))
 	last := changes[len(changes)-1].GetAfter()
 	last.Value = append(last.Value, 0xf8, 0x07, 1) // field 127, which only a newer program knows
 	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), "newer program") {
@@ -178,7 +190,7 @@ func TestRowsReferToLaterChunk(t *testing.T) {
 	changes := numbered(0, n, 1, func(key string, i int) proto.Message {
 		return k.Thing(key, map[string]any{"user": fmt.Sprintf("%05d", (i+1)%n)})
 	})
-	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, changes...)); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, creations(changes)...)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -192,17 +204,35 @@ func TestRowSecurityDisablesCopy(t *testing.T) {
 	execute(t, owner.cfg.DSN, fmt.Sprintf(`CREATE ROLE %[1]s; GRANT ALL ON ALL TABLES IN SCHEMA public TO %[1]s;
 ALTER TABLE first ENABLE ROW LEVEL SECURITY; CREATE POLICY everything ON first TO %[1]s USING (true)`, role(name)))
 	target := open(t, Config{DSN: owner.cfg.DSN + "&role=" + url.QueryEscape(name), Mappings: storagetest.Mappings(k)})
-	writeInBulk(t, target, batch(storagetest.First, numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) })...))
+	writeInBulk(t, target, batch(storagetest.First, creations(numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))...))
 	wantStatements(t, owner, "INSERT first")
 }
 
-// COPY accepts exactly the Go types that an upsert accepts.
-func TestCopyChecksTypesLikeArrays(t *testing.T) {
-	for typ, a := range arrays {
-		for _, v := range []any{nil, "1", []byte("1"), true, int32(1), int64(1), float32(1), float64(1), 1} {
-			_, want := a.make([]row{{values: []any{v}}}, 0)
-			if _, got := appendFields(nil, []storage.Column{{Type: typ}}, []any{v}); (got == nil) != (want == nil) {
-				t.Errorf("a %T for %s: COPY gives %v, an array gives %v", v, typ, got, want)
+// An array carries every value that checkTypes accepts for its column.
+func TestArraysCarryCheckedValues(t *testing.T) {
+	target := ready(t, nil)
+	for typ, want := range map[string]string{
+		pgtype.Text: "<nil> string []uint8", pgtype.JSONB: "<nil> string []uint8", pgtype.Bytea: "<nil> []uint8", pgtype.Boolean: "<nil> bool",
+		pgtype.Smallint: "<nil> int32", pgtype.Integer: "<nil> int32", pgtype.Bigint: "<nil> int32 int64",
+		pgtype.Real: "<nil> float32", pgtype.Double: "<nil> float64",
+	} {
+		columns := []storage.Column{{Type: typ}}
+		var accepted []string
+		var rows []row
+		for _, v := range []any{nil, "-1", []byte("-1"), true, int32(-1), int64(-1), float32(-1), float64(-1), -1} {
+			if checkTypes(columns, []any{v}) == nil {
+				accepted, rows = append(accepted, fmt.Sprintf("%T", v)), append(rows, row{values: []any{v}})
+			}
+		}
+		if got := strings.Join(accepted, " "); got != want {
+			t.Errorf("%s accepts %s, want %s", typ, got, want)
+		}
+		element := cmp.Or(map[string]string{pgtype.Bytea: `,"\\x2d31"`, pgtype.Boolean: ",t"}[typ], ",-1")
+		for n, want := range map[int]string{0: "{}", len(rows): "{NULL" + strings.Repeat(element, len(rows)-1) + "}"} {
+			var got string
+			sql := fmt.Sprintf("SELECT $1::%s::text", transferOf(columns[0]))
+			if err := target.pool.QueryRow(t.Context(), sql, columnArrays(columns, rows[:n])...).Scan(&got); err != nil || got != want {
+				t.Errorf("%s: the server has read %s (%v), want %s", typ, got, err, want)
 			}
 		}
 	}

@@ -1,10 +1,7 @@
 package pg
 
 import (
-	"time"
-
 	"github.com/jackc/pgx/v5"
-	pgxtype "github.com/jackc/pgx/v5/pgtype"
 )
 
 // The instance table stores the platform's metadata for rows of existing tables, which have no
@@ -26,23 +23,24 @@ func (t *table) tracked() bool {
 	return t.mapping.Existing && !t.mapping.InsertOnly || shared
 }
 
+// platformBytes is the size of a row's elements in the results of platformValues.
+const platformBytes = 24
+
 // platformValues returns array parameters for the rows' versions and times.
-func platformValues(rows []row) (versions, times any) {
-	v, t := make(cells[pgxtype.Int8], len(rows)), make(cells[pgxtype.Timestamptz], len(rows))
-	for i, row := range rows {
-		v[i] = pgxtype.Int8{Int64: int64(row.change.change.GetAfter().GetVersion()), Valid: true} //nolint:gosec // encode has checked the range
-		t[i] = pgxtype.Timestamptz{Time: time.UnixMilli(row.change.change.GetEffectiveTimeMs()).UTC(), Valid: true}
-	}
-	return v, t
+func platformValues(rows []row) (versions, times *array) {
+	const epochMs = 946_684_800_000 // PostgreSQL counts microseconds from the year 2000
+	versions = int8Array(len(rows), func(i int) int64 {
+		return int64(rows[i].change.change.GetAfter().GetVersion()) //nolint:gosec // encode has checked the range
+	})
+	return versions, int8Array(len(rows), func(i int) int64 { return (rows[i].change.change.GetEffectiveTimeMs() - epochMs) * 1000 })
 }
 
 func (t *table) queueInstances(work *pgx.Batch, rows []row) {
-	keys, incarnations := make(pgxtype.FlatArray[string], len(rows)), make([]int64, len(rows))
-	for i, r := range rows {
-		keys[i] = r.change.change.GetKey()
-		incarnations[i] = int64(r.change.change.GetAfter().GetIncarnation()) //nolint:gosec // only the bits matter
-	}
+	keys := textArray(rowKeys(rows))
 	versions, times := platformValues(rows)
+	incarnations := int8Array(len(rows), func(i int) int64 {
+		return int64(rows[i].change.change.GetAfter().GetIncarnation()) //nolint:gosec // only the bits matter
+	})
 	work.Queue(upsertInstances, t.mapping.Concern, keys, versions, times, incarnations)
 }
 

@@ -12,8 +12,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -276,7 +276,7 @@ func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
 	if err != nil {
 		return nil, fail(err)
 	}
-	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	value, err := codec.Marshal(m)
 	if err != nil {
 		return nil, fail(err)
 	}

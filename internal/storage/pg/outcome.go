@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	pgxtype "github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
@@ -69,6 +68,7 @@ func queueOutcomes(work *pgx.Batch, batches []storage.Batch) error {
 			blocks[kind] = append(blocks[kind], block)
 		}
 	}
+	numbers := func(list []int64) *array { return int8Array(len(list), func(i int) int64 { return list[i] }) }
 	for _, kind := range kinds {
 		slices.SortStableFunc(blocks[kind], func(a, b *rkcyv1.OutcomeBlock) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
 		rows, err := history.Rows(blocks[kind])
@@ -77,7 +77,7 @@ func queueOutcomes(work *pgx.Batch, batches []storage.Batch) error {
 		}
 		for _, r := range rows {
 			work.Queue(insertOutcomes, int64(kind.generation), kind.partition, kind.hashed, kind.history, r.First, r.Last,
-				pgxtype.FlatArray[int64](r.KeyTerms), pgxtype.FlatArray[int64](r.Hashes), pgxtype.FlatArray[int64](r.Terms), r.Records)
+				numbers(r.KeyTerms), numbers(r.Hashes), numbers(r.Terms), r.Records)
 		}
 	}
 	return nil

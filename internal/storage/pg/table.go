@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
-	pgxtype "github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -94,7 +93,7 @@ func inputOf(columns []storage.Column) input {
 	for i, c := range columns {
 		name := quote(c.Name)
 		names, values = append(names, name), append(values, writeAs(c, "u."+name))
-		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
+		params = append(params, fmt.Sprintf("$%d::%s", i+1, transferOf(c)))
 	}
 	list := strings.Join(names, ", ")
 	return input{list, strings.Join(values, ", "), fmt.Sprintf("unnest(%s) AS u(%s)", strings.Join(params, ", "), list)}
@@ -127,7 +126,10 @@ func (t *table) where(first int) string {
 // that no row can have, because they would make the query fail. The boolean result is false if no
 // keys remain.
 func (t *table) keyArgs(keys []string) (args []any, some bool) {
-	columns := make([]pgxtype.FlatArray[string], len(t.mapping.KeyColumns()))
+	columns := make([][]string, len(t.mapping.KeyColumns()))
+	for i := range columns {
+		columns[i] = make([]string, 0, len(keys))
+	}
 	for _, key := range keys {
 		if parts, ok := t.split(key); ok {
 			some = true
@@ -137,7 +139,7 @@ func (t *table) keyArgs(keys []string) (args []any, some bool) {
 		}
 	}
 	for _, c := range columns {
-		args = append(args, c)
+		args = append(args, textArray(c))
 	}
 	return args, some
 }

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	pgxtype "github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -46,7 +45,7 @@ func newChildTable(c storage.ChildTable) *childTable {
 		if col.Type == pgtype.Text {
 			order += ` COLLATE "C"`
 		}
-		ask += ", $3::" + arrayOf(col).sql
+		ask += ", $3::" + string(transferOf(col))
 		pair += ", " + name
 		same += " AND u." + name + " = c." + name
 	}
@@ -79,12 +78,12 @@ func exactly(c storage.Column, name string) string {
 
 // queue adds the statements that bring the child rows of instances up to date. number is the
 // table's index in the mapping's Children. merge selects MERGE instead of an upsert.
-func (t *childTable) queue(work *pgx.Batch, instances []row, number int, merge bool) error {
+func (t *childTable) queue(work *pgx.Batch, instances []row, number int, merge bool) {
 	write := t.upsertRows
 	if merge {
 		write = t.mergeRows
 	}
-	keys := make(pgxtype.FlatArray[string], len(instances))
+	keys := make([]string, len(instances))
 	var rows []row
 	for i, in := range instances {
 		keys[i] = in.change.change.GetKey()
@@ -92,16 +91,9 @@ func (t *childTable) queue(work *pgx.Batch, instances []row, number int, merge b
 			rows = append(rows, row{change: in.change, values: values, bytes: sizeOf(values)})
 		}
 	}
-	args := []any{keys}
-	for _, c := range []int{t.key, t.rowKey} {
-		if c < 0 {
-			continue
-		}
-		a, err := arrayOf(t.child.Columns[c]).make(rows, c)
-		if err != nil {
-			return err
-		}
-		args = append(args, a)
+	args := []any{textArray(keys), columnArray(t.child.Columns, rows, t.key)}
+	if t.rowKey >= 0 {
+		args = append(args, columnArray(t.child.Columns, rows, t.rowKey))
 	}
 	work.Queue(t.deleteOthers, args...)
 	for len(rows) > 0 {
@@ -110,15 +102,7 @@ func (t *childTable) queue(work *pgx.Batch, instances []row, number int, merge b
 			size += rows[n].bytes
 			n++
 		}
-		args := make([]any, len(t.child.Columns))
-		for i, c := range t.child.Columns {
-			var err error
-			if args[i], err = arrayOf(c).make(rows[:n], i); err != nil {
-				return err
-			}
-		}
-		work.Queue(write, args...)
+		work.Queue(write, columnArrays(t.child.Columns, rows[:n])...)
 		rows = rows[n:]
 	}
-	return nil
 }

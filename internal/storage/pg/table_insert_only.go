@@ -12,7 +12,7 @@ func (t *table) makeInsertOnly() {
 	var aliases, params, names, values []string
 	for i, c := range t.mapping.Columns {
 		alias := fmt.Sprint("c", i)
-		aliases, params = append(aliases, alias), append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
+		aliases, params = append(aliases, alias), append(params, fmt.Sprintf("$%d::%s", i+1, transferOf(c)))
 		if !c.Key {
 			names, values = append(names, quote(c.Name)), append(values, writeAs(c, "u."+alias))
 		}

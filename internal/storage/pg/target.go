@@ -60,7 +60,7 @@ func Open(cfg Config) (*Target, error) {
 	}
 	pc.MaxConns, pc.MinConns, pc.MinIdleConns = cfg.MaxConns, 0, 0
 	pc.ConnConfig.ConnectTimeout = cmp.Or(pc.ConnConfig.ConnectTimeout, defaultConnectTimeout)
-	pc.PingTimeout = pingTimeout
+	pc.PingTimeout, pc.AfterConnect = pingTimeout, registerArrays
 	pool, err := pgxpool.NewWithConfig(context.Background(), pc)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
@@ -162,7 +162,7 @@ func (c Config) Validate() error {
 				errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
 			}
 			for _, col := range columns {
-				if arrayOf(col).make == nil {
+				if transferOf(col) == "" {
 					errs = append(errs, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
 				}
 			}

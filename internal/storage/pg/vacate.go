@@ -105,12 +105,8 @@ func (c *conflict) holders(changes []batchChange) (with string, args []any, err 
 		if !column.Key && !slices.Contains(c.columns, column) {
 			continue
 		}
-		a, err := arrayOf(column).make(rows, i)
-		if err != nil {
-			return "", nil, err
-		}
-		args, names = append(args, a), append(names, column.Name)
-		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), arrayOf(column).sql)), append(values, writeAs(column, "u."+quote(column.Name)))
+		args, names = append(args, columnArray(t.mapping.Columns, rows, i)), append(names, column.Name)
+		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), transferOf(column))), append(values, writeAs(column, "u."+quote(column.Name)))
 	}
 	key := columnNames(t.mapping.KeyColumns())
 	sameKey := fmt.Sprintf("(%s) = (%s)", columnList("n.", key), columnList("h.", key))

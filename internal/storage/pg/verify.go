@@ -100,6 +100,9 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 		var again []row
 		for _, values := range all {
 			encoded, err := through(m, fit, values)
+			if err == nil {
+				err = checkTypes(m.Columns, encoded)
+			}
 			if err != nil {
 				out.fault(m.KeyOf(values), err)
 				continue
@@ -107,9 +110,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 			again = append(again, row{change: batchChange{partition: storage.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
 		}
 		work := &pgx.Batch{}
-		if err := table.queueUpsert(work, again); err != nil {
-			return err
-		}
+		table.queueUpsert(work, again)
 		if err := tx.SendBatch(ctx, work).Close(); err != nil {
 			return err
 		}
