@@ -24,6 +24,8 @@ export interface Config {
   /**
    * Carry all subscriptions on one WebSocket. Over HTTP/1.1, a browser opens only six connections to a host for all
    * its tabs, and each subscription would occupy one. Default: true in browsers for http: URLs, which never use HTTP/2.
+   *
+   * If it is set to true and there are no interceptors, calls share that WebSocket too.
    */
   webSocket?: boolean;
   /** Called before each retry of a request or subscription, with the error and the edge of the failed attempt. */

@@ -3,6 +3,7 @@ import { createConnectTransport } from "@connectrpc/connect-web";
 import { type Config, type Limits, limitsOf } from "./config.js";
 import { type EdgeError, localError } from "./errors.js";
 import { Scope } from "./scope.js";
+import { Socket } from "./socket.js";
 import { Tokens } from "./tokens.js";
 
 /** Edge is one of the edges that a client can use. */
@@ -17,9 +18,15 @@ export interface Edge {
 export class Edges {
   readonly limits: Limits;
   readonly tokens: Tokens;
+  /** Whether calls use the WebSocket too. */
+  readonly #sharesCalls: boolean;
   readonly #onRetry: Config["onRetry"];
   readonly #all: Edge[];
   readonly #scopes = new Set<Scope>();
+  /** The last one is for new streams and calls. An earlier one stays open as long as it has any. */
+  #sockets: Socket[] = [];
+  /** The time before which no call opens another socket. */
+  #nextSocketAt = 0;
   #at = 0;
   #closed = false;
 
@@ -30,6 +37,7 @@ export class Edges {
     this.limits = limitsOf(config);
     this.tokens = new Tokens(config.token);
     this.#onRetry = config.onRetry;
+    this.#sharesCalls = config.webSocket === true && !config.interceptors?.length;
     const fetch = rejectingTokens(config.fetch, this.tokens);
     this.#all = config.urls.map((given) => {
       if (!/^https?:\/\/[^/]/.test(given)) {
@@ -70,6 +78,36 @@ export class Edges {
   close(): void {
     this.#closed = true;
     this.#scopes.forEach((scope) => scope.end(closedError()));
+    this.#sockets.forEach((socket) => socket.close(closedError()));
+  }
+
+  /** Returns the WebSocket to an edge for a token, which it opens if necessary, or undefined if there can be none. */
+  socketTo(edge: Edge, token: string | undefined): Socket | undefined {
+    let socket = this.#existing(edge, token);
+    if (!socket && edge.webSocket) {
+      try {
+        socket = new Socket(edge.url, token, this.limits.idleMs);
+      } catch {
+        return undefined; // the token is not a valid subprotocol name, or the page may not open WebSockets
+      }
+      this.#sockets = [...this.#sockets.filter((other) => !other.closed), socket];
+    }
+    return socket;
+  }
+
+  /** Like socketTo for a call. Calls work without a socket, so they try to open one only now and then. */
+  socketForCall(edge: Edge, token: string | undefined): Socket | undefined {
+    const socket = this.#sharesCalls ? this.#existing(edge, token) : undefined;
+    if (socket || !this.#sharesCalls || performance.now() < this.#nextSocketAt) {
+      return socket;
+    }
+    this.#nextSocketAt = performance.now() + this.limits.maxBackoffMs;
+    return this.socketTo(edge, token);
+  }
+
+  #existing(edge: Edge, token: string | undefined): Socket | undefined {
+    const socket = this.#sockets.at(-1);
+    return socket && !socket.closed && socket.url === edge.url && socket.token === token ? socket : undefined;
   }
 
   /** Returns the delay after the given number of consecutive failures, of which `error` is the last. */

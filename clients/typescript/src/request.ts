@@ -3,8 +3,10 @@ import { Code, type ContextValues, type UnaryResponse } from "@connectrpc/connec
 import type { Clock } from "./clock.js";
 import { authorized, type Edges } from "./edges.js";
 import { attemptError, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, UnknownOutcomeError } from "./errors.js";
+import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey } from "./idempotency.js";
 import type { Session } from "./session.js";
+import { SocketBroken } from "./socket.js";
 
 /** Request holds the arguments of a unary call. */
 export interface Request<I extends DescMessage, O extends DescMessage> {
@@ -48,6 +50,9 @@ export async function send<I extends DescMessage, O extends DescMessage>(
     // Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom a
     // request that is in doubt would take effect a second time.
     const keepsToken = () => inDoubt && !isRandomKey(key ?? "");
+    const repeatable = !writes || key !== undefined;
+    // A request that is not repeatable would fail for good if the socket broke. The edge's clock is not on the socket.
+    let shares = repeatable && method.parent.typeName !== ClockService.typeName;
     let token: string | undefined;
     for (let attempt = 1; ; attempt++) {
       if (!keepsToken()) {
@@ -59,10 +64,13 @@ export async function send<I extends DescMessage, O extends DescMessage>(
       const left = deadline === Infinity ? 0 : Math.max(1, Math.ceil(deadline - performance.now()));
       let error: EdgeError;
       try {
-        const response = await edge.transport.unary(method, scope.signal, left, credentials, input, request.contextValues);
+        const socket = shares ? edges.socketForCall(edge, token) : undefined;
+        const response = await (socket?.call(method, input, header, left, scope) ??
+          edge.transport.unary(method, scope.signal, left, credentials, input, request.contextValues));
         remember(response.header);
         return response;
       } catch (thrown) {
+        shares &&= !(thrown instanceof SocketBroken);
         error = scope.error ?? attemptError(thrown, edge.url);
       }
       remember(error.metadata);
@@ -72,7 +80,6 @@ export async function send<I extends DescMessage, O extends DescMessage>(
       if (unavailable) {
         edges.leave(edge);
       }
-      const repeatable = !writes || key !== undefined;
       let retry = error.retryAfterMs !== undefined || (unavailable && repeatable);
       if (error.code === Code.Unauthenticated) {
         retry = edges.tokens.reject(token) && !refreshed && !keepsToken();

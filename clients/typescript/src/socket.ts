@@ -1,8 +1,9 @@
-import { create, type DescMessage, type DescMethodStreaming, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
-import { Code, ConnectError } from "@connectrpc/connect";
+import { create, type DescMessage, type DescMethodStreaming, type DescMethodUnary, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { Code, ConnectError, type UnaryResponse } from "@connectrpc/connect";
 import { type EdgeError, localError } from "./errors.js";
 import type { Status } from "./gen/google/rpc/status_pb.js";
-import { ClientFrameSchema, ServerFrameSchema } from "./gen/rkcy/edge/v1/envelope_pb.js";
+import { ClientFrameSchema, type Response, ServerFrameSchema } from "./gen/rkcy/edge/v1/envelope_pb.js";
 import type { Scope } from "./scope.js";
 
 /**
@@ -14,15 +15,31 @@ const maxQueued = 4096;
 /** closeUnauthorized is the close code for credentials that have expired. */
 const closeUnauthorized = 3000;
 
-/** Inbox holds the frames of one stream until its reader takes them. */
+/** A request above largeBytes would delay the others. A frame stays below frameBytes, and has at most maxItems. */
+const [largeBytes, frameBytes, maxItems] = [16 << 10, 32 << 10, 1024];
+
+/** lingerMs is the time for which a socket that carries calls stays open without any. */
+const lingerMs = 5_000;
+
+/** maxTimeoutMs is the longest timeout that an edge accepts. */
+const maxTimeoutMs = 24 * 3600_000;
+
+/** envelopeHeaders lists the headers that a request can have on a socket, apart from its idempotency key. */
+const envelopeHeaders = ["traceparent", "tracestate", "x-request-id", "if-match", "if-none-match", "prefer"];
+
+/** SocketBroken is the failure of a call whose socket has closed. It says nothing about the call's effect. */
+export class SocketBroken extends Error {}
+
+/** Inbox holds what has arrived for one stream or call until its reader takes it. */
 interface Inbox {
   queue: Uint8Array[];
+  response?: Response;
   /** Set when the stream has ended; null if it ended without an error. */
   end?: ConnectError | null;
   wake?: () => void;
 }
 
-/** Socket carries many server streams on one WebSocket. It closes when the last of them ends. */
+/** Socket carries many server streams and calls on one WebSocket. It closes when the last of them ends. */
 export class Socket {
   /** Resolves to false if the handshake fails. Browsers do not reveal the cause. */
   readonly #opened: Promise<boolean>;
@@ -32,6 +49,13 @@ export class Socket {
   #nextId = 0;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #closed = false;
+  /** The requests and cancellations of the next frame. In protobuf, the concatenation of frames is a frame. */
+  #unsent: Uint8Array[] = [];
+  #unsentBytes = 0;
+  /** Set while a recent call keeps the socket open. */
+  #linger: ReturnType<typeof setTimeout> | undefined;
+  /** The methods that have returned a large response. */
+  readonly #large = new Set<string>();
 
   /** Connects to an edge. The socket is considered dead if no frame arrives for silenceMs. */
   constructor(
@@ -48,7 +72,7 @@ export class Socket {
       this.#socket.onopen = () => resolve(true);
       const fail = (code: Code, what: string) => {
         resolve(false);
-        this.#close(localError(code, `the WebSocket to ${url} ${what}`));
+        this.close(localError(code, `the WebSocket to ${url} ${what}`));
       };
       this.#socket.onclose = ({ code }) => fail(code === closeUnauthorized ? Code.Unauthenticated : Code.Unavailable, `closed with code ${code}`);
       // With the package "ws", an error without a listener would end the process.
@@ -74,7 +98,7 @@ export class Socket {
     if (!(await scope.wait(this.#opened))) {
       return undefined;
     }
-    this.#send({ case: "request", value: { requestId, method: `${method.parent.typeName}/${method.name}`, body: toBinary(method.input, input) } });
+    this.#send({ requests: [{ requestId, method: `${method.parent.typeName}/${method.name}`, body: toBinary(method.input, input) }] });
     return (async function* () {
       for (;;) {
         const body = inbox.queue.shift();
@@ -91,18 +115,101 @@ export class Socket {
     })();
   }
 
-  #release(requestId: string, inbox: Inbox): void {
-    this.#inboxes.delete(requestId);
-    if (this.#inboxes.size === 0) {
-      this.#close(localError(Code.Canceled, "the WebSocket is no longer needed"));
-    } else if (inbox.end === undefined) {
-      this.#send({ case: "cancel", value: { requestId } });
+  /**
+   * Sends a call that lasts until the scope ends. Returns undefined if the call needs a request of its own, because the
+   * WebSocket is not open yet, or the call is large or has other headers. A timeout of 0 means the edge's default.
+   */
+  call<I extends DescMessage, O extends DescMessage>(
+    method: DescMethodUnary<I, O>,
+    input: MessageShape<I>,
+    header: Headers,
+    timeoutMs: number,
+    scope: Scope,
+  ): Promise<UnaryResponse<I, O>> | undefined {
+    this.#keepOpen();
+    const name = `/${method.parent.typeName}/${method.name}`;
+    const all: Record<string, string> = {};
+    header.forEach((value, key) => (all[key] = value));
+    const { "idempotency-key": idempotencyKey, ...headers } = all;
+    if (this.#closed || this.#socket.readyState !== WebSocket.OPEN || this.#large.has(name) || Object.keys(headers).some((key) => !envelopeHeaders.includes(key))) {
+      return undefined;
+    }
+    const body = toBinary(method.input, input);
+    if (body.length > largeBytes) {
+      return undefined;
+    }
+    // The edge must time out first, so that its error, which has the transaction ID, still arrives.
+    const timeout = timeoutMs > 0 ? durationFromMs(Math.min(timeoutMs - Math.floor(Math.min(timeoutMs / 20, 50)), maxTimeoutMs)) : undefined;
+    const requestId = String(++this.#nextId);
+    const inbox: Inbox = { queue: [] };
+    this.#inboxes.set(requestId, inbox);
+    this.#send({ requests: [{ requestId, method: name, idempotencyKey, headers, timeout, body }] });
+    return scope
+      .wait(new Promise<void>((resolve) => (inbox.wake = resolve)))
+      .finally(() => this.#release(requestId, inbox))
+      .then(() => {
+        if (!inbox.response) {
+          throw new SocketBroken(inbox.end?.rawMessage);
+        }
+        if (inbox.end) {
+          throw inbox.end;
+        }
+        const { outcome, headers } = inbox.response;
+        const bytes = outcome.case === "body" ? outcome.value : new Uint8Array();
+        if (bytes.length > largeBytes) {
+          this.#large.add(name);
+        }
+        const message = fromBinary(method.output, bytes);
+        return { stream: false, service: method.parent, method, message, header: new Headers(headers), trailer: new Headers() };
+      });
+  }
+
+  #keepOpen(): void {
+    clearTimeout(this.#linger);
+    if (!this.#closed) {
+      this.#linger = setTimeout(() => {
+        this.#linger = undefined;
+        this.#closeIfUnused();
+      }, lingerMs);
     }
   }
 
-  #send(kind: Extract<MessageInitShape<typeof ClientFrameSchema>, { $typeName?: never }>["kind"]): void {
-    if (this.#socket.readyState === WebSocket.OPEN) {
-      this.#socket.send(toBinary(ClientFrameSchema, create(ClientFrameSchema, { kind })));
+  #closeIfUnused(): void {
+    if (this.#inboxes.size === 0 && this.#linger === undefined) {
+      this.close(localError(Code.Canceled, "the WebSocket is no longer needed"));
+    }
+  }
+
+  #release(requestId: string, inbox: Inbox): void {
+    this.#inboxes.delete(requestId);
+    this.#closeIfUnused();
+    if (inbox.end === undefined) {
+      this.#send({ cancels: [requestId] });
+    }
+  }
+
+  /** Queues a request or a cancellation. Those that the current task makes share a frame. */
+  #send(item: MessageInitShape<typeof ClientFrameSchema>): void {
+    const bytes = toBinary(ClientFrameSchema, create(ClientFrameSchema, item));
+    if (this.#unsent.length === maxItems || this.#unsentBytes + bytes.length > frameBytes) {
+      this.#flush();
+    }
+    this.#unsentBytes += bytes.length;
+    if (this.#unsent.push(bytes) === 1) {
+      queueMicrotask(() => this.#flush());
+    }
+  }
+
+  #flush(): void {
+    const frame = new Uint8Array(this.#unsentBytes);
+    let at = 0;
+    for (const bytes of this.#unsent) {
+      frame.set(bytes, at);
+      at += bytes.length;
+    }
+    [this.#unsent, this.#unsentBytes] = [[], 0];
+    if (at > 0 && this.#socket.readyState === WebSocket.OPEN) {
+      this.#socket.send(frame);
     }
   }
 
@@ -110,36 +217,49 @@ export class Socket {
     this.#expectFrame();
     let frame;
     try {
-      frame = fromBinary(ServerFrameSchema, new Uint8Array(data)).kind;
+      frame = fromBinary(ServerFrameSchema, new Uint8Array(data));
     } catch (cause) {
-      return this.#close(localError(Code.Unavailable, `invalid frame from ${this.url}`, cause));
+      return this.close(localError(Code.Unavailable, `invalid frame from ${this.url}`, cause));
     }
-    const inbox = this.#inboxes.get(frame.value?.requestId ?? "");
-    if (!inbox || inbox.end !== undefined) {
-      return;
+    for (const { requestId, body } of frame.parts) {
+      this.#deliver(requestId, (inbox) => {
+        if (inbox.queue.push(body) >= maxQueued) {
+          inbox.end = localError(Code.Unavailable, `the subscriber has ${maxQueued} unread events`);
+          this.#send({ cancels: [requestId] });
+        }
+      });
     }
-    if (frame.case === "response") {
-      inbox.end = frame.value.outcome.case === "error" ? fromStatus(frame.value.outcome.value) : null;
-    } else if (frame.case === "part" && inbox.queue.push(frame.value.body) >= maxQueued) {
-      inbox.end = localError(Code.Unavailable, `the subscriber has ${maxQueued} unread events`);
-      this.#send({ case: "cancel", value: { requestId: frame.value.requestId } });
+    for (const response of frame.responses) {
+      this.#deliver(response.requestId, (inbox) => {
+        inbox.response = response;
+        inbox.end = response.outcome.case === "error" ? fromStatus(response.outcome.value, response.headers) : null;
+      });
     }
-    inbox.wake?.();
+  }
+
+  #deliver(requestId: string, update: (inbox: Inbox) => void): void {
+    const inbox = this.#inboxes.get(requestId);
+    if (inbox && inbox.end === undefined) {
+      update(inbox);
+      inbox.wake?.();
+    }
   }
 
   #expectFrame(): void {
     clearTimeout(this.#timer);
     if (!this.#closed && this.#silenceMs < 2 ** 31) {
-      this.#timer = setTimeout(() => this.#close(localError(Code.Unavailable, `the WebSocket to ${this.url} is silent`)), this.#silenceMs);
+      this.#timer = setTimeout(() => this.close(localError(Code.Unavailable, `the WebSocket to ${this.url} is silent`)), this.#silenceMs);
     }
   }
 
-  #close(error: EdgeError): void {
+  /** Closes the WebSocket, and fails its streams and calls. */
+  close(error: EdgeError): void {
     if (this.#closed) {
       return;
     }
     this.#closed = true;
     clearTimeout(this.#timer);
+    clearTimeout(this.#linger);
     this.#socket.close();
     for (const inbox of this.#inboxes.values()) {
       if (inbox.end === undefined) {
@@ -150,8 +270,8 @@ export class Socket {
   }
 }
 
-function fromStatus(status: Status): ConnectError {
-  const error = new ConnectError(status.message, status.code);
+function fromStatus(status: Status, headers: HeadersInit): ConnectError {
+  const error = new ConnectError(status.message, status.code, headers);
   error.details = status.details.map(({ typeUrl, value }) => ({ type: typeUrl.slice(typeUrl.lastIndexOf("/") + 1), value }));
   return error;
 }

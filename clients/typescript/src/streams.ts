@@ -5,7 +5,6 @@ import { authorized, type Edge, type Edges, notify } from "./edges.js";
 import { attemptError, type EdgeError } from "./errors.js";
 import { snapshot } from "./request.js";
 import { Scope } from "./scope.js";
-import { Socket } from "./socket.js";
 
 /** maxHeartbeatMs is the longest interval between heartbeats that an edge allows. */
 const maxHeartbeatMs = 15_000;
@@ -23,8 +22,6 @@ export interface FollowOptions {
 /** Streams opens server streams, and reopens them after failures. */
 export class Streams {
   readonly #edges: Edges;
-  /** The socket for new streams. An earlier one stays open as long as it has streams. */
-  #socket: Socket | undefined;
 
   constructor(edges: Edges) {
     this.#edges = edges;
@@ -116,22 +113,8 @@ export class Streams {
     attempt.signal.throwIfAborted();
     // If the handshake fails, a plain request either works or reveals the cause, such as an expired token.
     return (
-      (await this.#socketTo(edge, token)?.open(method, input, attempt)) ??
+      (await this.#edges.socketTo(edge, token)?.open(method, input, attempt)) ??
       (await edge.transport.stream(method, attempt.signal, 0, authorized(undefined, token), createAsyncIterable([input]))).message
     );
-  }
-
-  #socketTo(edge: Edge, token: string | undefined): Socket | undefined {
-    if (!edge.webSocket) {
-      return undefined;
-    }
-    if (!this.#socket || this.#socket.closed || this.#socket.url !== edge.url || this.#socket.token !== token) {
-      try {
-        this.#socket = new Socket(edge.url, token, this.#edges.limits.idleMs);
-      } catch {
-        return undefined; // the token is not a valid subprotocol name, or the page may not open WebSockets
-      }
-    }
-    return this.#socket;
   }
 }

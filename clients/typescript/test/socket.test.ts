@@ -3,12 +3,13 @@ import { type TestContext, test } from "node:test";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { anyPack } from "@bufbuild/protobuf/wkt";
 import { ErrorInfoSchema } from "../src/gen/google/rpc/error_details_pb.js";
-import { type ClientFrame, ClientFrameSchema, type Envelope, ServerFrameSchema } from "../src/gen/rkcy/edge/v1/envelope_pb.js";
+import { ClientFrameSchema, type Envelope, ServerFrameSchema } from "../src/gen/rkcy/edge/v1/envelope_pb.js";
 import { InstanceEventSchema, PushService, SubscribeRequestSchema } from "../src/gen/rkcy/edge/v1/push_pb.js";
-import { Code, type Config } from "../src/index.js";
+import { Code, type Config, UnknownOutcomeError } from "../src/index.js";
 import { Scope } from "../src/scope.js";
 import { Socket } from "../src/socket.js";
 import { change, failure, follow, lastChange, Queue, setup } from "./fake.js";
+import { AccountSchema, Bank } from "./gen/test_pb.js";
 
 let sockets = new Queue<FakeSocket>();
 
@@ -19,7 +20,8 @@ class FakeSocket {
   onopen = () => {};
   onmessage = (_: { data: Uint8Array }) => {};
   onclose = (_: { code: number }) => {};
-  readonly frames = new Queue<ClientFrame["kind"]>();
+  readonly frames = new Queue<Envelope | string>(); // requests, and the IDs of canceled ones
+  sent = 0;
 
   constructor(
     readonly url: string,
@@ -29,7 +31,9 @@ class FakeSocket {
   }
 
   send(data: Uint8Array): void {
-    this.frames.push(fromBinary(ClientFrameSchema, data).kind);
+    const { requests, cancels } = fromBinary(ClientFrameSchema, data);
+    [...requests, ...cancels].forEach((item) => this.frames.push(item));
+    this.sent++;
   }
 
   close(code = 1000): void {
@@ -39,26 +43,34 @@ class FakeSocket {
     }
   }
 
-  /** Completes the handshake if necessary, and returns the next request. */
-  async request(): Promise<Envelope> {
+  open(): void {
     if (this.readyState === 0) {
       this.readyState = FakeSocket.OPEN;
       this.onopen();
     }
-    const frame = await this.frames.next();
-    assert.ok(frame.case === "request");
-    return frame.value;
+  }
+
+  /** Completes the handshake if necessary, and returns the next request. */
+  async request(): Promise<Envelope> {
+    this.open();
+    const item = await this.frames.next();
+    assert.ok(typeof item !== "string");
+    return item;
+  }
+
+  respond({ requestId }: Envelope, body: Uint8Array, headers: Record<string, string> = {}): void {
+    this.onmessage({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { responses: [{ requestId, headers, outcome: { case: "body", value: body } }] })) });
   }
 
   event({ requestId }: Envelope, event: typeof lastChange): void {
     const body = toBinary(InstanceEventSchema, create(InstanceEventSchema, event));
-    this.onmessage({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { kind: { case: "part", value: { requestId, body } } })) });
+    this.onmessage({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { parts: [{ requestId, body }] })) });
   }
 
   fail({ requestId }: Envelope, code: Code, reason: string): void {
     const details = [anyPack(ErrorInfoSchema, create(ErrorInfoSchema, { reason }))];
     const value = { requestId, outcome: { case: "error" as const, value: { code, details } } };
-    this.onmessage({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { kind: { case: "response", value } })) });
+    this.onmessage({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { responses: [value] })) });
   }
 }
 Object.assign(globalThis, { WebSocket: FakeSocket });
@@ -79,7 +91,7 @@ test("streams share a WebSocket, which closes after the last one", async (t) => 
   assert.equal(first.method, "rkcy.edge.v1.PushService/Subscribe");
   controller.abort();
   const cancel = await socket.frames.next();
-  assert.deepEqual([cancel.case, cancel.value?.requestId, (await results[0]).code], ["cancel", first.requestId, Code.Canceled]);
+  assert.deepEqual([cancel, (await results[0]).code], [first.requestId, Code.Canceled]);
   assert.equal(socket.readyState, FakeSocket.OPEN);
   socket.fail(second, Code.PermissionDenied, "OWNER_CHANGED");
   assert.equal((await results[1]).reason, "OWNER_CHANGED");
@@ -134,4 +146,56 @@ test("a silent WebSocket fails its streams", async () => {
   const events = (await opening) ?? assert.fail("not opened");
   assert.equal((await failure(events[Symbol.asyncIterator]().next())).code, Code.Unavailable);
   scope.end();
+});
+
+/** Returns a client whose first call, a plain request, has opened a WebSocket. */
+async function sharing(t: TestContext, config: Partial<Config> = {}) {
+  const { client, calls } = await start(t, config);
+  const bank = client.service(Bank);
+  const first = bank.deposit({});
+  (await calls.next()).send(AccountSchema, {});
+  await first;
+  const socket = await sockets.next();
+  socket.open();
+  return { client, calls, bank, socket };
+}
+
+test("concurrent calls share a frame, and end by themselves", async (t) => {
+  const { client, bank, socket } = await sharing(t);
+  const controller = new AbortController();
+  const paid = bank.deposit({ id: "a" }, { headers: { "if-match": '"3"' } });
+  const [rejected, canceled] = [failure(bank.deposit({ id: "b" })), failure(bank.deposit({ id: "c" }, { signal: controller.signal }))];
+  const [a, b, c] = [await socket.request(), await socket.request(), await socket.request()];
+  assert.deepEqual([socket.sent, a.method, a.headers, fromBinary(AccountSchema, b.body).id], [1, "/bank.v1.Bank/Deposit", { "if-match": '"3"' }, "b"]);
+  assert.equal(new Set([a, b, c].map((request) => request.idempotencyKey)).size, 3);
+  controller.abort();
+  assert.ok((await canceled) instanceof UnknownOutcomeError);
+  assert.equal(await socket.frames.next(), c.requestId);
+  socket.fail(b, Code.FailedPrecondition, "NO_FUNDS");
+  assert.deepEqual([(await rejected).reason, (await rejected) instanceof UnknownOutcomeError], ["NO_FUNDS", false]);
+  socket.respond(a, toBinary(AccountSchema, create(AccountSchema, { balance: 7n })), { "rkcy-txn-id": "t1" });
+  assert.deepEqual([(await paid).balance, client.session.ids()], [7n, ["t1"]]);
+  client.close();
+  assert.equal(socket.readyState, 3);
+});
+
+test("a call on a WebSocket that closes is in doubt, and is retried as a request with its key", async (t) => {
+  const { calls, bank, socket } = await sharing(t);
+  const result = failure(bank.deposit({}));
+  const { idempotencyKey } = await socket.request();
+  socket.close(3000); // the code concerns the socket, and does not reject the call
+  const retry = await calls.next();
+  assert.equal(retry.key, idempotencyKey);
+  retry.fail({ code: Code.PermissionDenied });
+  assert.ok((await result) instanceof UnknownOutcomeError);
+});
+
+test("large calls and calls with other headers are requests of their own", async (t) => {
+  const { calls, bank, socket } = await sharing(t);
+  for (const call of [() => bank.deposit({ id: "x".repeat(20_000) }), () => bank.deposit({}, { headers: { "x-own": "1" } })]) {
+    const result = call();
+    (await calls.next()).send(AccountSchema, {});
+    await result;
+  }
+  assert.equal(socket.sent, 0);
 });

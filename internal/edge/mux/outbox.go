@@ -2,6 +2,7 @@ package mux
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -178,6 +179,9 @@ func (c *Conn) write() {
 		}
 		select {
 		case <-c.wake:
+			// The scheduler runs a goroutine that was just woken before all others. Let the calls that are about to
+			// end share the frame.
+			runtime.Gosched()
 		case <-draining:
 			draining = nil
 			c.drain()
