@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -74,6 +75,7 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 	for _, name := range []string{authorizationKey, apiKeyKey, "traceparent", "tracestate"} {
 		delete(conn.header, name)
 	}
+	conn.ctx = metadata.NewIncomingContext(ctx, conn.header) // the authenticator gets this context
 	own, st := s.enter(s.streams, opener.account, s.limit.callers.hold)
 	if st != nil {
 		return st.Err()
