@@ -1,9 +1,9 @@
 package kafka
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -15,10 +15,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Owner is a function that sends a record directly to the worker that owns its partition, bypassing
-// the log. If it returns nil, the record has taken effect. After any error other than ErrNotTaken, the
-// outcome is unknown.
-type Owner func(ctx context.Context, r record.Record) error
+// Owner is a function that sends records directly to the workers that own their partitions, bypassing the log. It must
+// not block. Within a bounded time, it must call done once for each record, on any goroutine. If err is nil, record i
+// has taken effect. After any error other than ErrNotTaken, the outcome is unknown.
+type Owner func(records []record.Record, done func(i int, err error))
+
+// A Receipt is called once for its record, with the error that Aggregator.Send would return. It must not block.
+type Receipt = interface{ Sent(err error) }
 
 // ErrNotTaken is returned by an Owner that has not accepted a record and never will.
 var ErrNotTaken = errors.New("kafka: the owner did not accept the record; send it through the log")
@@ -31,12 +34,15 @@ const (
 	// deduplication state of the oldest ids first, so renewing the id keeps a long-running edge
 	// from being evicted.
 	laneLife = 12 * time.Hour
+	// laneWindow is the number of a partition's records that its owner may have at a time. With more than one, the
+	// owner runs new requests while it commits earlier ones.
+	laneWindow = 8
 )
 
-// Aggregator appends records like a Producer, but keeps at most one in flight per partition.
-// Records sent in the meantime share the next aggregated record. It thus adds no latency under
-// light load, and the cost per record falls as the load grows. It does not guarantee the order of
-// records. It is safe for concurrent use.
+// Aggregator appends records like a Producer, but sends nothing for a partition while one of its records is on the
+// way to the log, or laneWindow of them are with its owner. Records added in the meantime share the next aggregated
+// record. It thus adds no latency under light load, and the cost per record falls as the load grows. It does not
+// guarantee the order of records. It is safe for concurrent use.
 //
 // librdkafka's own batching is not used, because its broker thread spins while an idempotent
 // producer's records wait: rd_kafka_toppar_producer_serve requests an immediate wakeup regardless
@@ -47,15 +53,19 @@ type Aggregator struct {
 
 	mu    sync.Mutex
 	lanes map[record.TopicPartition]*lane
-	wg    sync.WaitGroup
+	// queued lists the lanes that have waiting batches.
+	queued []*lane
+	// wg counts the batches in flight.
+	wg sync.WaitGroup
 }
 
 // lane is the send queue of one partition.
 type lane struct {
-	// busy is true while a goroutine is running Aggregator.drain for this lane.
-	busy    bool
 	waiting []*batch
-	size    int // size of the last record sent, in bytes
+	// offered and logging are the numbers of batches that are with the owner and on the way to the log.
+	offered, logging int
+	// size and requests describe the last batch sent: its bytes, and its number of requests.
+	size, requests int
 	// writer is the writer id of the lane's requests. It is replaced once its expiry time has
 	// passed.
 	writer  uint64
@@ -67,28 +77,29 @@ type lane struct {
 
 // batch is a queued log record, which holds one or more requests.
 type batch struct {
-	records record.Builder
-	done    chan struct{}
-	err     error
+	lane     *lane
+	records  record.Builder
+	receipts []Receipt
 }
 
-// add assigns r a sequence number and adds it to the last batch, or to a new one if that is full.
-// It returns the batch.
-func (l *lane) add(r *record.Record) *batch {
+// add assigns r a sequence number and adds a copy of it to the last batch, or to a new one if that is full.
+func (l *lane) add(r *record.Record, receipt Receipt) {
 	r.Sequence = l.sequence + 1
 	if n := len(l.waiting); n > 0 && l.waiting[n-1].records.Add(r) {
 		l.sequence++
-		return l.waiting[n-1]
+		l.waiting[n-1].receipts = append(l.waiting[n-1].receipts, receipt)
+		return
 	}
 	if now := time.Now(); now.After(l.expires) {
 		l.writer, l.expires, l.sequence = writerid.Edge(now), now.Add(laneLife), 0
 	}
 	l.sequence++
 	r.Writer, r.Sequence = l.writer, l.sequence
-	w := &batch{records: record.Builder{SizeHint: l.size + l.size/4}, done: make(chan struct{})}
-	w.records.Add(r)
-	l.waiting = append(l.waiting, w)
-	return w
+	r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value) // a Builder copies all records but its first
+	b := &batch{lane: l, records: record.Builder{SizeHint: l.size + l.size/4}, receipts: make([]Receipt, 1, 1+l.requests)}
+	b.records.Add(r)
+	b.receipts[0] = receipt
+	l.waiting = append(l.waiting, b)
 }
 
 // NewAggregator returns an Aggregator. It succeeds even if no broker is reachable. If owner is not
@@ -105,69 +116,118 @@ func NewAggregator(cfg Config, owner Owner) (*Aggregator, error) {
 // have confirmed it. It implements txnclient.Sender: an error without errdetail.OutcomeUnknown means that the
 // record was not written.
 func (p *Aggregator) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
-	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
 	if value == nil { // an aggregated record cannot hold a tombstone
-		return p.p.send(ctx, r)
+		return p.p.Send(ctx, topic, partition, key, value)
 	}
-	tp := record.TopicPartition{Topic: topic, Partition: partition}
-	p.mu.Lock()
-	l := p.lanes[tp]
-	if l == nil {
-		l = &lane{}
-		p.lanes[tp] = l
-	}
-	w := l.add(&r)
-	if !l.busy {
-		l.busy = true
-		p.wg.Go(func() { p.drain(l) })
-	}
-	p.mu.Unlock()
+	sent := make(channelReceipt, 1)
+	p.Add(ctx, topic, partition, key, value, sent)
+	p.Flush()
 	select {
-	case <-w.done:
-		return w.err
+	case err := <-sent:
+		return err
 	case <-ctx.Done():
 		return sendError(ctx, topic, ctx.Err())
 	}
 }
 
-// drain sends the batches of a lane until its queue is empty.
-func (p *Aggregator) drain(l *lane) {
-	// Yield, so that callers that were woken together can join the first batch.
-	runtime.Gosched()
-	for {
-		p.mu.Lock()
-		if l.busy = len(l.waiting) > 0; !l.busy {
-			p.mu.Unlock()
-			return
-		}
-		w := l.waiting[0]
-		l.waiting, l.size = slices.Delete(l.waiting, 0, 1), len(w.records.Record().Value)
-		p.mu.Unlock()
-		w.err = p.send(l, w.records.Record())
-		close(w.done)
+type channelReceipt chan error
+
+func (c channelReceipt) Sent(err error) { c <- err }
+
+// Add adds a copy of a record, which must have a value, to the send queue of its partition. The caller must call Flush.
+// ctx only carries the trace.
+func (p *Aggregator) Add(ctx context.Context, topic string, partition int32, key, value []byte, receipt Receipt) {
+	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
+	tp := record.TopicPartition{Topic: topic, Partition: partition}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := p.lanes[tp]
+	if l == nil {
+		l = &lane{}
+		p.lanes[tp] = l
 	}
+	if len(l.waiting) == 0 {
+		p.queued = append(p.queued, l)
+	}
+	l.add(&r, receipt)
 }
 
-// send offers a record to the owner of its partition, and appends it to the log if the owner does
-// not confirm it. The sequence numbers are the same on both paths, so each request runs once.
-func (p *Aggregator) send(l *lane, r record.Record) error {
-	ctx := context.Background() // SendTimeout bounds the wait
-	if p.owner == nil || len(r.Value) > record.MaxAggregateBytes || time.Now().Before(l.pausedUntil) {
-		return p.p.send(ctx, r)
+// Flush sends the queued records of all partitions that have room, and offers them to their owners together. The
+// others follow as soon as there is room. Flush does not block.
+func (p *Aggregator) Flush() {
+	var batches []*batch
+	p.mu.Lock()
+	for _, l := range p.queued {
+		for len(l.waiting) > 0 && l.logging == 0 && l.offered < laneWindow {
+			b := l.waiting[0]
+			l.waiting, l.size, l.requests = slices.Delete(l.waiting, 0, 1), len(b.records.Record().Value), len(b.receipts)
+			p.wg.Add(1)
+			if p.owner == nil || l.size > record.MaxAggregateBytes || time.Now().Before(l.pausedUntil) {
+				l.logging++
+				go p.log(b, false)
+				continue
+			}
+			l.offered++
+			batches = append(batches, b)
+		}
 	}
-	switch err := p.owner(ctx, r); {
-	case err == nil:
-		return nil
-	case errors.Is(err, ErrNotTaken):
-		return p.p.send(ctx, r)
+	p.queued = slices.DeleteFunc(p.queued, func(l *lane) bool { return len(l.waiting) == 0 })
+	p.mu.Unlock()
+	if len(batches) == 0 {
+		return
 	}
-	l.pausedUntil = time.Now().Add(ownerPause)
-	if err := p.p.send(ctx, r); err != nil {
-		// Even if the brokers rejected the record, the owner may have committed it.
-		return txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w", r.Topic, r.Partition, err).
+	records := make([]record.Record, len(batches))
+	for i, b := range batches {
+		records[i] = b.records.Record()
+	}
+	p.owner(records, func(i int, err error) { p.returned(batches[i], err) })
+}
+
+// returned handles the owner's result for a batch, which goes to the log unless the owner has confirmed it. The
+// sequence numbers are the same on both paths, so each request runs once.
+func (p *Aggregator) returned(b *batch, err error) {
+	unsure := err != nil && !errors.Is(err, ErrNotTaken)
+	p.mu.Lock()
+	b.lane.offered--
+	if err != nil {
+		b.lane.logging++
+	}
+	if unsure {
+		b.lane.pausedUntil = time.Now().Add(ownerPause)
+	}
+	more := len(b.lane.waiting) > 0
+	p.mu.Unlock()
+	if err != nil {
+		go p.log(b, unsure)
+		return
+	}
+	p.finish(b, nil, more)
+}
+
+// log appends a batch to the log. unsure is true if the owner may have committed it.
+func (p *Aggregator) log(b *batch, unsure bool) {
+	r := b.records.Record()
+	err := p.p.send(context.Background(), r) // SendTimeout bounds the wait
+	if err != nil && unsure {
+		err = txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w", r.Topic, r.Partition, err).
 			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
-	return nil
+	p.mu.Lock()
+	b.lane.logging--
+	more := len(b.lane.waiting) > 0
+	p.mu.Unlock()
+	p.finish(b, err, more)
+}
+
+// finish reports the outcome of a batch. more is true if other batches were waiting for it.
+func (p *Aggregator) finish(b *batch, err error, more bool) {
+	defer p.wg.Done()
+	if more {
+		p.Flush()
+	}
+	for _, receipt := range b.receipts {
+		receipt.Sent(err)
+	}
 }
 
 // Close waits up to 5 s for records in flight, and then closes the producer.

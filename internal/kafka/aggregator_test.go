@@ -102,7 +102,7 @@ func TestAggregatorOutcomeIsUnknownAfterOwnerTimeout(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
 	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
-		aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(context.Context, record.Record) error { return ownerErr }))
+		aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(_ []record.Record, done func(int, error)) { done(0, ownerErr) }))
 		aggregator.Close() // every write to the log now fails without effect
 		err := aggregator.Send(t.Context(), b.topic, 0, nil, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {

@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -127,12 +126,15 @@ func (r *processorRole) submit(ctx context.Context, edge uint64, records ...reco
 	return nil, slices.Repeat([]bool{true}, len(records)), nil
 }
 
-// submitLocal is like submit for the edge of this process.
-func (r *processorRole) submitLocal(ctx context.Context, edge uint64, first record.Record) (responses [][]byte, err error) {
+// submitLocal implements submit.Processor.
+func (r *processorRole) submitLocal(edge uint64, records []record.Record, timeout time.Duration, done func(int, [][]byte, error)) (foreign []int) {
 	if p := r.current.Load(); p != nil {
-		return p.SubmitLocal(ctx, edge, first)
+		return p.SubmitLocal(edge, records, timeout, done)
 	}
-	return nil, kafka.ErrNotTaken
+	for i := range records {
+		foreign = append(foreign, i)
+	}
+	return foreign
 }
 
 // start starts the components of the processor role.

@@ -43,7 +43,7 @@ type rig struct {
 	processors sync.Map // the keys are all started *Processor values
 	submitted  atomic.Int64
 	relayed    atomic.Int64
-	owner      atomic.Pointer[kafka.Owner] // if set, it replaces the submit method
+	owner      atomic.Pointer[func(record.Record) error] // if set, it replaces the submit method
 	// functions is shared by the client and the processors. Add to it before a processor starts.
 	functions function.Set
 	external  []concern.Command // commands in addition to those of enginetest.ListDefinition
@@ -53,7 +53,7 @@ type rig struct {
 // third of the submitted records, it simulates a lost response.
 func (r *rig) submit(ctx context.Context, record record.Record) error {
 	if owner := r.owner.Load(); owner != nil {
-		return (*owner)(ctx, record)
+		return (*owner)(record)
 	}
 	n, err := r.submitted.Add(1), kafka.ErrNotTaken
 	if n%4 == 0 {
@@ -126,7 +126,11 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 		t.Fatal(err)
 	}
 	r.setSlots(partitions)
-	aggregator, err := kafka.NewAggregator(r.cfg, r.submit)
+	aggregator, err := kafka.NewAggregator(r.cfg, func(records []record.Record, done func(int, error)) {
+		for i, one := range records {
+			go func() { done(i, r.submit(context.Background(), one)) }()
+		}
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

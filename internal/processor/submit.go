@@ -66,21 +66,77 @@ func isMessage(r *record.Record) bool {
 // time of the commit. After an error, the caller must send all records through the log. It must
 // keep their sequence numbers, because some of them may have been committed.
 func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
-	return p.submit(ctx, edge, false, records)
-}
-
-// SubmitLocal is like Submit for an edge in this process. The caller must deliver the responses that it returns, because
-// they are not written to the response topic.
-func (p *Processor) SubmitLocal(ctx context.Context, edge uint64, r record.Record) (responses [][]byte, err error) {
-	responses, declined, err := p.submit(ctx, edge, true, []record.Record{r})
-	if err == nil && declined[0] {
-		return nil, kafka.ErrNotTaken
+	all, byQueue := p.route(edge, false, records)
+	for queue, list := range byQueue {
+		if !enqueue(ctx, queue, list) {
+			delete(byQueue, queue)
+		}
 	}
-	return responses, err
+	declined = make([]bool, len(records))
+	for i := range all {
+		out := submissionResult{err: kafka.ErrNotTaken}
+		if byQueue[all[i].queue] != nil {
+			out = all[i].wait(ctx)
+		}
+		if declined[i] = errors.Is(out.err, kafka.ErrNotTaken); out.err != nil && !declined[i] {
+			return nil, nil, out.err
+		}
+		responses = append(responses, out.responses...)
+	}
+	return responses, declined, nil
 }
 
-func (p *Processor) submit(ctx context.Context, edge uint64, local bool, records []record.Record) (responses [][]byte, declined []bool, err error) {
-	all, byQueue := make([]submission, len(records)), map[chan []*engine.Submission][]*engine.Submission{}
+// SubmitLocal is like Submit for an edge in this process, but does not block. It returns the indexes of the records
+// that no worker of this processor owns. For each other record, it calls done with the result that a kafka.Owner
+// reports, after the given timeout at the latest. Each worker has its own goroutine for that, so it delays no other.
+//
+// The caller must deliver the responses that done receives, because they are not written to the response topic.
+func (p *Processor) SubmitLocal(edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error)) (foreign []int) {
+	all, byQueue := p.route(edge, true, records)
+	for i := range all {
+		if all[i].queue == nil {
+			foreign = append(foreign, i)
+		}
+	}
+	for queue, list := range byQueue {
+		queued := false
+		select {
+		case queue <- list:
+			queued = true
+		default:
+		}
+		go func() {
+			ctx, cancel := context.WithTimeout(context.Background(), timeout)
+			defer cancel()
+			taken := queued || enqueue(ctx, queue, list)
+			for i := range all {
+				if all[i].queue != queue {
+					continue
+				}
+				out := submissionResult{err: kafka.ErrNotTaken}
+				if taken {
+					out = all[i].wait(ctx)
+				}
+				done(i, out.responses, out.err)
+			}
+		}()
+	}
+	return foreign
+}
+
+// enqueue passes submissions to a worker. It returns false if ctx ends first.
+func enqueue(ctx context.Context, queue chan []*engine.Submission, list []*engine.Submission) bool {
+	select {
+	case queue <- list:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// route returns a submission for each record, and groups them by queue. A submission that no worker takes has no queue.
+func (p *Processor) route(edge uint64, local bool, records []record.Record) (all []submission, byQueue map[chan []*engine.Submission][]*engine.Submission) {
+	all, byQueue = make([]submission, len(records)), map[chan []*engine.Submission][]*engine.Submission{}
 	for i, r := range records {
 		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 		if at == nil || r.Sequence == 0 || p.served[r.Topic].Retired != nil {
@@ -97,25 +153,7 @@ func (p *Processor) submit(ctx context.Context, edge uint64, local bool, records
 		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, local: local, worker: at.worker, queue: queue, done: make(chan submissionResult, 1)}
 		byQueue[queue] = append(byQueue[queue], &all[i].Submission)
 	}
-	for queue, list := range byQueue {
-		select {
-		case queue <- list:
-		case <-ctx.Done():
-			delete(byQueue, queue)
-		}
-	}
-	declined = make([]bool, len(records))
-	for i := range all {
-		out := submissionResult{err: kafka.ErrNotTaken}
-		if byQueue[all[i].queue] != nil {
-			out = all[i].wait(ctx)
-		}
-		if declined[i] = errors.Is(out.err, kafka.ErrNotTaken); out.err != nil && !declined[i] {
-			return nil, nil, out.err
-		}
-		responses = append(responses, out.responses...)
-	}
-	return responses, declined, nil
+	return all, byQueue
 }
 
 // wait returns the result of s, or an error if ctx ends or the worker stops first.

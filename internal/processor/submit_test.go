@@ -1,7 +1,6 @@
 package processor
 
 import (
-	"context"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -24,13 +23,18 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 	}
 	var patient atomic.Bool
 	var direct, abandoned int
-	r.owner.Store(new(kafka.Owner(func(ctx context.Context, first record.Record) error {
+	r.owner.Store(new(func(first record.Record) error {
+		timeout := time.Minute
 		if !patient.Load() {
-			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, 50*time.Microsecond)
-			defer cancel()
+			timeout = 50 * time.Microsecond
 		}
-		responses, err := p.SubmitLocal(ctx, rigEdge, first)
+		result := make(chan submissionResult, 1)
+		done := func(_ int, responses [][]byte, err error) { result <- submissionResult{responses, err} }
+		if len(p.SubmitLocal(rigEdge, []record.Record{first}, timeout, done)) > 0 {
+			done(0, nil, kafka.ErrNotTaken)
+		}
+		out := <-result
+		responses, err := out.responses, out.err
 		if err == nil {
 			direct++
 		} else {
@@ -41,7 +45,7 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 			err = errors.Join(err, r.client.Deliver(response))
 		}
 		return err
-	})))
+	}))
 	run(txn.CommandCreate)
 	for range 30 {
 		run("Append")

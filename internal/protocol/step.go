@@ -23,17 +23,23 @@ import (
 // The now and deadline arguments are truncated to milliseconds. The caller computes the deadline as if the
 // transaction started immediately; a delay is added to it. Errors have errcode.InvalidArgument.
 func NewTransaction(id txn.ID, s txn.Step, now, deadline time.Time) (*rkcyv1.Transaction, error) {
+	t := &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{}}
+	if err := InitTransaction(t, s, now, deadline); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// InitTransaction is like NewTransaction, but fills in t, which must have its id and an empty call.
+func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time) error {
 	if timeout := deadline.Sub(now); timeout > txn.MaxTimeout {
-		return nil, txn.Errorf(errcode.InvalidArgument, "the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), txn.MaxTimeout)
+		return txn.Errorf(errcode.InvalidArgument, "the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), txn.MaxTimeout)
 	}
 	if s.Saga && s.Function == "" {
-		return nil, txn.Errorf(errcode.InvalidArgument, "a saga must call a function")
+		return txn.Errorf(errcode.InvalidArgument, "a saga must call a function")
 	}
 	delay := Delay(s, now)
-	t := &rkcyv1.Transaction{
-		Id: id[:], SubmitTimeMs: now.UnixMilli(), DeadlineMs: deadline.Add(delay).UnixMilli(), EffectiveTimeMs: now.Add(delay).UnixMilli(),
-		Call: &rkcyv1.Step{},
-	}
+	t.SubmitTimeMs, t.DeadlineMs, t.EffectiveTimeMs = now.UnixMilli(), deadline.Add(delay).UnixMilli(), now.Add(delay).UnixMilli()
 	if s.Saga {
 		t.Mode = rkcyv1.Mode_MODE_SAGA
 	}
@@ -42,9 +48,9 @@ func NewTransaction(id txn.ID, s txn.Step, now, deadline time.Time) (*rkcyv1.Tra
 	}
 	s.Saga, s.NotBefore = false, time.Time{}
 	if err := EncodeStep(t.GetCall(), &s, false); err != nil {
-		return nil, err
+		return err
 	}
-	return t, nil
+	return nil
 }
 
 // Delay returns how long s must still wait before it may start, or 0 if it is not delayed.

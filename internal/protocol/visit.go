@@ -202,9 +202,16 @@ func Destination(v *rkcyv1.Visit, router Router) (concern, key string) {
 // with the given partition key. If that is empty or cannot be routed, it starts in the coordinator partition of its
 // idempotency key, or else at Home.
 func FirstVisit(t *rkcyv1.Transaction, partitionKey string, router Router) *rkcyv1.Visit {
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1, CheckIdempotency: t.GetIdempotency() != nil}
+	v := &rkcyv1.Visit{}
+	InitFirstVisit(v, t, partitionKey, router)
+	return v
+}
+
+// InitFirstVisit is like FirstVisit, but fills in the empty visit v.
+func InitFirstVisit(v *rkcyv1.Visit, t *rkcyv1.Transaction, partitionKey string, router Router) {
+	v.Txn, v.Attempt, v.CheckIdempotency = t, 1, t.GetIdempotency() != nil
 	if t.GetCall().GetFunction() == "" {
-		return v
+		return
 	}
 	if partitionKey != "" && !strings.Contains(partitionKey, "}") {
 		if key := CoordinatorKey("{" + partitionKey + "}"); txnlimit.CheckKey(key) == nil { // routed like a tag
@@ -214,7 +221,6 @@ func FirstVisit(t *rkcyv1.Transaction, partitionKey string, router Router) *rkcy
 	if v.GetTarget() == nil && !v.GetCheckIdempotency() {
 		v.Target = Home(t, router)
 	}
-	return v
 }
 
 // Place returns a target that selects the partition of a key, but uses no instance.

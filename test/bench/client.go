@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // client submits transactions from this process, as an edge does. The example's services build
@@ -100,13 +101,16 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			return nil, err
 		}
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
-		owner = func(_ context.Context, r record.Record) error {
-			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			refused, err := direct.Submit(c.ownerOf(tp, false), submit.ToTunnel(r))
-			if refused || err != nil {
-				c.ownerOf(tp, true)
+		owner = func(records []record.Record, done func(int, error)) {
+			for i, r := range records {
+				tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+				direct.Submit(c.ownerOf(tp, false), []*edgev1.TunnelRecord{submit.ToTunnel(r)}, func(_ int, refused bool, err error) {
+					if refused || err != nil {
+						c.ownerOf(tp, true)
+					}
+					done(i, choose(refused, kafka.ErrNotTaken, err))
+				})
 			}
-			return choose(refused, kafka.ErrNotTaken, err)
 		}
 	}
 	if c.producer, err = kafka.NewAggregator(log, owner); err != nil {

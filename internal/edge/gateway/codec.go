@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
@@ -104,11 +105,11 @@ func (p *Prepared) encoded(codec frame.Codec) ([]byte, error) {
 }
 
 // encodeBody encodes a response message.
-func encodeBody(codec frame.Codec, m proto.Message) ([]byte, error) {
-	if codec == frame.JSON {
+func encodeBody(as frame.Codec, m proto.Message) ([]byte, error) {
+	if as == frame.JSON {
 		return marshalJSON(m)
 	}
-	return proto.Marshal(m)
+	return codec.Marshal(m)
 }
 
 // encodeAny encodes a proto.Message, a *Prepared, or a *rawMessage that is already in the codec.

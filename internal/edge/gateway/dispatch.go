@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -40,6 +41,7 @@ type calls struct {
 func (c *calls) dispatchFrame(d *DispatchCtx) {
 	now := time.Now()
 	var previous *client
+	var queued *txnclient.Client // has transactions to flush
 	for _, r := range d.Requests {
 		r.conn, r.start = d.Conn, now
 		if st := c.resolve(r); st != nil {
@@ -49,7 +51,7 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 		c.observer.begin(r)
 		if r.client = c.identity.recognize(r, previous); r.client != nil {
 			previous = r.client
-			c.launch(r)
+			queued = c.launch(r, queued)
 			continue
 		}
 		go func() {
@@ -57,18 +59,34 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 				c.finish(r, st)
 				return
 			}
-			c.launch(r)
+			flush(c.launch(r, nil))
 		}()
 	}
+	flush(queued)
 }
 
-// launch admits an authenticated call of a frame and starts its method.
-func (c *calls) launch(r *RequestCtx) {
+// launch admits an authenticated call of a frame and starts its method. The last argument and the result are the
+// client that has transactions to flush, or nil.
+func (c *calls) launch(r *RequestCtx, queued *txnclient.Client) *txnclient.Client {
 	if st := c.admit(r); st != nil {
 		c.finish(r, st)
-		return
+		return queued
 	}
-	go c.runHandler(r)
+	client := c.startStraight(r)
+	if client == nil {
+		go c.runHandler(r)
+		return queued
+	}
+	if client != queued {
+		flush(queued)
+	}
+	return client
+}
+
+func flush(client *txnclient.Client) {
+	if client != nil {
+		client.Flush()
+	}
 }
 
 // resolve validates the request of a call in a frame, finds its method and sets its deadline.
@@ -221,11 +239,11 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 	if at, ok := stream.Context().Deadline(); ok {
 		timeout = min(beforeClient(time.Until(at)), maxTimeout)
 	}
-	r := &RequestCtx{conn: c.remoteConn(stream.Context()), method: m, deadline: time.Now().Add(timeout)}
+	r := &RequestCtx{conn: c.remoteConn(stream.Context()), method: m, deadline: time.Now().Add(timeout), finished: make(chan struct{})}
 	if c.enter(r) {
 		if err := stream.RecvMsg((*rawMessage)(&r.Body)); err != nil {
 			c.finish(r, StatusOf(err))
-		} else {
+		} else if !c.awaitStraight(r) {
 			c.runHandler(r)
 		}
 	}
@@ -248,7 +266,7 @@ func (c *calls) serveWeb(ctx context.Context, request *http.Request, m *method, 
 	conn.header, conn.enclosed = metadataOf(request.Header, true), true
 	r := &RequestCtx{conn: conn, method: m, decode: decode, finished: make(chan struct{})}
 	r.deadline, _ = ctx.Deadline()
-	if !c.enter(r) {
+	if !c.enter(r) || c.awaitStraight(r) {
 		return r
 	}
 	go c.runHandler(r)

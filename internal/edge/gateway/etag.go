@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,13 +33,13 @@ type tags struct {
 	list []string
 }
 
-// makeTag returns an entity tag: the version in quotes, such as "3". For a read it appends a hash
-// of the response, as in "3-5a0c…", because the response may include other data that changes while
+// makeTag returns an entity tag: the version in quotes, such as "3". If read is not nil, it is the response to a
+// read, whose hash is appended, as in "3-5a0c…", because the response may include other data that changes while
 // the instance's version stays the same.
-func makeTag(version uint64, read bool, response proto.Message) (string, error) {
+func makeTag(version uint64, read proto.Message) (string, error) {
 	text := strconv.FormatUint(version, 10)
-	if read {
-		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(response)
+	if read != nil {
+		raw, err := codec.Marshal(read)
 		if err != nil {
 			return "", err
 		}
@@ -47,6 +48,18 @@ func makeTag(version uint64, read bool, response proto.Message) (string, error) 
 		text += "-" + strconv.FormatUint(h.Sum64(), 16)
 	}
 	return `"` + text + `"`, nil
+}
+
+// setTag sets the ETag header to the result of makeTag, unless the version is 0.
+func (r *RequestCtx) setTag(version uint64, read proto.Message) error {
+	if version == 0 {
+		return nil
+	}
+	tag, err := makeTag(version, read)
+	if err == nil {
+		r.setHeader(ETagKey, tag)
+	}
+	return err
 }
 
 // versionIn returns the version in a tag created by makeTag. It rejects weak tags, because If-Match
@@ -214,7 +227,10 @@ func (o *requestOptions) tag(ctx context.Context, response proto.Message) error 
 	if o.version == 0 {
 		return nil
 	}
-	tag, err := makeTag(o.version, o.read, response)
+	if !o.read {
+		response = nil
+	}
+	tag, err := makeTag(o.version, response)
 	if err != nil {
 		return err
 	}

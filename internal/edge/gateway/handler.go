@@ -21,6 +21,7 @@ import (
 func (c *calls) prepare(m *method) {
 	c.observer.prepare(m)
 	if m.unary != nil {
+		m.straight = c.straightOf(m)
 		m.overGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
 		return
 	}

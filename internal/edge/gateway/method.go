@@ -30,6 +30,7 @@ import (
 // method is a method of a registered service, with the options from its .proto file.
 type method struct {
 	name          string // /package.Service/Method
+	shortName     string // Method
 	impl          any
 	unary         grpc.MethodHandler // nil for a streaming method
 	stream        grpc.StreamHandler
@@ -46,6 +47,7 @@ type method struct {
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
 
+	straight    *straight // nil if every call needs runHandler
 	spanOptions []trace.SpanStartOption
 	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
 
@@ -130,7 +132,7 @@ var platformPackages = []protoreflect.FullName{"rkcy.edge.v1", "rkcy.admin.v1"}
 func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	options := optionsOf(d)
 	m := &method{
-		name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), role: roleOf(d),
+		name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), shortName: string(d.Name()), role: roleOf(d),
 		endUsers: options.GetEndUsers(), appliesRules: slices.Contains(platformPackages, d.ParentFile().Package()),
 		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),

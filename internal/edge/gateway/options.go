@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"crypto/sha256"
-	"strings"
 	"sync"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -145,7 +145,7 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 		defer release()
 		ctx = o.method
 	}
-	ctx = txnctx.WithRequest(ctx, m.name[strings.LastIndexByte(m.name, '/')+1:], r.client.name)
+	ctx = txnctx.WithRequest(ctx, m.shortName, r.client.name)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnclient.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
@@ -207,23 +207,30 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	return txn.WithIdempotency(ctx, keys[0], fingerprint)
 }
 
-// fingerprintOf hashes a request's method, conditional headers and body, to detect an idempotency
-// key that is reused for a different request.
+// fingerprintOf returns the fingerprint of a decoded request.
 func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
-	h := sha256.New()
-	h.Write([]byte(method))
-	h.Write([]byte{0})
+	var conditions, body []byte
 	for _, key := range []string{IfMatchKey, IfNoneMatchKey} {
 		for _, v := range metadata.ValueFromIncomingContext(ctx, key) {
-			h.Write([]byte(key + v + "\x00"))
+			conditions = append(conditions, key+v+"\x00"...)
 		}
 	}
 	if m, ok := in.(proto.Message); ok {
-		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(txnlimit.Canonical(m))
+		raw, err := codec.Marshal(txnlimit.WithoutUnknown(m))
 		if err != nil {
 			return nil, err
 		}
-		h.Write(raw)
+		body = codec.Canonical(m.ProtoReflect().Type(), raw)
 	}
-	return h.Sum(nil)[:txnctx.FingerprintBytes], nil
+	sum := fingerprint(method, conditions, body)
+	return sum[:], nil
+}
+
+// fingerprint hashes a request's method, conditional headers and canonical body, to detect an idempotency key that is
+// reused for a different request.
+func fingerprint(method string, conditions, body []byte) [txnctx.FingerprintBytes]byte {
+	var room [512]byte
+	text := append(append(append(room[:0], method...), 0), conditions...)
+	sum := sha256.Sum256(append(append(text, 0), body...))
+	return [txnctx.FingerprintBytes]byte(sum[:])
 }

@@ -19,8 +19,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // ConnCtx is what the calls on one connection have in common. A plain gRPC call or an HTTP request has its own.
@@ -136,10 +138,14 @@ type RequestCtx struct {
 	running         bool       // the limiter counts the call
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
+	// txn and access describe the transaction of a call on the straight path.
+	txn    txnclient.Call
+	access rkcyv1.Access
 
 	// mu guards the following fields, and ResponseHeader and Trailer until ended is set.
 	mu       sync.Mutex
 	ended    bool
+	started  bool               // txn has been started
 	canceled error              // why the caller has stopped waiting, or nil
 	cancel   context.CancelFunc // ends the context of a hand-written method
 	// headerRoom is the initial storage of ResponseHeader.
@@ -154,8 +160,11 @@ func (r *RequestCtx) Cancel() { r.abandon(context.Canceled) }
 func (r *RequestCtx) abandon(cause error) {
 	r.mu.Lock()
 	r.canceled = cause
-	cancel := r.cancel
+	cancel, started := r.cancel, r.started
 	r.mu.Unlock()
+	if started {
+		r.txn.Abandon(cause)
+	}
 	if cancel != nil {
 		cancel()
 	}

@@ -1,8 +1,6 @@
 package submit
 
 import (
-	"context"
-	"errors"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
@@ -25,9 +23,10 @@ type Owners struct {
 	Peers Peers
 }
 
-// A Processor processes first visits for an edge. Once they are committed, it returns the serialized
-// responses. It returns kafka.ErrNotTaken if the record was not accepted and never will be.
-type Processor func(ctx context.Context, edge uint64, r record.Record) (responses [][]byte, err error)
+// A Processor runs first visits for an edge, without blocking. It returns the indexes of the records that it does not
+// own. For each other record, it calls done within the timeout, with the result that a kafka.Owner reports and the
+// serialized responses.
+type Processor func(edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error)) (foreign []int)
 
 // Peers gives access to the other nodes of the cluster.
 type Peers interface {
@@ -37,30 +36,38 @@ type Peers interface {
 	Tunnel() *tunnel.Client
 }
 
-// submitDirectly implements kafka.Owner. It offers a record to the local processor, and then to the
-// node that advertises its partition.
-func (s *Session) submitDirectly(ctx context.Context, r record.Record) error {
-	ctx, cancel := context.WithTimeout(ctx, directTimeout)
-	defer cancel()
-	responses, err := s.cfg.Owners.Local(ctx, s.cfg.Client.EdgeID, r)
-	for _, response := range responses {
-		s.deliver(response)
+// submitDirectly implements kafka.Owner. It passes records to the local processor, or else to the nodes that advertise
+// their partitions.
+func (s *Session) submitDirectly(records []record.Record, done func(int, error)) {
+	foreign := s.cfg.Owners.Local(s.cfg.Client.EdgeID, records, directTimeout, func(i int, responses [][]byte, err error) {
+		done(i, err)
+		for _, response := range responses {
+			s.deliver(response)
+		}
+	})
+	if len(foreign) == 0 {
+		return
 	}
-	if !errors.Is(err, kafka.ErrNotTaken) {
-		return err
+	byNode := map[string][]int{}
+	for _, i := range foreign {
+		if owner, _, ok := s.cfg.Owners.Peers.RemoteOwner(records[i].Topic, records[i].Partition); ok && owner.Tunnel != "" && s.remote != nil {
+			byNode[owner.ID] = append(byNode[owner.ID], i)
+		} else {
+			done(i, kafka.ErrNotTaken)
+		}
 	}
-	if s.remote == nil {
-		return kafka.ErrNotTaken
+	for id, indexes := range byNode {
+		list := make([]*edgev1.TunnelRecord, len(indexes))
+		for n, i := range indexes {
+			list[n] = ToTunnel(records[i])
+		}
+		s.remote.Submit(id, list, func(n int, refused bool, err error) {
+			if refused {
+				err = kafka.ErrNotTaken
+			}
+			done(indexes[n], err)
+		})
 	}
-	owner, _, ok := s.cfg.Owners.Peers.RemoteOwner(r.Topic, r.Partition)
-	if !ok || owner.Tunnel == "" {
-		return kafka.ErrNotTaken
-	}
-	rejected, err := s.remote.Submit(owner.ID, ToTunnel(r))
-	if rejected {
-		return kafka.ErrNotTaken
-	}
-	return err
 }
 
 func (s *Session) deliver(response []byte) {

@@ -19,7 +19,7 @@ import (
 // Config configures a Session.
 type Config struct {
 	Log kafka.Config
-	// Client configures the transaction client. The session sets its Sender and ReplyPartition.
+	// Client configures the transaction client. The session sets its Sender, Queue and ReplyPartition.
 	Client txnclient.Config
 	// ResponseTopic is the name of the response topic.
 	ResponseTopic string
@@ -60,7 +60,7 @@ func Open(cfg Config) (*Session, error) {
 	if s.producer, err = kafka.NewAggregator(cfg.Log, owner); err != nil {
 		return nil, err
 	}
-	cfg.Client.Sender, cfg.Client.ReplyPartition = s.producer, replies
+	cfg.Client.Sender, cfg.Client.Queue, cfg.Client.ReplyPartition = s.producer, s.producer, replies
 	if s.client, err = txnclient.New(cfg.Client); err != nil {
 		s.producer.Close()
 		return nil, err

@@ -40,36 +40,35 @@ type submitQueue struct {
 type submitCall struct {
 	records []*edgev1.TunnelRecord
 	bytes   int
-	done    chan struct{}
-	refused []bool // nil if the call was not made or failed
-	err     error
+	done    []func(refused bool, err error) // one for each record
 }
 
-// Submit sends r to node id and waits until the node has committed it. If refused is true, the node
-// has not accepted the record and never will. After an error, the outcome is unknown.
-func (s *Submitter) Submit(id string, r *edgev1.TunnelRecord) (refused bool, err error) {
-	size := codec.Size(r)
+// Submit sends records to node id, in one call if they fit. It does not block, and calls done once for each record.
+// If refused is true, the node has not accepted record i and never will. Otherwise the node has committed it, unless
+// there is an error, after which the outcome is unknown.
+func (s *Submitter) Submit(id string, records []*edgev1.TunnelRecord, done func(i int, refused bool, err error)) {
 	s.mu.Lock()
-	q := s.nodes[id]
-	if q == nil {
-		if q = (&submitQueue{}); s.nodes == nil {
-			s.nodes = map[string]*submitQueue{}
+	defer s.mu.Unlock()
+	for i, r := range records {
+		q := s.nodes[id]
+		if q == nil {
+			if q = (&submitQueue{}); s.nodes == nil {
+				s.nodes = map[string]*submitQueue{}
+			}
+			s.nodes[id] = q
 		}
-		s.nodes[id] = q
-	}
-	if n := len(q.waiting); n == 0 || q.waiting[n-1].bytes+size > chunkBytes {
-		q.waiting = append(q.waiting, &submitCall{done: make(chan struct{})})
-		if q.running < submitCalls {
-			q.running++
-			go s.drain(id, q)
+		size := codec.Size(r)
+		if n := len(q.waiting); n == 0 || q.waiting[n-1].bytes+size > chunkBytes {
+			q.waiting = append(q.waiting, &submitCall{})
+			if q.running < submitCalls {
+				q.running++
+				go s.drain(id, q)
+			}
 		}
+		c := q.waiting[len(q.waiting)-1]
+		c.records, c.bytes = append(c.records, r), c.bytes+size
+		c.done = append(c.done, func(refused bool, err error) { done(i, refused, err) })
 	}
-	c := q.waiting[len(q.waiting)-1]
-	i := len(c.records)
-	c.records, c.bytes = append(c.records, r), c.bytes+size
-	s.mu.Unlock()
-	<-c.done
-	return c.err == nil && (c.refused == nil || c.refused[i]), c.err
 }
 
 // drain sends queued calls until the queue is empty.
@@ -86,10 +85,14 @@ func (s *Submitter) drain(id string, q *submitQueue) {
 		c := q.waiting[0]
 		q.waiting = q.waiting[1:]
 		s.mu.Unlock()
+		var refused []bool // nil if the call was not made or has failed
+		var failure error
 		if node, err := s.Client.peer(id); err == nil {
-			c.refused, c.err = s.call(id, node, c.records)
+			refused, failure = s.call(id, node, c.records)
 		}
-		close(c.done)
+		for i, done := range c.done {
+			done(failure == nil && (refused == nil || refused[i]), failure)
+		}
 	}
 }
 

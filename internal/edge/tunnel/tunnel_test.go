@@ -183,11 +183,22 @@ func TestSubmit(t *testing.T) {
 	} {
 		got := 0
 		s := &Submitter{Client: c, Wait: time.Minute, Deliver: func(answer []byte) { got += len(answer) }}
-		refused, err := s.Submit(test.node, &edgev1.TunnelRecord{Topic: test.topic})
+		refused, err := submitOne(s, test.node, &edgev1.TunnelRecord{Topic: test.topic})
 		if refused != test.refused || err != nil != test.fails || got != test.bytes {
 			t.Errorf("%+v: refused %v, %v, %d bytes", test, refused, err, got)
 		}
 	}
+}
+
+// submitOne submits a record and waits for its result.
+func submitOne(s *Submitter, node string, r *edgev1.TunnelRecord) (refused bool, err error) {
+	done := make(chan struct{})
+	s.Submit(node, []*edgev1.TunnelRecord{r}, func(_ int, no bool, failure error) {
+		refused, err = no, failure
+		close(done)
+	})
+	<-done
+	return refused, err
 }
 
 // A relayed record counts as committed only if the node has said so.
@@ -241,7 +252,7 @@ func TestSubmitSharesCalls(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range int32(records) {
 		wg.Go(func() { // together they are too large for one call
-			if refused, err := s.Submit("a", &edgev1.TunnelRecord{Partition: i, Value: make([]byte, chunkBytes/11)}); err != nil || refused != (i%3 == 0) {
+			if refused, err := submitOne(s, "a", &edgev1.TunnelRecord{Partition: i, Value: make([]byte, chunkBytes/11)}); err != nil || refused != (i%3 == 0) {
 				t.Errorf("record %d: refused %v, %v", i, refused, err)
 			}
 		})

@@ -4,10 +4,13 @@ package txnclient
 
 import (
 	"cmp"
+	"container/heap"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"hash/maphash"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -38,6 +41,8 @@ type Config struct {
 	Describe func(*rkcyv1.Step) (payload, result string)
 	// Sender appends records to the process topics. It is required.
 	Sender Sender
+	// Queue does the same for Start, which is its only user.
+	Queue Queue
 	// ReplyPartition is the partition of the response topic that receives this client's responses.
 	ReplyPartition int32
 	// EdgeID distinguishes this client's responses from others in the same partition. It should be
@@ -106,9 +111,18 @@ func (c Config) Validate() error {
 type Client struct {
 	cfg Config
 
-	mu      sync.Mutex
-	waiting map[txn.ID]chan *rkcyv1.Response
-	writers map[instance]int // number of in-flight transactions with a claim on each instance
+	seed    maphash.Seed // for the claims
+	scratch sync.Pool
+	// inFlight is the length of waiting.
+	inFlight atomic.Int64
+
+	mu        sync.Mutex
+	waiting   map[txn.ID]*Call
+	writers   map[instance]int // number of in-flight transactions with a claim on each instance
+	deadlines deadlines
+	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
+	alarm   *time.Timer
+	alarmAt time.Time
 	closed  bool
 	// cutNumber is the highest cut number seen in a response. New transactions are stamped with it.
 	cutNumber atomic.Uint64
@@ -120,14 +134,10 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("transaction client: %w", err)
 	}
-	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, writers: map[instance]int{}}, nil
-}
-
-// submission is a transaction that is ready to be submitted.
-type submission struct {
-	id     txn.ID
-	first  firstRecord
-	claims []claim
+	return &Client{
+		cfg: cfg, seed: maphash.MakeSeed(), scratch: sync.Pool{New: func() any { return &scratch{} }},
+		waiting: map[txn.ID]*Call{}, writers: map[instance]int{},
+	}, nil
 }
 
 // build builds a transaction. The waits argument is true if the caller will wait for the outcome.
@@ -153,38 +163,37 @@ func (c *Client) build(ctx context.Context, s txn.Step, waits bool) (context.Con
 	}
 	deadline := now.Add(timeout) // relative to cfg.Now
 	if ctx.Err() != nil {
-		return ctx, cancel, nil, notSubmitted(ctx)
+		return ctx, cancel, nil, notSubmitted(ctx.Err())
 	}
 	t, err := protocol.NewTransaction(id, s, now, deadline)
 	if err == nil {
-		t.ReplyTo = &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}
-		t.Headers = txnctx.TraceHeaders(ctx)
+		t.ReplyTo = &rkcyv1.ReplyTo{}
 		if s.Function != "" {
 			t.Secret = make([]byte, secretBytes)
 			_, _ = rand.Read(t.GetSecret()) // never fails
 		}
 		txnctx.SetOrigin(ctx, t)
-		protocol.SetCaller(t, txn.Caller(txnctx.CallerOf(ctx)))
-		setSpanTxnID(ctx, id)
+		c.address(ctx, t, txn.Caller(txnctx.CallerOf(ctx)))
 	}
 	return ctx, cancel, t, err
 }
 
-// send appends the record that starts the transaction.
-func (c *Client) send(ctx context.Context, p submission) error {
-	r := p.first
-	if err := c.cfg.Sender.Send(ctx, r.topic, r.partition, []byte(r.key), r.value); err != nil {
-		if ctx.Err() != nil {
-			return unknownOutcome(ctx, p.id)
-		}
-		// With an id, clients would take a permanent error for the outcome of the idempotency key, and stop doubting
-		// their earlier attempts.
-		if !protocol.MayRunAgain(txn.AsError(err).ToProto()) {
-			return err
-		}
-		return txn.AsError(err).With(errdetail.TxnID, p.id.String())
+// address fills in who awaits t: this client, the caller, and the trace in ctx.
+func (c *Client) address(ctx context.Context, t *rkcyv1.Transaction, caller txn.Caller) {
+	t.ReplyTo.Partition, t.ReplyTo.Edge = c.cfg.ReplyPartition, c.cfg.EdgeID
+	t.Headers = txnctx.TraceHeaders(ctx)
+	protocol.SetCaller(t, caller)
+	setSpanTxnID(ctx, txn.ID(t.GetId()))
+}
+
+// sendError returns the error of transaction id, whose first record could not be sent.
+func sendError(id txn.ID, err error) error {
+	// With an id, clients would take a permanent error for the outcome of the idempotency key, and stop doubting
+	// their earlier attempts.
+	if !protocol.MayRunAgain(txn.AsError(err).ToProto()) {
+		return err
 	}
-	return nil
+	return txn.AsError(err).With(errdetail.TxnID, id.String())
 }
 
 // Submit submits a transaction without waiting for its outcome. Processors retry it throughout an
@@ -270,16 +279,25 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 	return result, id, err
 }
 
-// resultOf returns the result or the error in the response to transaction id.
-func resultOf(id txn.ID, r *rkcyv1.Response) (*txn.Result, error) {
+// outcomeOf returns the result or the error in the response to transaction id.
+func outcomeOf(id txn.ID, r *rkcyv1.Response) (txn.Result, error) {
 	if r.GetError() != nil {
-		return nil, errorOf(id, r)
+		return txn.Result{}, errorOf(id, r)
 	}
-	result := &txn.Result{ID: id, Attempts: int(r.GetAttempts()), Value: r.GetValue(), Version: r.GetVersion()}
+	result := txn.Result{ID: id, Attempts: int(r.GetAttempts()), Value: r.GetValue(), Version: r.GetVersion()}
 	if raw := r.GetOriginalTxnId(); len(raw) == len(id) {
 		result.ID, result.Repeated = txn.ID(raw), true
 	}
 	return result, nil
+}
+
+// resultOf is like outcomeOf, with the results of Run.
+func resultOf(id txn.ID, r *rkcyv1.Response) (*txn.Result, error) {
+	result, err := outcomeOf(id, r)
+	if err != nil {
+		return nil, err
+	}
+	return &result, nil
 }
 
 // exchange submits t, the transaction of s, and returns its response, or nil if the wait specified by w ends
@@ -287,37 +305,38 @@ func resultOf(id txn.ID, r *rkcyv1.Response) (*txn.Result, error) {
 func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, s *txn.Step, w waitMode) (*rkcyv1.Response, error) {
 	inFlight := c.InFlight()
 	t.ReplyTo.Busy = inFlight >= c.cfg.Capacity/2
-	first, err := c.firstRecord(t, s.PartitionKey)
+	first, err := c.firstRecord(&rkcyv1.Visit{}, t, s.PartitionKey, nil)
 	if err != nil {
 		return nil, err
 	}
-	p := submission{id: txn.ID(t.GetId()), first: first}
-	var response <-chan *rkcyv1.Response
+	call := &Call{id: txn.ID(t.GetId())}
 	if !w.never {
-		p.claims = claimsOf(s, inFlight >= c.cfg.Capacity/4) // an edge with little to do saves the work of guessing
-		if response, err = c.enter(p); err != nil {
+		call.claims, call.response = c.claimsOf(s, nil, t.GetCall().GetPayload(), inFlight), make(chan *rkcyv1.Response, 1)
+		if err := c.enter(call, s); err != nil {
 			return nil, err
 		}
-		defer c.leave(p)
+		defer c.leave(call)
 	}
-	if err := c.send(ctx, p); err != nil {
-		return nil, err
+	if err := c.cfg.Sender.Send(ctx, first.topic, first.partition, []byte(first.key), first.value); err != nil {
+		if ctx.Err() != nil {
+			return nil, unknownOutcome(ctx.Err(), call.id)
+		}
+		return nil, sendError(call.id, err)
 	}
 	if !t.GetIdempotency().GetProbe() {
-		notifySubmitted(ctx, p.id)
+		notifySubmitted(ctx, call.id)
 	}
 	if w.never {
 		return nil, nil //nolint:nilnil // nil means that there is no response yet
 	}
 	select {
-	case r := <-response:
+	case r := <-call.response:
 		if r == nil {
-			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down; transaction %v may still take effect", p.id).
-				With(errdetail.TxnID, p.id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+			return nil, shuttingDown(call.id)
 		}
 		return r, nil
 	case <-ctx.Done():
-		return nil, unknownOutcome(ctx, p.id)
+		return nil, unknownOutcome(ctx.Err(), call.id)
 	case <-w.until:
 		return nil, nil //nolint:nilnil // nil means that there is no response yet
 	}
@@ -336,21 +355,23 @@ type firstRecord struct {
 	value     []byte
 }
 
-// firstRecord encodes and routes the first visit of t. If t has an idempotency key, the record goes
-// to the key's coordinator partition.
-func (c *Client) firstRecord(t *rkcyv1.Transaction, partitionKey string) (r firstRecord, err error) {
-	v := protocol.FirstVisit(t, partitionKey, c.cfg.Router)
+// firstRecord makes the empty visit v the first visit of t, routes it, and encodes it into the given buffer, which may
+// be nil. If t has an idempotency key, the record goes to the key's coordinator partition.
+func (c *Client) firstRecord(v *rkcyv1.Visit, t *rkcyv1.Transaction, partitionKey string, buffer []byte) (r firstRecord, err error) {
+	protocol.InitFirstVisit(v, t, partitionKey, c.cfg.Router)
 	v.CutNumber = c.cutNumber.Load()
 	concern, key := protocol.Destination(v, c.cfg.Router)
 	r.key = key
 	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
 		return r, err
 	}
-	if t.GetIdempotency() != nil {
-		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
+	if record := t.GetIdempotency(); record != nil {
+		if record.GetCoordinator() == nil {
+			record.Coordinator = &rkcyv1.Participant{}
+		}
+		record.Coordinator.Topic, record.Coordinator.Partition = r.topic, r.partition
 	}
-	size := 128 + len(t.GetRequest()) + len(t.GetCaller()) + len(t.GetCallerName()) + len(t.GetCallerTenant()) + protocol.StepSize(t.GetCall()) // estimate
-	r.value, err = protocol.AppendVisit(make([]byte, 0, size+protocol.StepSize(v.GetTarget())), v)
+	r.value, err = protocol.AppendVisit(buffer, v)
 	if err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
 	}
@@ -361,52 +382,76 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction, partitionKey string) (r firs
 	return r, nil
 }
 
-func notSubmitted(ctx context.Context) error {
-	if errors.Is(ctx.Err(), context.Canceled) {
+// notSubmitted and unknownOutcome return the errors of a caller that has stopped waiting. cause is the error of its context.
+func notSubmitted(cause error) error {
+	if errors.Is(cause, context.Canceled) {
 		return txn.Errorf(errcode.Cancelled, "the caller stopped waiting before the transaction was submitted")
 	}
 	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before the transaction was submitted")
 }
 
-func unknownOutcome(ctx context.Context, id txn.ID) error {
+func unknownOutcome(cause error, id txn.ID) error {
 	code, what := errcode.DeadlineExceeded, "no response before the deadline"
-	if errors.Is(ctx.Err(), context.Canceled) {
+	if errors.Is(cause, context.Canceled) {
 		code, what = errcode.Cancelled, "the caller stopped waiting"
 	}
 	return txn.Errorf(code, "%s; transaction %v may have taken effect", what, id).
 		With(errdetail.TxnID, id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 }
 
-func (c *Client) enter(p submission) (<-chan *rkcyv1.Response, error) {
+func shuttingDown(id txn.ID) error {
+	return txn.Errorf(errcode.Unavailable, "the edge is shutting down; transaction %v may still take effect", id).
+		With(errdetail.TxnID, id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+}
+
+// enter adds a call to those that await a response. s is the step that has made its claims.
+func (c *Client) enter(call *Call, s *txn.Step) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
+		return txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
 	}
 	if len(c.waiting) >= c.cfg.MaxInFlight {
-		return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
+		return txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
 	}
-	for _, claim := range p.claims {
-		if err := c.checkShare(claim); err != nil {
-			return nil, err
+	for _, claim := range call.claims {
+		if err := c.checkShare(claim, s); err != nil {
+			return err
 		}
 	}
-	for _, claim := range p.claims {
+	for _, claim := range call.claims {
 		c.writers[claim.instance]++
 	}
-	response := make(chan *rkcyv1.Response, 1)
-	c.waiting[p.id] = response
-	return response, nil
+	c.waiting[call.id] = call
+	c.inFlight.Add(1)
+	if call.response == nil {
+		c.watch(call)
+	}
+	return nil
 }
 
-func (c *Client) leave(p submission) {
+// leave removes a call, and reports whether it was still waiting.
+func (c *Client) leave(call *Call) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.waiting, p.id)
-	for _, claim := range p.claims {
+	if c.waiting[call.id] != call {
+		return false
+	}
+	c.remove(call)
+	return true
+}
+
+// remove removes a waiting call. The caller holds c.mu.
+func (c *Client) remove(call *Call) {
+	delete(c.waiting, call.id)
+	c.inFlight.Add(-1)
+	for _, claim := range call.claims {
 		if c.writers[claim.instance]--; c.writers[claim.instance] == 0 {
 			delete(c.writers, claim.instance)
 		}
+	}
+	if call.response == nil {
+		heap.Remove(&c.deadlines, call.index)
 	}
 }
 
@@ -414,11 +459,7 @@ func (c *Client) leave(p submission) {
 func (c *Client) CutNumber() uint64 { return c.cutNumber.Load() }
 
 // InFlight returns the number of transactions awaiting a response.
-func (c *Client) InFlight() int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return len(c.waiting)
-}
+func (c *Client) InFlight() int { return int(c.inFlight.Load()) }
 
 // Deliver passes a record from the response topic to the caller that is waiting for it. It drops
 // responses for other edges and responses without a waiting caller. It returns an error if value is
@@ -441,10 +482,18 @@ func (c *Client) Deliver(value []byte) error {
 		c.cfg.OnResponse(r)
 	}
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if response, ok := c.waiting[id]; ok {
+	call := c.waiting[id]
+	if call != nil && call.response == nil {
+		c.remove(call)
+	}
+	c.mu.Unlock()
+	switch {
+	case call == nil:
+	case call.response == nil:
+		call.respond(r)
+	default:
 		select {
-		case response <- r:
+		case call.response <- r:
 		default: // duplicate response
 		}
 	}
@@ -455,13 +504,23 @@ func (c *Client) Deliver(value []byte) error {
 // would wait.
 func (c *Client) Close() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.closed = true
-	for _, response := range c.waiting {
+	started := slices.Clone(c.deadlines)
+	for _, call := range started {
+		c.remove(call)
+	}
+	for _, call := range c.waiting {
 		select {
-		case response <- nil:
+		case call.response <- nil:
 		default:
 		}
+	}
+	if c.alarm != nil {
+		c.alarm.Stop()
+	}
+	c.mu.Unlock()
+	for _, call := range started {
+		call.waiter.Finished(txn.Result{}, shuttingDown(call.id))
 	}
 }
 

@@ -34,7 +34,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *
 		return c.exchange(ctx, t, s, w)
 	}
 	if !request.Lock(ctx) {
-		return nil, notSubmitted(ctx)
+		return nil, notSubmitted(ctx.Err())
 	}
 	defer request.Unlock()
 	if err := request.Stopped(); err != nil {
@@ -73,17 +73,30 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *
 	case len(r.GetOriginalTxnId()) == 0, request.Matches(record, r):
 		request.Pass(nil)
 		return r, nil
-	case r.GetError().GetDetails()[errdetail.Precondition] != "" && !errdetail.KeptEffects(r.GetError().GetDetails()):
-		// The original request's corresponding transaction failed a precondition, and that request
-		// probably went on to submit another transaction. Report the same failure, so that this
-		// request takes the same path.
+	case failedPrecondition(r):
 		request.Pass(nil)
-		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"an earlier request with this idempotency key failed a precondition in the corresponding transaction; nothing was done").
-			With(errdetail.Precondition, r.GetError().GetDetails()[errdetail.Precondition])
+		return nil, mismatchError(r)
 	default:
-		return nil, stop(request, errDiverged(r))
+		return nil, stop(request, mismatchError(r))
 	}
+}
+
+// failedPrecondition reports whether r is the response to a transaction that a precondition has kept from any effect.
+func failedPrecondition(r *rkcyv1.Response) bool {
+	return r.GetError().GetDetails()[errdetail.Precondition] != "" && !errdetail.KeptEffects(r.GetError().GetDetails())
+}
+
+// mismatchError returns the error of a transaction whose idempotency record belongs to a different one, with the given
+// response.
+func mismatchError(original *rkcyv1.Response) *txn.Error {
+	if !failedPrecondition(original) {
+		return errDiverged(original)
+	}
+	// The original request probably went on to submit another transaction. Report the same failure, so that this
+	// request takes the same path.
+	return txn.Errorf(errcode.FailedPrecondition,
+		"an earlier request with this idempotency key failed a precondition in the corresponding transaction; nothing was done").
+		With(errdetail.Precondition, original.GetError().GetDetails()[errdetail.Precondition])
 }
 
 // verify checks that the request's previous write transaction matches the idempotency record stored for it.
@@ -109,7 +122,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 		r, err := c.exchange(ctx, probe, &txn.Step{Access: rkcyv1.Access_ACCESS_READ}, waitMode{})
 		switch {
 		case ctx.Err() != nil:
-			return notSubmitted(ctx)
+			return notSubmitted(ctx.Err())
 		case err != nil:
 			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted: cannot check the idempotency record of the previous transaction in this request: %w", err)
 		case keyReused(r):
@@ -125,7 +138,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 		select {
 		case <-time.After(probePause):
 		case <-ctx.Done():
-			return notSubmitted(ctx)
+			return notSubmitted(ctx.Err())
 		}
 	}
 }

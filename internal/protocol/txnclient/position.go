@@ -26,16 +26,16 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, ke
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "position: %w", err)
 	}
-	response, err := c.enter(submission{id: id})
-	if err != nil {
+	call := &Call{id: id, response: make(chan *rkcyv1.Response, 1)}
+	if err := c.enter(call, nil); err != nil {
 		return nil, err
 	}
-	defer c.leave(submission{id: id})
+	defer c.leave(call)
 	if err := c.cfg.Sender.Send(ctx, topic, partition, id[:], value); err != nil {
 		return nil, err
 	}
 	select {
-	case r := <-response:
+	case r := <-call.response:
 		switch at := r.GetPartition(); {
 		case r == nil:
 			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down")

@@ -1,8 +1,10 @@
 package txnclient
 
 import (
+	"hash/maphash"
 	"slices"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -17,91 +19,111 @@ import (
 // maxClaims limits the claims of one transaction.
 const maxClaims = 64
 
-// instance identifies an instance or, if concern is empty, any instance with that key.
-type instance struct{ concern, key string }
+// instance is the hash of a Concern and a key. With an empty Concern, it stands for any instance with that key.
+type instance uint64
 
 // claim is an instance that a transaction in flight may write.
 type claim struct {
-	instance
-	// field is the name of the field that holds the key. Errors name it, because its value may be sensitive.
+	instance instance
+	// field is the name of the field that holds the key, or "" for the instance of a command. Errors name it, because
+	// its value may be sensitive.
 	field protoreflect.Name
 }
 
-// claimsOf returns the claims of the transaction of s. Only a processor knows the instances of a function, so
-// any string in its request counts as a key. Those guesses are made only if guess is true.
-func claimsOf(s *txn.Step, guess bool) (claims []claim) {
+// claimsOf returns the claims of the transaction of s. Only a processor knows the instances of a function, so any
+// string in its request counts as a key. An edge with few transactions in flight saves the work of those guesses.
+// payload is the encoded payload, whose type is md unless s has the message.
+func (c *Client) claimsOf(s *txn.Step, md protoreflect.MessageDescriptor, payload []byte, inFlight int) []claim {
 	if s.Access == rkcyv1.Access_ACCESS_READ {
 		return nil
 	}
+	var room [8]claim
+	claims := room[:0]
 	if s.Function == "" {
-		claims = append(claims, claim{instance: instance{s.Concern, s.Key}})
+		claims = append(claims, claim{instance: instance(maphash.Comparable(c.seed, [2]string{s.Concern, s.Key}))})
 	}
-	if !guess {
-		return claims
-	}
-	add := func(field protoreflect.Name, key string) {
-		i := instance{key: key}
-		if key != "" && len(key) <= txnlimit.MaxKeyBytes && len(claims) < maxClaims &&
-			!slices.ContainsFunc(claims, func(c claim) bool { return c.instance == i }) {
+	add := func(field protoreflect.Name, key []byte) {
+		if len(key) == 0 || len(key) > txnlimit.MaxKeyBytes || len(claims) == maxClaims {
+			return
+		}
+		i := instance(maphash.Bytes(c.seed, key))
+		if !slices.ContainsFunc(claims, func(c claim) bool { return c.instance == i }) {
 			claims = append(claims, claim{i, field})
 		}
 	}
-	add("key", s.Key)
-	add("partition_key", s.PartitionKey)
-	if list, ok := s.Payload.(*rkcyv1.StepList); ok {
-		for _, step := range list.GetSteps() {
-			if step.GetAccess() != rkcyv1.Access_ACCESS_READ {
-				add("key", step.GetKey())
+	if inFlight >= c.cfg.Capacity/4 {
+		add("key", []byte(s.Key))
+		add("partition_key", []byte(s.PartitionKey))
+		if list, ok := s.Payload.(*rkcyv1.StepList); ok {
+			for _, step := range list.GetSteps() {
+				if step.GetAccess() != rkcyv1.Access_ACCESS_READ {
+					add("key", []byte(step.GetKey()))
+				}
 			}
+		} else if s.Function != "" && len(payload) > 0 {
+			if s.Payload != nil {
+				md = s.Payload.ProtoReflect().Descriptor()
+			}
+			eachString(md, payload, add)
 		}
-	} else if s.Function != "" && s.Payload != nil {
-		eachString(s.Payload.ProtoReflect(), add)
 	}
-	return claims
+	return append([]claim(nil), claims...)
 }
 
-// eachString calls fn with the string values in m, the least deeply nested first. It looks only at the first
-// maxClaims messages, and at that many elements of a list or map.
-func eachString(m protoreflect.Message, fn func(field protoreflect.Name, value string)) {
-	queue := []protoreflect.Message{m}
-	visit := func(field protoreflect.Name, kind protoreflect.Kind, v protoreflect.Value) {
-		if kind == protoreflect.StringKind {
-			fn(field, v.String())
-		} else if kind == protoreflect.MessageKind && len(queue) < maxClaims {
-			queue = append(queue, v.Message())
-		}
+// eachString calls fn with the string values in a valid message of type md, the least deeply nested first. It looks
+// only at the first maxClaims messages, and skips the keys of maps.
+func eachString(md protoreflect.MessageDescriptor, raw []byte, fn func(field protoreflect.Name, value []byte)) {
+	type message struct {
+		md    protoreflect.MessageDescriptor
+		raw   []byte
+		field protoreflect.Name // of the enclosing message
 	}
+	var room [8]message
+	queue := append(room[:0], message{md: md, raw: raw})
 	for i := 0; i < len(queue); i++ {
-		queue[i].Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-			switch {
-			case f.IsList():
-				for j := range min(v.List().Len(), maxClaims) {
-					visit(f.Name(), f.Kind(), v.List().Get(j))
-				}
-			case f.IsMap():
-				n := 0
-				v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
-					visit(f.Name(), f.MapValue().Kind(), v)
-					n++
-					return n < maxClaims
-				})
-			default:
-				visit(f.Name(), f.Kind(), v)
+		m := queue[i]
+		fields, entry := m.md.Fields(), m.md.IsMapEntry()
+		for rest := m.raw; len(rest) > 0; {
+			number, kind, n := protowire.ConsumeTag(rest)
+			if n < 0 {
+				return
 			}
-			return true
-		})
+			size := protowire.ConsumeFieldValue(number, kind, rest[n:])
+			if size < 0 {
+				return
+			}
+			value := rest[n : n+size]
+			rest = rest[n+size:]
+			if kind != protowire.BytesType || entry && number == 1 {
+				continue
+			}
+			f := fields.ByNumber(number)
+			if f == nil {
+				continue
+			}
+			value, _ = protowire.ConsumeBytes(value)
+			name := m.field
+			if !entry {
+				name = f.Name()
+			}
+			if f.Kind() == protoreflect.StringKind {
+				fn(name, value)
+			} else if f.Kind() == protoreflect.MessageKind && len(queue) < maxClaims {
+				queue = append(queue, message{f.Message(), value, name})
+			}
+		}
 	}
 }
 
 // checkShare returns an error if too many transactions in flight have made a claim. A guess may be wrong, since many
 // requests can share a string that is not a key. It therefore denies only the last quarter of the capacity.
 // The caller holds c.mu.
-func (c *Client) checkShare(claim claim) error {
+func (c *Client) checkShare(claim claim, s *txn.Step) error {
 	switch n := c.writers[claim.instance]; {
 	case n < InstanceShare(c.cfg.Capacity):
-	case claim.concern != "":
+	case claim.field == "":
 		return txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight that write %s %q; nothing was submitted, try again later",
-			n, claim.concern, claim.key).With(errdetail.Concern, claim.concern).With(errdetail.Key, claim.key)
+			n, s.Concern, s.Key).With(errdetail.Concern, s.Concern).With(errdetail.Key, s.Key)
 	case len(c.waiting) >= c.cfg.Capacity-c.cfg.Capacity/4:
 		return txn.Errorf(errcode.ResourceExhausted,
 			"%d transactions in flight have the same value as this request's %s, and the edge keeps its remaining capacity for other instances; nothing was submitted, try again later",

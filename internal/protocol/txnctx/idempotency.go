@@ -98,12 +98,29 @@ func IsRandomKey(key string) bool {
 // its fingerprint: another caller can have that key only as a retry whose credentials have changed, which must be
 // rejected instead of taking effect again.
 func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
-	caller := scopeOf(CallerOf(ctx))
-	if !IsRandomKey(key) {
-		key, caller = scoped(caller, key), ""
-	}
+	key, caller := keyOf(CallerOf(ctx), key)
 	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
 	return context.WithValue(ctx, requestKey{}, newRequest(key, caller, "", fingerprint, redrive))
+}
+
+// keyOf returns the values of Request.key and Request.caller.
+func keyOf(c Caller, key string) (stored, caller string) {
+	if IsRandomKey(key) {
+		return key, scopeOf(c)
+	}
+	return scoped(scopeOf(c), key), ""
+}
+
+// OnlyWrite is like WithKey followed by Request.Write for a request whose only transaction is t. It fills in the record
+// out, except for the signature, which it returns.
+func OnlyWrite(out *rkcyv1.Idempotency, t *rkcyv1.Transaction, c Caller, key string, fingerprint []byte) ([SignatureBytes]byte, error) {
+	r := Request{fingerprint: fingerprint}
+	r.key, r.caller = keyOf(c, key)
+	shape, content, err := r.digest(t, true)
+	if err == nil {
+		err = r.fill(out, t, "1")
+	}
+	return signature(shape, content), err
 }
 
 // scopeOf returns what distinguishes c from other callers, or "" if it is anonymous.
@@ -166,19 +183,25 @@ func RequestOf(ctx context.Context) *Request {
 // the suffix. The first write uses the request's key unchanged, unless that key contains "#" or the
 // write is in a branch. Suffixes never contain "#", so different requests never share a record.
 func (r *Request) record(t *rkcyv1.Transaction, suffix string) (*rkcyv1.Idempotency, error) {
-	out := &rkcyv1.Idempotency{Key: r.key, Fingerprint: r.fingerprint, Redrive: r.redrive}
+	out := &rkcyv1.Idempotency{}
+	return out, r.fill(out, t, suffix)
+}
+
+// fill is like record, but fills in out.
+func (r *Request) fill(out *rkcyv1.Idempotency, t *rkcyv1.Transaction, suffix string) (err error) {
+	out.Key, out.Fingerprint, out.Redrive = r.key, r.fingerprint, r.redrive
 	if suffix != "1" || r.branch != "" || strings.Contains(r.key, "#") {
 		out.Key += "#" + r.branch + suffix
 	}
-	var err error
 	if out.Fingerprint == nil {
 		out.Fingerprint, err = fingerprintOf(t)
 	}
 	if r.caller != "" {
-		sum := sha256.Sum256(append([]byte(r.caller+"\x00"), out.Fingerprint...))
-		out.Fingerprint = sum[:FingerprintBytes]
+		var room [192]byte
+		sum := sha256.Sum256(append(append(append(room[:0], r.caller...), 0), out.Fingerprint...))
+		out.Fingerprint = bytes.Clone(sum[:FingerprintBytes])
 	}
-	return out, err
+	return err
 }
 
 // Read returns the idempotency record of a transaction that only reads.
@@ -226,13 +249,14 @@ func (r *Request) Write(t *rkcyv1.Transaction, final bool) (*rkcyv1.Idempotency,
 	}
 	r.anyInstances = final && t.GetCall().GetFunction() != ""
 	out, err := r.record(t, strconv.Itoa(r.passed+1))
-	out.Signature = signature(shape, content)
+	sum := signature(shape, content)
+	out.Signature = sum[:]
 	if r.Contested(out) {
 		// A different transaction has already failed at this position in the request, and a retry
 		// of the request may submit the failed transaction again. That transaction must not match
 		// this record even if only the payloads differ, so replace the shape hash with a hash
 		// derived from the content.
-		out.Signature = signature(^content, content)
+		sum = signature(^content, content)
 	}
 	return out, err
 }
@@ -267,7 +291,7 @@ func (r *Request) Unverified() *rkcyv1.Idempotency { return r.unverified }
 // signature in record, which comes from the retry, with the one in original, the stored response. They
 // match if they have the same shape, even if their payloads differ, or if they have the same content.
 func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response) bool {
-	if !sameShape(record.GetSignature(), original.GetSignature()) && !sameContent(record.GetSignature(), original.GetSignature()) {
+	if !SameTransaction(record.GetSignature(), original) {
 		return false
 	}
 	r.unverified = nil

@@ -23,8 +23,19 @@ const commandCreate = "create"
 
 type instance struct{ concern, key string }
 
-func signature(shape, content uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(make([]byte, 0, 2*hashBytes), shape), content)
+// SignatureBytes is the length of a signature.
+const SignatureBytes = 2 * hashBytes
+
+func signature(shape, content uint64) (out [SignatureBytes]byte) {
+	binary.BigEndian.PutUint64(out[:], shape)
+	binary.BigEndian.PutUint64(out[hashBytes:], content)
+	return out
+}
+
+// SameTransaction reports whether a retry's transaction, with the given signature, has the shape or the content of the
+// transaction whose stored response is original.
+func SameTransaction(signature []byte, original *rkcyv1.Response) bool {
+	return sameShape(signature, original.GetSignature()) || sameContent(signature, original.GetSignature())
 }
 
 func sameShape(a, b []byte) bool {

@@ -68,6 +68,7 @@ func writeAPI(g *protogen.GeneratedFile, file *protogen.File, api *apiModel) {
 			p.edgeMethod(r)
 		}
 	}
+	p.generatedMethods()
 }
 
 // declaration returns a txn.Function literal with the fields that txn.Invoke uses.
@@ -215,25 +216,51 @@ func (p *apiPrinter) edgeMethod(r *rpcModel) {
 	signature, arguments := p.signature(r, "")
 	p.P()
 	p.P("func (", s, " *", p.server, ") ", r.GoName, signature, " {")
+	if !r.generated() {
+		p.P("return ", s, ".handler.", r.GoName, "(", arguments, ")")
+		p.P("}")
+		return
+	}
+	in := p.local("in")
+	p.P("return ", servicePackage.Ident("Run"), "(", p.local("ctx"), ", ", s, ".runner, ", s, ".step", r.GoName, ", ", in, ")")
+	p.P("}")
+	p.P()
+	p.P("func (*", p.server, ") step", r.GoName, "(", in, " *", r.Input.GoIdent, ") (", p.local("none"), " ",
+		txnPackage.Ident("TypedStep"), "[*", r.Output.GoIdent, "], _ error) {")
 	switch {
 	case r.function != nil:
-		p.do(p.service.GoName, r.GoName, "(", p.local("in"), ")")
-	case r.direct == nil:
-		p.P("return ", s, ".handler.", r.GoName, "(", arguments, ")")
+		p.do(p.service.GoName, r.GoName, "(", in, ")")
 	case r.direct.generatesKey():
-		p.do(txnPackage.Ident("Invoke"), "[*", r.Output.GoIdent, "](", p.declaration(r), ", ", p.local("in"), ")")
+		p.do(txnPackage.Ident("Invoke"), "[*", r.Output.GoIdent, "](", p.declaration(r), ", ", in, ")")
 	default:
 		p.directBody(r.direct)
 	}
 	p.P("}")
 }
 
-// do prints the statement that runs a step and returns its result.
-func (p *apiPrinter) do(step ...any) {
-	p.P(slices.Concat([]any{"return ", txnPackage.Ident("Do"), "(", p.local("ctx"), ", ", p.local("s"), ".runner, "}, step, []any{".Final())"})...)
+// generated reports whether the gRPC method of r is a single transaction, and needs no handler in the edge.
+func (r *rpcModel) generated() bool { return r.function != nil || r.direct != nil }
+
+// generatedMethods prints the implementation of service.Generated.
+func (p *apiPrinter) generatedMethods() {
+	s, method := p.local("s"), servicePackage.Ident("Method")
+	p.doc("RkcyMethods implements service.Generated.", "")
+	p.P("func (", s, " *", p.server, ") RkcyMethods() (", txnPackage.Ident("Runner"), ", map[string]", method, ") {")
+	p.P("return ", s, ".runner, map[string]", method, "{")
+	for _, r := range p.rpcs {
+		if r.generated() && !r.internal {
+			verbatim := r.function != nil && r.partitionKey == nil || r.function == nil && r.direct.generatesKey()
+			p.P(quoteGo(string(r.Desc.Name())), ": ", servicePackage.Ident("NewMethod"), "(", s, ".step", r.GoName, ", ", verbatim, "),")
+		}
+	}
+	p.P("}")
+	p.P("}")
 }
 
-// directBody prints the body of an edge method that runs a single command.
+// do prints the statement that returns a step.
+func (p *apiPrinter) do(step ...any) { p.P(slices.Concat([]any{"return "}, step, []any{", nil"})...) }
+
+// directBody prints the statements that build the step of an edge method that runs a single command.
 func (p *apiPrinter) directBody(d *directModel) {
 	in, keyName := p.local("in"), string(d.concern.key.Desc.Name())
 	body := d.bodyOf(in)
@@ -244,7 +271,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 		field = string(d.body.Desc.Name()) + "." + keyName
 	}
 	p.P("if err := ", servicePackage.Ident("Require"), "(", quoteGo(field), ", ", key, "); err != nil {")
-	p.P("return nil, err")
+	p.P("return ", p.local("none"), ", err")
 	p.P("}")
 	switch d.crud {
 	case rkcyv1.Crud_CREATE:
@@ -257,7 +284,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 		paths, err := p.local("paths"), p.local("err")
 		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", quoteGo(keyName), ", ", in, ".", getter(d.mask), "())")
 		p.P("if ", err, " != nil {")
-		p.P("return nil, ", err)
+		p.P("return ", p.local("none"), ", ", err)
 		p.P("}")
 		p.do(d.step("Update"), "(", body, ", ", paths, "...).AsCaller()")
 	default:

@@ -139,72 +139,148 @@ type rpgServiceEdge struct {
 }
 
 func (s *rpgServiceEdge) CreatePlayer(ctx context.Context, in *CreatePlayerRequest) (*Player, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Player](txn.Function{Name: "rpg.v1.RpgService.CreatePlayer"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreatePlayer, in)
+}
+
+func (*rpgServiceEdge) stepCreatePlayer(in *CreatePlayerRequest) (none txn.TypedStep[*Player], _ error) {
+	return txn.Invoke[*Player](txn.Function{Name: "rpg.v1.RpgService.CreatePlayer"}, in), nil
 }
 
 func (s *rpgServiceEdge) ReadPlayer(ctx context.Context, in *ReadPlayerRequest) (*PlayerView, error) {
-	return txn.Do(ctx, s.runner, RpgServiceReadPlayer(in).Final())
+	return service.Run(ctx, s.runner, s.stepReadPlayer, in)
+}
+
+func (*rpgServiceEdge) stepReadPlayer(in *ReadPlayerRequest) (none txn.TypedStep[*PlayerView], _ error) {
+	return RpgServiceReadPlayer(in), nil
 }
 
 func (s *rpgServiceEdge) UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest) (*Player, error) {
-	return txn.Do(ctx, s.runner, RpgServiceUpdatePlayer(in).Final())
+	return service.Run(ctx, s.runner, s.stepUpdatePlayer, in)
+}
+
+func (*rpgServiceEdge) stepUpdatePlayer(in *UpdatePlayerRequest) (none txn.TypedStep[*Player], _ error) {
+	return RpgServiceUpdatePlayer(in), nil
 }
 
 func (s *rpgServiceEdge) DeletePlayer(ctx context.Context, in *DeletePlayerRequest) (*Player, error) {
+	return service.Run(ctx, s.runner, s.stepDeletePlayer, in)
+}
+
+func (*rpgServiceEdge) stepDeletePlayer(in *DeletePlayerRequest) (none txn.TypedStep[*Player], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, PlayerDelete(in.GetId()).AsCaller().Final())
+	return PlayerDelete(in.GetId()).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) CreateCharacter(ctx context.Context, in *CreateCharacterRequest) (*Character, error) {
-	return txn.Do(ctx, s.runner, RpgServiceCreateCharacter(in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateCharacter, in)
+}
+
+func (*rpgServiceEdge) stepCreateCharacter(in *CreateCharacterRequest) (none txn.TypedStep[*Character], _ error) {
+	return RpgServiceCreateCharacter(in), nil
 }
 
 func (s *rpgServiceEdge) ReadCharacter(ctx context.Context, in *ReadCharacterRequest) (*Character, error) {
+	return service.Run(ctx, s.runner, s.stepReadCharacter, in)
+}
+
+func (*rpgServiceEdge) stepReadCharacter(in *ReadCharacterRequest) (none txn.TypedStep[*Character], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, CharacterRead(in.GetId()).AsCaller().Final())
+	return CharacterRead(in.GetId()).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) UpdateCharacter(ctx context.Context, in *UpdateCharacterRequest) (*Character, error) {
-	return txn.Do(ctx, s.runner, RpgServiceUpdateCharacter(in).Final())
+	return service.Run(ctx, s.runner, s.stepUpdateCharacter, in)
+}
+
+func (*rpgServiceEdge) stepUpdateCharacter(in *UpdateCharacterRequest) (none txn.TypedStep[*Character], _ error) {
+	return RpgServiceUpdateCharacter(in), nil
 }
 
 func (s *rpgServiceEdge) DeleteCharacter(ctx context.Context, in *DeleteCharacterRequest) (*Character, error) {
+	return service.Run(ctx, s.runner, s.stepDeleteCharacter, in)
+}
+
+func (*rpgServiceEdge) stepDeleteCharacter(in *DeleteCharacterRequest) (none txn.TypedStep[*Character], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, CharacterDelete(in.GetId()).AsCaller().Final())
+	return CharacterDelete(in.GetId()).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) FundCharacter(ctx context.Context, in *FundCharacterRequest) (*Character, error) {
+	return service.Run(ctx, s.runner, s.stepFundCharacter, in)
+}
+
+func (*rpgServiceEdge) stepFundCharacter(in *FundCharacterRequest) (none txn.TypedStep[*Character], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, CharacterFund(in.GetId(), service.Payload(new(Funds), in)).AsCaller().Final())
+	return CharacterFund(in.GetId(), service.Payload(new(Funds), in)).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) Trade(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
-	return txn.Do(ctx, s.runner, RpgServiceTrade(in).Final())
+	return service.Run(ctx, s.runner, s.stepTrade, in)
+}
+
+func (*rpgServiceEdge) stepTrade(in *TradeRequest) (none txn.TypedStep[*TradeResponse], _ error) {
+	return RpgServiceTrade(in), nil
 }
 
 func (s *rpgServiceEdge) TradeSaga(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
-	return txn.Do(ctx, s.runner, RpgServiceTradeSaga(in).Final())
+	return service.Run(ctx, s.runner, s.stepTradeSaga, in)
+}
+
+func (*rpgServiceEdge) stepTradeSaga(in *TradeRequest) (none txn.TypedStep[*TradeResponse], _ error) {
+	return RpgServiceTradeSaga(in), nil
 }
 
 func (s *rpgServiceEdge) CreateOffer(ctx context.Context, in *TradeRequest) (*Offer, error) {
-	return txn.Do(ctx, s.runner, RpgServiceCreateOffer(in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateOffer, in)
+}
+
+func (*rpgServiceEdge) stepCreateOffer(in *TradeRequest) (none txn.TypedStep[*Offer], _ error) {
+	return RpgServiceCreateOffer(in), nil
 }
 
 func (s *rpgServiceEdge) AcceptOffer(ctx context.Context, in *AcceptOfferRequest) (*Character, error) {
-	return txn.Do(ctx, s.runner, RpgServiceAcceptOffer(in).Final())
+	return service.Run(ctx, s.runner, s.stepAcceptOffer, in)
+}
+
+func (*rpgServiceEdge) stepAcceptOffer(in *AcceptOfferRequest) (none txn.TypedStep[*Character], _ error) {
+	return RpgServiceAcceptOffer(in), nil
 }
 
 func (s *rpgServiceEdge) CancelOffer(ctx context.Context, in *CancelOfferRequest) (*Offer, error) {
+	return service.Run(ctx, s.runner, s.stepCancelOffer, in)
+}
+
+func (*rpgServiceEdge) stepCancelOffer(in *CancelOfferRequest) (none txn.TypedStep[*Offer], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, OfferDelete(in.GetId()).AsCaller().Final())
+	return OfferDelete(in.GetId()).AsCaller(), nil
+}
+
+// RkcyMethods implements service.Generated.
+func (s *rpgServiceEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"CreatePlayer":    service.NewMethod(s.stepCreatePlayer, true),
+		"ReadPlayer":      service.NewMethod(s.stepReadPlayer, true),
+		"UpdatePlayer":    service.NewMethod(s.stepUpdatePlayer, true),
+		"DeletePlayer":    service.NewMethod(s.stepDeletePlayer, false),
+		"CreateCharacter": service.NewMethod(s.stepCreateCharacter, true),
+		"ReadCharacter":   service.NewMethod(s.stepReadCharacter, false),
+		"UpdateCharacter": service.NewMethod(s.stepUpdateCharacter, true),
+		"DeleteCharacter": service.NewMethod(s.stepDeleteCharacter, false),
+		"FundCharacter":   service.NewMethod(s.stepFundCharacter, false),
+		"Trade":           service.NewMethod(s.stepTrade, true),
+		"TradeSaga":       service.NewMethod(s.stepTradeSaga, true),
+		"CreateOffer":     service.NewMethod(s.stepCreateOffer, true),
+		"AcceptOffer":     service.NewMethod(s.stepAcceptOffer, true),
+		"CancelOffer":     service.NewMethod(s.stepCancelOffer, false),
+	}
 }

@@ -87,26 +87,46 @@ type shopServiceEdge struct {
 }
 
 func (s *shopServiceEdge) CreateProduct(ctx context.Context, in *CreateProductRequest) (*Product, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Product](txn.Function{Name: "shop.v1.ShopService.CreateProduct"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateProduct, in)
+}
+
+func (*shopServiceEdge) stepCreateProduct(in *CreateProductRequest) (none txn.TypedStep[*Product], _ error) {
+	return txn.Invoke[*Product](txn.Function{Name: "shop.v1.ShopService.CreateProduct"}, in), nil
 }
 
 func (s *shopServiceEdge) Restock(ctx context.Context, in *RestockRequest) (*Product, error) {
+	return service.Run(ctx, s.runner, s.stepRestock, in)
+}
+
+func (*shopServiceEdge) stepRestock(in *RestockRequest) (none txn.TypedStep[*Product], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, ProductRestock(in.GetId(), service.Payload(new(Item), in)).AsCaller().Final())
+	return ProductRestock(in.GetId(), service.Payload(new(Item), in)).AsCaller(), nil
 }
 
 func (s *shopServiceEdge) CreateCart(ctx context.Context, in *CreateCartRequest) (*Cart, error) {
-	return txn.Do(ctx, s.runner, ShopServiceCreateCart(in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateCart, in)
+}
+
+func (*shopServiceEdge) stepCreateCart(in *CreateCartRequest) (none txn.TypedStep[*Cart], _ error) {
+	return ShopServiceCreateCart(in), nil
 }
 
 func (s *shopServiceEdge) PutItem(ctx context.Context, in *PutItemRequest) (*Cart, error) {
-	return txn.Do(ctx, s.runner, ShopServicePutItem(in).Final())
+	return service.Run(ctx, s.runner, s.stepPutItem, in)
+}
+
+func (*shopServiceEdge) stepPutItem(in *PutItemRequest) (none txn.TypedStep[*Cart], _ error) {
+	return ShopServicePutItem(in), nil
 }
 
 func (s *shopServiceEdge) Checkout(ctx context.Context, in *CheckoutRequest) (*Order, error) {
-	return txn.Do(ctx, s.runner, ShopServiceCheckout(in).Final())
+	return service.Run(ctx, s.runner, s.stepCheckout, in)
+}
+
+func (*shopServiceEdge) stepCheckout(in *CheckoutRequest) (none txn.TypedStep[*Order], _ error) {
+	return ShopServiceCheckout(in), nil
 }
 
 func (s *shopServiceEdge) NotifyPayment(ctx context.Context, in *NotifyPaymentRequest) (*NotifyPaymentResponse, error) {
@@ -114,12 +134,28 @@ func (s *shopServiceEdge) NotifyPayment(ctx context.Context, in *NotifyPaymentRe
 }
 
 func (s *shopServiceEdge) ReadOrder(ctx context.Context, in *ReadOrderRequest) (*Order, error) {
+	return service.Run(ctx, s.runner, s.stepReadOrder, in)
+}
+
+func (*shopServiceEdge) stepReadOrder(in *ReadOrderRequest) (none txn.TypedStep[*Order], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, OrderRead(in.GetId()).AsCaller().Final())
+	return OrderRead(in.GetId()).AsCaller(), nil
 }
 
 func (s *shopServiceEdge) MakeReport(ctx context.Context, in *MakeReportRequest) (*Report, error) {
 	return s.handler.MakeReport(ctx, s.runner, in)
+}
+
+// RkcyMethods implements service.Generated.
+func (s *shopServiceEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"CreateProduct": service.NewMethod(s.stepCreateProduct, true),
+		"Restock":       service.NewMethod(s.stepRestock, false),
+		"CreateCart":    service.NewMethod(s.stepCreateCart, true),
+		"PutItem":       service.NewMethod(s.stepPutItem, true),
+		"Checkout":      service.NewMethod(s.stepCheckout, true),
+		"ReadOrder":     service.NewMethod(s.stepReadOrder, false),
+	}
 }

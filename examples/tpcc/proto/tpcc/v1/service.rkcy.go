@@ -114,27 +114,51 @@ type tpccEdge struct {
 }
 
 func (s *tpccEdge) NewOrder(ctx context.Context, in *NewOrderRequest) (*NewOrderResponse, error) {
-	return txn.Do(ctx, s.runner, TpccNewOrder(in).Final())
+	return service.Run(ctx, s.runner, s.stepNewOrder, in)
+}
+
+func (*tpccEdge) stepNewOrder(in *NewOrderRequest) (none txn.TypedStep[*NewOrderResponse], _ error) {
+	return TpccNewOrder(in), nil
 }
 
 func (s *tpccEdge) Payment(ctx context.Context, in *PaymentRequest) (*PaymentResponse, error) {
-	return txn.Do(ctx, s.runner, TpccPayment(in).Final())
+	return service.Run(ctx, s.runner, s.stepPayment, in)
+}
+
+func (*tpccEdge) stepPayment(in *PaymentRequest) (none txn.TypedStep[*PaymentResponse], _ error) {
+	return TpccPayment(in), nil
 }
 
 func (s *tpccEdge) Delivery(ctx context.Context, in *DeliveryRequest) (*DeliveryResponse, error) {
-	return txn.Do(ctx, s.runner, TpccDelivery(in).Final())
+	return service.Run(ctx, s.runner, s.stepDelivery, in)
+}
+
+func (*tpccEdge) stepDelivery(in *DeliveryRequest) (none txn.TypedStep[*DeliveryResponse], _ error) {
+	return TpccDelivery(in), nil
 }
 
 func (s *tpccEdge) OrderStatus(ctx context.Context, in *CustomerSelector) (*OrderStatusResponse, error) {
-	return txn.Do(ctx, s.runner, TpccOrderStatus(in).Final())
+	return service.Run(ctx, s.runner, s.stepOrderStatus, in)
+}
+
+func (*tpccEdge) stepOrderStatus(in *CustomerSelector) (none txn.TypedStep[*OrderStatusResponse], _ error) {
+	return TpccOrderStatus(in), nil
 }
 
 func (s *tpccEdge) StockLevel(ctx context.Context, in *StockLevelRequest) (*StockLevelResponse, error) {
-	return txn.Do(ctx, s.runner, TpccStockLevel(in).Final())
+	return service.Run(ctx, s.runner, s.stepStockLevel, in)
+}
+
+func (*tpccEdge) stepStockLevel(in *StockLevelRequest) (none txn.TypedStep[*StockLevelResponse], _ error) {
+	return TpccStockLevel(in), nil
 }
 
 func (s *tpccEdge) Populate(ctx context.Context, in *Rows) (*Nothing, error) {
-	return txn.Do(ctx, s.runner, TpccPopulate(in).Final())
+	return service.Run(ctx, s.runner, s.stepPopulate, in)
+}
+
+func (*tpccEdge) stepPopulate(in *Rows) (none txn.TypedStep[*Nothing], _ error) {
+	return TpccPopulate(in), nil
 }
 
 func (s *tpccEdge) Measure(ctx context.Context, in *Nothing) (*Scale, error) {
@@ -143,4 +167,16 @@ func (s *tpccEdge) Measure(ctx context.Context, in *Nothing) (*Scale, error) {
 
 func (s *tpccEdge) Audit(ctx context.Context, in *Nothing) (*AuditResponse, error) {
 	return s.handler.Audit(ctx, s.runner, in)
+}
+
+// RkcyMethods implements service.Generated.
+func (s *tpccEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"NewOrder":    service.NewMethod(s.stepNewOrder, false),
+		"Payment":     service.NewMethod(s.stepPayment, false),
+		"Delivery":    service.NewMethod(s.stepDelivery, false),
+		"OrderStatus": service.NewMethod(s.stepOrderStatus, false),
+		"StockLevel":  service.NewMethod(s.stepStockLevel, false),
+		"Populate":    service.NewMethod(s.stepPopulate, true),
+	}
 }

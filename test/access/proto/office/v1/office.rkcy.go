@@ -686,55 +686,91 @@ type officeEdge struct {
 }
 
 func (s *officeEdge) CreateNote(ctx context.Context, in *Note) (*Note, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Note](txn.Function{Name: "office.v1.Office.CreateNote"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateNote, in)
+}
+
+func (*officeEdge) stepCreateNote(in *Note) (none txn.TypedStep[*Note], _ error) {
+	return txn.Invoke[*Note](txn.Function{Name: "office.v1.Office.CreateNote"}, in), nil
 }
 
 func (s *officeEdge) ReadNote(ctx context.Context, in *Ref) (*Note, error) {
+	return service.Run(ctx, s.runner, s.stepReadNote, in)
+}
+
+func (*officeEdge) stepReadNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, NoteRead(in.GetId()).AsCaller().Final())
+	return NoteRead(in.GetId()).AsCaller(), nil
 }
 
 func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*Note, error) {
+	return service.Run(ctx, s.runner, s.stepUpdateNote, in)
+}
+
+func (*officeEdge) stepUpdateNote(in *UpdateNoteRequest) (none txn.TypedStep[*Note], _ error) {
 	if err := service.Require("note.id", in.GetNote().GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
 	paths, err := service.UpdatePaths(in.GetNote(), "id", in.GetUpdateMask())
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, NoteUpdate(in.GetNote(), paths...).AsCaller().Final())
+	return NoteUpdate(in.GetNote(), paths...).AsCaller(), nil
 }
 
 func (s *officeEdge) DeleteNote(ctx context.Context, in *Ref) (*Note, error) {
+	return service.Run(ctx, s.runner, s.stepDeleteNote, in)
+}
+
+func (*officeEdge) stepDeleteNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, NoteDelete(in.GetId()).AsCaller().Final())
+	return NoteDelete(in.GetId()).AsCaller(), nil
 }
 
 func (s *officeEdge) ReadSalary(ctx context.Context, in *Ref) (*Text, error) {
+	return service.Run(ctx, s.runner, s.stepReadSalary, in)
+}
+
+func (*officeEdge) stepReadSalary(in *Ref) (none txn.TypedStep[*Text], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, ProfileSalary(in.GetId(), service.Payload(new(Text), in)).AsCaller().Final())
+	return ProfileSalary(in.GetId(), service.Payload(new(Text), in)).AsCaller(), nil
 }
 
 func (s *officeEdge) ShowProfile(ctx context.Context, in *Ref) (*Profile, error) {
-	return txn.Do(ctx, s.runner, OfficeShowProfile(in).Final())
+	return service.Run(ctx, s.runner, s.stepShowProfile, in)
+}
+
+func (*officeEdge) stepShowProfile(in *Ref) (none txn.TypedStep[*Profile], _ error) {
+	return OfficeShowProfile(in), nil
 }
 
 func (s *officeEdge) Gather(ctx context.Context, in *Ref) (*Dossier, error) {
-	return txn.Do(ctx, s.runner, OfficeGather(in).Final())
+	return service.Run(ctx, s.runner, s.stepGather, in)
+}
+
+func (*officeEdge) stepGather(in *Ref) (none txn.TypedStep[*Dossier], _ error) {
+	return OfficeGather(in), nil
 }
 
 func (s *officeEdge) Negotiate(ctx context.Context, in *Ref) (*Profile, error) {
-	return txn.Do(ctx, s.runner, OfficeNegotiate(in).Final())
+	return service.Run(ctx, s.runner, s.stepNegotiate, in)
+}
+
+func (*officeEdge) stepNegotiate(in *Ref) (none txn.TypedStep[*Profile], _ error) {
+	return OfficeNegotiate(in), nil
 }
 
 func (s *officeEdge) Remind(ctx context.Context, in *Ref) (*Text, error) {
-	return txn.Do(ctx, s.runner, OfficeRemind(in).Final())
+	return service.Run(ctx, s.runner, s.stepRemind, in)
+}
+
+func (*officeEdge) stepRemind(in *Ref) (none txn.TypedStep[*Text], _ error) {
+	return OfficeRemind(in), nil
 }
 
 func (s *officeEdge) IsPaid(ctx context.Context, in *Ref) (*Text, error) {
@@ -747,4 +783,19 @@ func (s *officeEdge) Follow(in *Ref, stream grpc.ServerStreamingServer[Dossier])
 
 func (s *officeEdge) ExportSalary(ctx context.Context, in *Ref) (*Text, error) {
 	return s.handler.ExportSalary(ctx, s.runner, in)
+}
+
+// RkcyMethods implements service.Generated.
+func (s *officeEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"CreateNote":  service.NewMethod(s.stepCreateNote, true),
+		"ReadNote":    service.NewMethod(s.stepReadNote, false),
+		"UpdateNote":  service.NewMethod(s.stepUpdateNote, false),
+		"DeleteNote":  service.NewMethod(s.stepDeleteNote, false),
+		"ReadSalary":  service.NewMethod(s.stepReadSalary, false),
+		"ShowProfile": service.NewMethod(s.stepShowProfile, true),
+		"Gather":      service.NewMethod(s.stepGather, true),
+		"Negotiate":   service.NewMethod(s.stepNegotiate, true),
+		"Remind":      service.NewMethod(s.stepRemind, true),
+	}
 }

@@ -384,9 +384,25 @@ type bankEdge struct {
 }
 
 func (s *bankEdge) Transfer(ctx context.Context, in *TransferRequest) (*Account, error) {
-	return txn.Do(ctx, s.runner, BankTransfer(in).Final())
+	return service.Run(ctx, s.runner, s.stepTransfer, in)
+}
+
+func (*bankEdge) stepTransfer(in *TransferRequest) (none txn.TypedStep[*Account], _ error) {
+	return BankTransfer(in), nil
 }
 
 func (s *bankEdge) Pay(ctx context.Context, in *PayRequest) (*Wallet, error) {
-	return txn.Do(ctx, s.runner, BankPay(in).Final())
+	return service.Run(ctx, s.runner, s.stepPay, in)
+}
+
+func (*bankEdge) stepPay(in *PayRequest) (none txn.TypedStep[*Wallet], _ error) {
+	return BankPay(in), nil
+}
+
+// RkcyMethods implements service.Generated.
+func (s *bankEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"Transfer": service.NewMethod(s.stepTransfer, true),
+		"Pay":      service.NewMethod(s.stepPay, false),
+	}
 }

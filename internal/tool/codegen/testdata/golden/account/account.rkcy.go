@@ -325,9 +325,25 @@ type bankEdge struct {
 }
 
 func (s *bankEdge) CreateAccount(ctx context.Context, in *Account) (*Account, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Account](txn.Function{Name: "golden.account.Bank.CreateAccount"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateAccount, in)
+}
+
+func (*bankEdge) stepCreateAccount(in *Account) (none txn.TypedStep[*Account], _ error) {
+	return txn.Invoke[*Account](txn.Function{Name: "golden.account.Bank.CreateAccount"}, in), nil
 }
 
 func (s *bankEdge) Pay(ctx context.Context, in *PayRequest) (*Account, error) {
-	return txn.Do(ctx, s.runner, BankPay(in).Final())
+	return service.Run(ctx, s.runner, s.stepPay, in)
+}
+
+func (*bankEdge) stepPay(in *PayRequest) (none txn.TypedStep[*Account], _ error) {
+	return BankPay(in), nil
+}
+
+// RkcyMethods implements service.Generated.
+func (s *bankEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"CreateAccount": service.NewMethod(s.stepCreateAccount, true),
+		"Pay":           service.NewMethod(s.stepPay, true),
+	}
 }

@@ -761,37 +761,68 @@ type guildEdge struct {
 }
 
 func (s *guildEdge) CreateHero(ctx context.Context, in *Hero) (*Hero, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Hero](txn.Function{Name: "golden.guarded.Guild.CreateHero"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateHero, in)
+}
+
+func (*guildEdge) stepCreateHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
+	return txn.Invoke[*Hero](txn.Function{Name: "golden.guarded.Guild.CreateHero"}, in), nil
 }
 
 func (s *guildEdge) ReadHero(ctx context.Context, in *Hero) (*Hero, error) {
+	return service.Run(ctx, s.runner, s.stepReadHero, in)
+}
+
+func (*guildEdge) stepReadHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, HeroRead(in.GetId()).AsCaller().Final())
+	return HeroRead(in.GetId()).AsCaller(), nil
 }
 
 func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Hero, error) {
+	return service.Run(ctx, s.runner, s.stepUpdateHero, in)
+}
+
+func (*guildEdge) stepUpdateHero(in *UpdateHeroRequest) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("hero.id", in.GetHero().GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
 	paths, err := service.UpdatePaths(in.GetHero(), "id", in.GetUpdateMask())
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, HeroUpdate(in.GetHero(), paths...).AsCaller().Final())
+	return HeroUpdate(in.GetHero(), paths...).AsCaller(), nil
 }
 
 func (s *guildEdge) DeleteHero(ctx context.Context, in *Hero) (*Hero, error) {
+	return service.Run(ctx, s.runner, s.stepDeleteHero, in)
+}
+
+func (*guildEdge) stepDeleteHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, HeroDelete(in.GetId()).AsCaller().Final())
+	return HeroDelete(in.GetId()).AsCaller(), nil
 }
 
 func (s *guildEdge) Spend(ctx context.Context, in *SpendRequest) (*Hero, error) {
+	return service.Run(ctx, s.runner, s.stepSpend, in)
+}
+
+func (*guildEdge) stepSpend(in *SpendRequest) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, HeroSpend(in.GetId(), service.Payload(new(Gold), in)).AsCaller().Final())
+	return HeroSpend(in.GetId(), service.Payload(new(Gold), in)).AsCaller(), nil
+}
+
+// RkcyMethods implements service.Generated.
+func (s *guildEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"CreateHero": service.NewMethod(s.stepCreateHero, true),
+		"ReadHero":   service.NewMethod(s.stepReadHero, false),
+		"UpdateHero": service.NewMethod(s.stepUpdateHero, false),
+		"DeleteHero": service.NewMethod(s.stepDeleteHero, false),
+		"Spend":      service.NewMethod(s.stepSpend, false),
+	}
 }

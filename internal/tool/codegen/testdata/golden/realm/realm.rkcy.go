@@ -506,9 +506,25 @@ type registryEdge struct {
 }
 
 func (s *registryEdge) CreatePurse(ctx context.Context, in *Purse) (*Purse, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Purse](txn.Function{Name: "golden.realm.Registry.CreatePurse"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreatePurse, in)
+}
+
+func (*registryEdge) stepCreatePurse(in *Purse) (none txn.TypedStep[*Purse], _ error) {
+	return txn.Invoke[*Purse](txn.Function{Name: "golden.realm.Registry.CreatePurse"}, in), nil
 }
 
 func (s *registryEdge) CreateGuild(ctx context.Context, in *Guild) (*Guild, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Guild](txn.Function{Name: "golden.realm.Registry.CreateGuild"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreateGuild, in)
+}
+
+func (*registryEdge) stepCreateGuild(in *Guild) (none txn.TypedStep[*Guild], _ error) {
+	return txn.Invoke[*Guild](txn.Function{Name: "golden.realm.Registry.CreateGuild"}, in), nil
+}
+
+// RkcyMethods implements service.Generated.
+func (s *registryEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"CreatePurse": service.NewMethod(s.stepCreatePurse, true),
+		"CreateGuild": service.NewMethod(s.stepCreateGuild, true),
+	}
 }

@@ -89,65 +89,105 @@ type tellerEdge struct {
 }
 
 func (s *tellerEdge) Create(ctx context.Context, in *CreateRequest) (*account.Account, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*account.Account](txn.Function{Name: "golden.teller.Teller.Create"}, in).Final())
+	return service.Run(ctx, s.runner, s.stepCreate, in)
+}
+
+func (*tellerEdge) stepCreate(in *CreateRequest) (none txn.TypedStep[*account.Account], _ error) {
+	return txn.Invoke[*account.Account](txn.Function{Name: "golden.teller.Teller.Create"}, in), nil
 }
 
 func (s *tellerEdge) Read(ctx context.Context, in *Key) (*account.Account, error) {
+	return service.Run(ctx, s.runner, s.stepRead, in)
+}
+
+func (*tellerEdge) stepRead(in *Key) (none txn.TypedStep[*account.Account], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountRead(in.GetId()).AsCaller().Final())
+	return account.AccountRead(in.GetId()).AsCaller(), nil
 }
 
 func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Account, error) {
+	return service.Run(ctx, s.runner, s.stepUpdate, in)
+}
+
+func (*tellerEdge) stepUpdate(in *UpdateRequest) (none txn.TypedStep[*account.Account], _ error) {
 	if err := service.Require("account.id", in.GetAccount().GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
 	paths, err := service.UpdatePaths(in.GetAccount(), "id", in.GetUpdateMask())
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountUpdate(in.GetAccount(), paths...).AsCaller().Final())
+	return account.AccountUpdate(in.GetAccount(), paths...).AsCaller(), nil
 }
 
 func (s *tellerEdge) Delete(ctx context.Context, in *account.Account) (*account.Account, error) {
+	return service.Run(ctx, s.runner, s.stepDelete, in)
+}
+
+func (*tellerEdge) stepDelete(in *account.Account) (none txn.TypedStep[*account.Account], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountDelete(in.GetId()).AsCaller().Final())
+	return account.AccountDelete(in.GetId()).AsCaller(), nil
 }
 
 func (s *tellerEdge) CreateSeat(ctx context.Context, in *existing.Seat) (*existing.Seat, error) {
+	return service.Run(ctx, s.runner, s.stepCreateSeat, in)
+}
+
+func (*tellerEdge) stepCreateSeat(in *existing.Seat) (none txn.TypedStep[*existing.Seat], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, existing.SeatCreate(in).AsCaller().Final())
+	return existing.SeatCreate(in).AsCaller(), nil
 }
 
 func (s *tellerEdge) Credit(ctx context.Context, in *CreditRequest) (*account.Account, error) {
+	return service.Run(ctx, s.runner, s.stepCredit, in)
+}
+
+func (*tellerEdge) stepCredit(in *CreditRequest) (none txn.TypedStep[*account.Account], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountCredit(in.GetId(), service.Payload(new(account.Amount), in)).AsCaller().Final())
+	return account.AccountCredit(in.GetId(), service.Payload(new(account.Amount), in)).AsCaller(), nil
 }
 
 func (s *tellerEdge) Debit(ctx context.Context, in *DebitRequest) (*account.Account, error) {
+	return service.Run(ctx, s.runner, s.stepDebit, in)
+}
+
+func (*tellerEdge) stepDebit(in *DebitRequest) (none txn.TypedStep[*account.Account], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
+		return none, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountDebit(in.GetId(), in.GetAmount()).AsCaller().Final())
+	return account.AccountDebit(in.GetId(), in.GetAmount()).AsCaller(), nil
 }
 
 func (s *tellerEdge) Move(ctx context.Context, in *MoveRequest) (*account.Account, error) {
-	return txn.Do(ctx, s.runner, TellerMove(in).Final())
+	return service.Run(ctx, s.runner, s.stepMove, in)
+}
+
+func (*tellerEdge) stepMove(in *MoveRequest) (none txn.TypedStep[*account.Account], _ error) {
+	return TellerMove(in), nil
 }
 
 func (s *tellerEdge) Balance(ctx context.Context, in *Key) (*account.Amount, error) {
-	return txn.Do(ctx, s.runner, TellerBalance(in).Final())
+	return service.Run(ctx, s.runner, s.stepBalance, in)
+}
+
+func (*tellerEdge) stepBalance(in *Key) (none txn.TypedStep[*account.Amount], _ error) {
+	return TellerBalance(in), nil
 }
 
 func (s *tellerEdge) MoveTwice(ctx context.Context, in *MoveRequest) (*account.Account, error) {
-	return txn.Do(ctx, s.runner, TellerMoveTwice(in).Final())
+	return service.Run(ctx, s.runner, s.stepMoveTwice, in)
+}
+
+func (*tellerEdge) stepMoveTwice(in *MoveRequest) (none txn.TypedStep[*account.Account], _ error) {
+	return TellerMoveTwice(in), nil
 }
 
 func (s *tellerEdge) Audit(ctx context.Context, in *Key) (*account.Amount, error) {
@@ -164,4 +204,20 @@ func (s *tellerEdge) Upload(stream grpc.ClientStreamingServer[account.Amount, Ke
 
 func (s *tellerEdge) Chat(stream grpc.BidiStreamingServer[Key, Key]) error {
 	return s.handler.Chat(s.runner, stream)
+}
+
+// RkcyMethods implements service.Generated.
+func (s *tellerEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
+	return s.runner, map[string]service.Method{
+		"Create":     service.NewMethod(s.stepCreate, true),
+		"Read":       service.NewMethod(s.stepRead, false),
+		"Update":     service.NewMethod(s.stepUpdate, false),
+		"Delete":     service.NewMethod(s.stepDelete, false),
+		"CreateSeat": service.NewMethod(s.stepCreateSeat, false),
+		"Credit":     service.NewMethod(s.stepCredit, false),
+		"Debit":      service.NewMethod(s.stepDebit, false),
+		"Move":       service.NewMethod(s.stepMove, true),
+		"Balance":    service.NewMethod(s.stepBalance, true),
+		"MoveTwice":  service.NewMethod(s.stepMoveTwice, true),
+	}
 }

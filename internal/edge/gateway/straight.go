@@ -1,0 +1,231 @@
+package gateway
+
+import (
+	"context"
+	"unicode/utf8"
+
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// This file is the straight path: it submits the transaction of a generated method without calling the method, so
+// that a call needs no goroutine and no context. The outcome is the same as with runHandler, which gets every call
+// that is unusual or invalid. See docs/design/edge-path.md.
+
+// clientRunner is a runner that does nothing but pass transactions to a client with a queue. *submit.Runner is one.
+type clientRunner interface {
+	Client() (*txnclient.Client, error)
+}
+
+// straight is what a generated method needs for the straight path.
+type straight struct {
+	calls  *calls
+	runner clientRunner
+	service.Method
+	// step is the step of every request, without the payload, if the method is verbatim.
+	step txn.Step
+}
+
+// straightOf returns the straight path of a method, or nil if it has none.
+func (c *calls) straightOf(m *method) *straight {
+	generated, ok := m.impl.(service.Generated)
+	if !ok || len(c.cfg.Interceptors) > 0 || c.cfg.Wrap != nil { // both can add values to the context
+		return nil
+	}
+	runner, methods := generated.RkcyMethods()
+	own, _ := runner.(Runner)
+	s := &straight{calls: c, Method: methods[m.shortName]}
+	if s.runner, ok = own.Runner.(clientRunner); !ok || s.Step == nil {
+		return nil
+	}
+	if s.Verbatim {
+		s.step, _ = s.Step(m.input.New().Interface()) // never fails
+		s.step.Payload = nil
+	}
+	return s
+}
+
+// startStraight queues the transaction of an admitted call, and returns the client that the caller must flush. The
+// call then finishes by itself. If the result is nil, nothing was done, and the call needs runHandler.
+func (c *calls) startStraight(r *RequestCtx) *txnclient.Client {
+	s := r.method.straight
+	if s == nil || r.Submitted != nil || r.hasOptions() {
+		return nil
+	}
+	client, err := s.runner.Client()
+	var request txnclient.Request
+	if err != nil || !s.prepare(r, &request) {
+		return nil
+	}
+	ctx := context.Background()
+	if r.span != nil {
+		ctx = trace.ContextWithSpan(ctx, r.span)
+	}
+	r.access = request.Step.Access
+	if err := client.Start(ctx, &r.txn, &request, (*waiter)(r)); err != nil {
+		(*waiter)(r).Finished(txn.Result{}, err)
+		return client
+	}
+	r.mu.Lock()
+	r.started = true
+	canceled := r.canceled
+	r.mu.Unlock()
+	if canceled != nil {
+		r.txn.Abandon(canceled)
+	}
+	return client
+}
+
+// awaitStraight runs an admitted call on the straight path until it has finished. If it returns false, nothing was done.
+func (c *calls) awaitStraight(r *RequestCtx) bool {
+	client := c.startStraight(r)
+	if client == nil {
+		return false
+	}
+	client.Flush()
+	select {
+	case <-r.finished:
+	case <-r.conn.ctx.Done():
+		r.abandon(r.conn.ctx.Err())
+		<-r.finished
+	}
+	return true
+}
+
+// hasOptions reports whether the request has a header that only withOptions handles.
+func (r *RequestCtx) hasOptions() bool {
+	for _, name := range [...]string{IfMatchKey, IfNoneMatchKey, PreferKey, ExplainKey} {
+		if len(r.values(name)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// prepare fills in the transaction of r. It returns false if the call is unusual or invalid.
+func (s *straight) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
+	defer func() {
+		if recover() != nil { // runHandler reports it
+			ok = false
+		}
+	}()
+	m := r.method
+	body, ok := r.canonicalBody()
+	if !ok || r.givenUp() {
+		return false
+	}
+	*out = txnclient.Request{Deadline: r.deadline, Method: m.shortName, From: r.client.name, Caller: r.client.caller}
+	if s.Verbatim {
+		out.Step, out.Payload, out.PayloadType = s.step, body, m.input.Descriptor()
+	} else {
+		in := m.input.New().Interface()
+		err := codec.Unmarshal(body, in)
+		if err == nil {
+			out.Step, err = s.Step(in)
+		}
+		if err != nil {
+			return false
+		}
+		if out.Step.Payload == in {
+			out.Step.Payload, out.Payload, out.PayloadType = nil, body, m.input.Descriptor()
+		}
+	}
+	key, inherited := r.Key, r.conn.header[IdempotencyKey]
+	if key == "" && len(inherited) == 1 {
+		key = inherited[0]
+	}
+	switch {
+	case key == "":
+		return len(inherited) == 0
+	case len(key) > txnlimit.MaxIdempotencyKeyBytes || !utf8.ValidString(key):
+		return false
+	case m.readOnly: // a retried read returns current data
+		return true
+	}
+	out.Key, out.Fingerprint = key, fingerprint(m.name, nil, codec.Canonical(m.input, body))
+	return !out.Step.ReadOnly()
+}
+
+// givenUp reports whether the caller has stopped waiting.
+func (r *RequestCtx) givenUp() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.canceled != nil || r.conn.ctx.Err() != nil
+}
+
+// canonicalBody returns the request as protocol.EncodePayload would encode it, and whether it is valid.
+func (r *RequestCtx) canonicalBody() ([]byte, bool) {
+	body := r.Body
+	if r.decode != nil || r.conn.codec != frame.Proto {
+		in := r.method.input.New().Interface()
+		err := r.decodeRequest(in)
+		if err == nil {
+			body, err = codec.Marshal(in)
+		}
+		if err != nil {
+			return nil, false
+		}
+	}
+	body, report, err := codec.Sanitize(r.method.input, body)
+	return body, err == nil && report.CheckText() == nil
+}
+
+// waiter is a RequestCtx as a txnclient.Waiter.
+type waiter RequestCtx
+
+// Finished implements txnclient.Waiter.
+func (w *waiter) Finished(result txn.Result, err error) {
+	r := (*RequestCtx)(w)
+	c := r.method.straight.calls
+	c.finish(r, c.respond(r, &result, err))
+}
+
+// respond turns the outcome of a call's transaction into its response.
+func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *status.Status) {
+	defer c.guard(r, &st)
+	if err == nil {
+		r.setHeader(TxnIDKey, result.ID.String())
+		if result.Repeated {
+			r.setHeader(ReplayedKey, "true")
+		}
+		if err = c.setResponse(r, result); err == nil {
+			return nil
+		}
+	} else {
+		var e effects
+		e.add(r.conn.ctx, txn.Step{Access: r.access}, err)
+		err = e.qualify(err)
+	}
+	return c.errorMapper.clientStatus(txn.WithCaller(r.conn.ctx, r.client.caller), r.method.name, err)
+}
+
+// setResponse sets the response and its ETag. The worker's bytes go to the client as they are, unless they must be
+// masked, converted to JSON, or hashed.
+func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
+	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
+	if !r.client.caller.EndUser && r.conn.codec == frame.Proto && !hashed {
+		r.Response = result.Value
+		return r.setTag(result.Version, nil)
+	}
+	out := r.method.output.New().Interface()
+	if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
+		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.method.output.Descriptor().FullName(), err)
+	}
+	out = c.mask(r, out)
+	if r.Response, err = encodeBody(r.conn.codec, out); err != nil {
+		return err
+	}
+	if !hashed {
+		out = nil
+	}
+	return r.setTag(result.Version, out)
+}
