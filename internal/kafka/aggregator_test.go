@@ -110,3 +110,74 @@ func TestAggregatorOutcomeIsUnknownAfterOwnerTimeout(t *testing.T) {
 		}
 	}
 }
+
+type receiptFunc func(error)
+
+func (f receiptFunc) Sent(err error) { f(err) }
+
+// A flush offers one record per partition, without waiting for earlier ones. Whatever the owner does not confirm goes
+// to the log with the sequence numbers that the owner saw.
+func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
+	t.Parallel()
+	b, ctx := newFixture(t, 2), within(t, time.Minute)
+	type offer struct {
+		records []record.Record
+		done    func(int, error)
+	}
+	offers, sent := make(chan offer, 100), make(chan error, 1000)
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(records []record.Record, done func(int, error)) { offers <- offer{records, done} }))
+	const frames, perFrame = 20, 6
+	value := make([]byte, 1) // the aggregator must copy it
+	for i := range frames * perFrame {
+		value[0] = byte(i)
+		aggregator.Add(ctx, b.topic, int32(i%2), nil, value, receiptFunc(func(err error) { sent <- err }))
+		if i%perFrame == perFrame-1 {
+			aggregator.Flush()
+		}
+	}
+	if n := len(offers); n < 2 || n >= frames {
+		t.Errorf("%d of %d frames were offered before any result", n, frames)
+	}
+	numbers, confirmed := map[byte]uint64{}, map[byte]bool{}
+	for n, finished := 0, 0; finished < frames*perFrame; {
+		select {
+		case o := <-offers:
+			if n == 0 && len(o.records) != 2 {
+				t.Errorf("the first frame has %d records, want 2", len(o.records))
+			}
+			for i, r := range o.records {
+				err := []error{nil, kafka.ErrNotTaken, nil, nil, errors.New("no response")}[n%5]
+				for _, inner := range r.SplitTo(nil) {
+					numbers[inner.Value[0]], confirmed[inner.Value[0]] = inner.Sequence, err == nil
+				}
+				n++
+				o.done(i, err)
+			}
+		case err := <-sent:
+			noError(t, err)
+			finished++
+		case <-ctx.Done():
+			t.Fatalf("%d records have a result", finished)
+		}
+	}
+	aggregator.Close()
+	reader := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
+	defer reader.Close()
+	for p := range int32(2) {
+		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r record.Record) error {
+			if confirmed[r.Value[0]] {
+				t.Errorf("request %d is in the log although it was confirmed", r.Value[0])
+			}
+			if offered, ok := numbers[r.Value[0]]; ok && offered != r.Sequence {
+				t.Errorf("request %d has the numbers %d and %d", r.Value[0], offered, r.Sequence)
+			}
+			numbers[r.Value[0]], confirmed[r.Value[0]] = r.Sequence, true
+			return nil
+		}))
+	}
+	for i := range byte(frames * perFrame) {
+		if !confirmed[i] || numbers[i] != uint64(i/2+1) {
+			t.Errorf("request %d: confirmed %t, number %d", i, confirmed[i], numbers[i])
+		}
+	}
+}
