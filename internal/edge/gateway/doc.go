@@ -1,15 +1,13 @@
 // Package gateway handles the requests of an edge.Server. It calls the methods of gRPC services for
 // clients that use gRPC, HTTP/JSON, Connect, gRPC-Web or WebSockets.
 //
-// A request passes through these stages:
+// Each call is a RequestCtx, which passes through the functions in dispatch.go:
 //
-//	gRPC ─► gRPC server ───────────────────────────► address, trace, log, identity, role, permit, deadline ─┐
-//	HTTP ─► address, log, identity, permit, body ─► route ─────────────────────┐                            ├─► options, interceptors ─► method
-//	WebSocket, frame ─► permit, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
+//	gRPC call, or call in a frame ─► trace, identity, role, permit ─┬─► generated method: straight.go ─┬─► metrics, log
+//	HTTP ─► identity, permit, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
 //
-// The stages are gRPC interceptors, listed in calls.intercept. HTTP requests are routed by the
-// methods' google.api.http options or, for Connect and gRPC-Web, by their names, and call them in
-// process. A Gateway starts and drains these components:
+// See docs/design/edge-path.md. HTTP requests are routed by the methods' google.api.http options or,
+// for Connect and gRPC-Web, by their names. A Gateway starts and drains these components:
 //
 //	httpHandler  HTTP routing, limits and JSON
 //	connect      the Connect and gRPC-Web protocols
@@ -20,6 +18,5 @@
 //
 // The tests of package edge cover most of this package, through a real server.
 //
-// The package must not depend on how transactions are run, where instances are stored, or which
-// services it serves.
+// The package must not depend on Kafka, on where instances are stored, or on which services it serves.
 package gateway

@@ -141,8 +141,12 @@ type RequestCtx struct {
 	// txn and access describe the transaction of a call on the straight path.
 	txn    txnclient.Call
 	access rkcyv1.Access
+	progress
+}
 
-	// mu guards the following fields, and ResponseHeader and Trailer until ended is set.
+// progress is the part of a RequestCtx that other goroutines use while the call runs.
+type progress struct {
+	// mu guards the other fields, and ResponseHeader and Trailer until ended is set.
 	mu       sync.Mutex
 	ended    bool
 	started  bool               // txn has been started
