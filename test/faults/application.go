@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	generated "github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -217,11 +218,20 @@ func listOf(steps []step) txn.TypedStep[*rkcyv1.ResultList] {
 
 // transfer calls the function for a transfer, and returns its receipt.
 func (s service) transfer(ctx context.Context, in *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
+	return generated.Run(ctx, s.runner, transferStep, in)
+}
+
+func transferStep(in *wrapperspb.BytesValue) (none txn.TypedStep[*wrapperspb.BytesValue], _ error) {
 	var t transfer
 	if err := json.Unmarshal(in.GetValue(), &t); err != nil {
-		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
+		return none, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	return txn.Do(ctx, s.runner, t.invoke().Final())
+	return t.invoke(), nil
+}
+
+// RkcyMethods sends Transfer down the path of generated methods, so that the suite covers both paths of the edge.
+func (s service) RkcyMethods() (txn.Runner, map[string]generated.Method) {
+	return s.runner, map[string]generated.Method{"Transfer": generated.NewMethod(transferStep, false)}
 }
 
 // describe registers the service's descriptor, as generated code would.

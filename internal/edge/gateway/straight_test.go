@@ -177,10 +177,10 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return []Field{{"Authorization", "Bearer " + text}}
+		return []Field{{Name: "Authorization", Value: "Bearer " + text}}
 	}
 	staff, user := token(auth.Principal{Name: "sam", Role: auth.Submitter}), token(auth.Principal{Name: "ann", Tenant: "t"})
-	traced := append(slices.Clone(staff), Field{"traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"})
+	traced := append(slices.Clone(staff), Field{Name: "traceparent", Value: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"})
 	trade, id, original := encode(t, tradeRequest()), encode(t, &rpgv1.ReadCharacterRequest{Id: "brock"}), txn.NewID()
 	// The fields are out of order, and one is unknown.
 	shuffled := slices.Concat(encode(t, &rpgv1.TradeRequest{Rhs: tradeRequest().GetRhs()}), protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
@@ -286,9 +286,9 @@ func TestCallsOfFrameHaveOwnCredentials(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	good, bad := Field{authorizationKey, "Bearer " + token}, Field{authorizationKey, "Bearer forged"}
+	good, bad := Field{Name: authorizationKey, Value: "Bearer " + token}, Field{Name: authorizationKey, Value: "Bearer forged"}
 	var requests []*RequestCtx
-	for _, header := range [][]Field{{good}, nil, {good}, {bad}, {good}, {bad, good}, {{apiKeyKey, good.Value}}} {
+	for _, header := range [][]Field{{good}, nil, {good}, {bad}, {good}, {bad, good}, {{Name: apiKeyKey, Value: good.Value}}} {
 		requests = append(requests, &RequestCtx{Method: tradeMethod, Header: header})
 	}
 	b.start(requests...)
