@@ -70,8 +70,7 @@ func (d *decoder) recycle(m *message) {
 }
 
 func (d *decoder) decodeValue(m *message) error {
-	pr := &rkcyv1.ProcessRecord{}
-	err := codec.UnmarshalUntrusted(m.record.Value, pr)
+	pr, err := decodeProcessRecord(m.record.Value)
 	if err != nil {
 		return fmt.Errorf("not a process record: %w", err)
 	}
@@ -99,6 +98,44 @@ func (d *decoder) decodeValue(m *message) error {
 	}
 	m.other = pr
 	return err
+}
+
+// decodeProcessRecord decodes the value of a process record. The usual parts of a visit share two allocations, and
+// those that are empty count as absent.
+func decodeProcessRecord(value []byte) (*rkcyv1.ProcessRecord, error) {
+	const visitTag = 1<<3 | 2
+	if len(value) == 0 || value[0] != visitTag {
+		r := &rkcyv1.ProcessRecord{}
+		return r, codec.MergeUntrusted(value, r)
+	}
+	all := &struct {
+		record      rkcyv1.ProcessRecord
+		kind        rkcyv1.ProcessRecord_Visit
+		visit       rkcyv1.Visit
+		txn         rkcyv1.Transaction
+		call        rkcyv1.Step
+		key         rkcyv1.Idempotency
+		coordinator rkcyv1.Participant
+	}{}
+	ids := new([3][16]byte) // separate, because locks and idempotency records outlive the visit
+	v, t, key := &all.visit, &all.txn, &all.key
+	all.record.Kind, all.kind.Visit, v.Txn = &all.kind, v, t
+	t.Id, t.Call, t.Idempotency = ids[0][:0], &all.call, key
+	key.Fingerprint, key.Signature, key.Coordinator = ids[1][:0], ids[2][:0], &all.coordinator
+	err := codec.MergeUntrusted(value, &all.record)
+	if all.coordinator.Topic == "" && all.coordinator.SizeVT() == 0 {
+		key.Coordinator = nil
+	}
+	if key.Key == "" && key.SizeVT() == 0 {
+		t.Idempotency = nil
+	}
+	if all.call.Function == "" && all.call.Command == "" && all.call.SizeVT() == 0 {
+		t.Call = nil
+	}
+	if len(t.Id) == 0 && t.SizeVT() == 0 {
+		v.Txn = nil
+	}
+	return &all.record, err
 }
 
 func (d *decoder) checkVisit(m *message) error {

@@ -60,7 +60,7 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	if r == o.replied.response {
 		w.Bytes = append(o.spare(), o.replied.raw...)
 	} else {
-		w.Bytes = serialized(codec.Append(o.spare(), r))
+		w.Bytes = appendResponse(o.spare(), r)
 	}
 	w.Number(responseEnded, uint64(cmp.Or(o.env.nowMs, 1))) //nolint:gosec // as in protobuf; 0 would mark a copy
 	raw := w.Bytes

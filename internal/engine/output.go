@@ -3,12 +3,14 @@ package engine
 import (
 	"fmt"
 	"slices"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -127,7 +129,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 	if to == nil {
 		return
 	}
-	w := codec.Writer{Bytes: serialized(codec.Append(o.spare(), r))}
+	w := codec.Writer{Bytes: appendResponse(o.spare(), r)}
 	shared := len(w.Bytes)
 	w.Fixed64(responseEdge, to.GetEdge())
 	value := o.use(o.appendCalls(w.Bytes, calls, true), nil)
@@ -157,6 +159,9 @@ func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool)
 // write applies a committed change to its instance, and emits it. cutNumber is the cut number in
 // which the commit was decided.
 func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
+	if !utf8.ValidString(change.GetKey()) { // no consumer could decode the record
+		invariant.Fail(p.tp, "the key %q of a change is not valid UTF-8", change.GetKey())
+	}
 	change.CutNumber, o.reports.wanted = cutNumber, o.cutNumber+1
 	p.changes++
 	p.instances.Write(change.GetKey(), cache.InstanceOf(change.GetAfter()), p.changes, o.number)
@@ -164,7 +169,7 @@ func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	p.touched = true
 	o.env.stats.Changes++
 	key := o.use(append(o.spare(), change.GetKey()...), nil)
-	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, key, o.use(codec.Append(o.spare(), change)))
+	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, key, o.use(codec.AppendTrusted(o.spare(), change), nil))
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)
 }

@@ -15,6 +15,18 @@ const (
 	responseOutline = 24
 )
 
+// listSteps is the number of the field StepList.steps.
+const listSteps = 1
+
+// appendResponse appends the encoding of r. Like the other encoders of this file, it skips the checks of package codec
+// if a message has no error and no headers: all its other strings come from a decoded visit or a validated step.
+func appendResponse(b []byte, r *rkcyv1.Response) []byte {
+	if r.GetError() != nil {
+		return serialized(codec.Append(b, r))
+	}
+	return codec.AppendTrusted(b, r)
+}
+
 // details appends the transaction and its calls to an encoded response. Its fields are scratch messages, which hold
 // shallow copies without the parts that are left out.
 type details struct {
@@ -39,7 +51,11 @@ func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, payload bool
 		d.txn.Idempotency = &d.key
 	}
 	w := codec.Writer{Bytes: response}
-	w.Message(responseTxn, &d.txn)
+	if len(d.txn.Headers) > 0 {
+		w.Message(responseTxn, &d.txn)
+	} else {
+		w.Trusted(responseTxn, &d.txn)
+	}
 	return serialized(w.Bytes, w.Err)
 }
 
@@ -52,7 +68,11 @@ func (d *details) appendCalls(response []byte, calls []*rkcyv1.Step, values bool
 		if !values {
 			s = d.withoutValues(s)
 		}
-		w.Message(1, s) // StepList.steps
+		if s.GetResult().GetError() != nil || len(s.GetCalls()) > 0 {
+			w.Message(listSteps, s)
+		} else {
+			w.Trusted(listSteps, s)
+		}
 	}
 	w.End(list)
 	if !values {

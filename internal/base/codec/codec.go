@@ -16,8 +16,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// generated is a message with the methods of vtprotobuf.
-type generated interface {
+// Generated is a message with the methods of vtprotobuf.
+type Generated interface {
+	proto.Message
 	SizeVT() int
 	MarshalToSizedBufferVT([]byte) (int, error)
 	UnmarshalVT([]byte) error
@@ -25,7 +26,7 @@ type generated interface {
 
 // Size returns the length of the encoding of m. It may count a byte too many for a oneof that holds a nil message.
 func Size(m proto.Message) int {
-	if g, ok := m.(generated); ok {
+	if g, ok := m.(Generated); ok {
 		return g.SizeVT()
 	}
 	return proto.Size(m)
@@ -62,7 +63,7 @@ func AppendReport(b []byte, m proto.Message) ([]byte, Report, error) {
 
 // appendQuickly uses the generated methods. It returns false if m has none, or if the runtime might write other bytes.
 func appendQuickly(b []byte, m proto.Message) ([]byte, Report, bool) {
-	g, ok := m.(generated)
+	g, ok := m.(Generated)
 	if !ok {
 		return nil, Report{}, false
 	}
@@ -73,6 +74,14 @@ func appendQuickly(b []byte, m proto.Message) ([]byte, Report, bool) {
 	}
 	r := Scan(m.ProtoReflect().Descriptor(), out[len(b):])
 	return out, r, r.flags&(irregular|unordered) == 0
+}
+
+// AppendTrusted is a faster Append for a message whose strings are known to be valid, and whose maps and oneofs are empty.
+func AppendTrusted(b []byte, m Generated) []byte {
+	size := m.SizeVT()
+	b = slices.Grow(b, size)[:len(b)+size]
+	_, _ = m.MarshalToSizedBufferVT(b) // fills the end of b; only required fields can make it fail
+	return b
 }
 
 func appendSlowly(b []byte, m proto.Message) ([]byte, error) {
@@ -86,7 +95,7 @@ func appendSlowly(b []byte, m proto.Message) ([]byte, error) {
 // Unmarshal replaces the contents of m with raw, which the platform itself must have encoded or sanitized. The result
 // does not alias raw.
 func Unmarshal(raw []byte, m proto.Message) error {
-	if g, ok := m.(generated); ok {
+	if g, ok := m.(Generated); ok {
 		proto.Reset(m)
 		if g.UnmarshalVT(raw) == nil {
 			return nil
@@ -99,10 +108,16 @@ func Unmarshal(raw []byte, m proto.Message) error {
 // UnmarshalUntrusted is like Unmarshal for bytes from any source. It refuses malformed bytes, invalid UTF-8 and
 // excessive nesting, and keeps unknown fields.
 func UnmarshalUntrusted(raw []byte, m proto.Message) error {
-	if _, ok := m.(generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
-		return Unmarshal(raw, m)
+	proto.Reset(m)
+	return MergeUntrusted(raw, m)
+}
+
+// MergeUntrusted is like UnmarshalUntrusted, but merges raw into m. It may overwrite the memory of m's bytes fields.
+func MergeUntrusted(raw []byte, m proto.Message) error {
+	if g, ok := m.(Generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
+		return g.UnmarshalVT(raw)
 	}
-	return proto.Unmarshal(raw, m)
+	return proto.UnmarshalOptions{Merge: true}.Unmarshal(raw, m)
 }
 
 // Sanitize checks untrusted bytes as UnmarshalUntrusted does, and returns what AppendReport would return for their

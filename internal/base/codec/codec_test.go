@@ -235,11 +235,13 @@ func TestWriterMatchesRuntime(t *testing.T) {
 	for _, around := range []int{1 << 7, 1 << 14, 1 << 21} {
 		for size := around - 6; size <= around; size++ {
 			m := &sample{Text: "a", Large: 300, Child: &sample{Data: make([]byte, size)}, Unpacked: []uint64{7}}
+			m.Children = []*sample{m.GetChild()}
 			var w codec.Writer
 			w.Text(1, m.GetText())
 			w.Data(2, nil)
 			w.Number(9, m.GetLarge())
 			w.Message(15, m.GetChild())
+			w.Trusted(16, m.GetChild())
 			w.Fixed64(19, 7)
 			if w.Err != nil || !bytes.Equal(w.Bytes, deterministic(t, m)) {
 				t.Errorf("%d bytes: got %.40x, %v", size, w.Bytes, w.Err)

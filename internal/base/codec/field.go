@@ -54,6 +54,13 @@ func (w *Writer) Message(field protowire.Number, m proto.Message) {
 	w.End(start)
 }
 
+// Trusted is like Message for a message that AppendTrusted accepts.
+func (w *Writer) Trusted(field protowire.Number, m Generated) {
+	start := w.Begin(field)
+	w.Bytes = AppendTrusted(w.Bytes, m)
+	w.End(start)
+}
+
 // Begin starts a nested message. Pass its result to End after writing the message's fields.
 func (w *Writer) Begin(field protowire.Number) (start int) {
 	w.Bytes = append(w.tag(field, protowire.BytesType), 0)
