@@ -289,6 +289,9 @@ func (ch *simChecker) replay(order []*simTxn) error {
 // runSeed runs and checks one seed. It returns a panic of the engine as an error.
 func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) {
 	s = newSim(t, seed)
+	if seed%5 == 4 {
+		s.fragment()
+	}
 	prepare(s)
 	defer func() {
 		if r := recover(); r != nil {
@@ -414,6 +417,8 @@ func TestSimulationFinds(t *testing.T) {
 		"checkpoints in group offsets":              func(s *sim) { s.bugs.offsetsOnly = true },
 		"epochs without compare-and-set":            func(s *sim) { s.bugs.bidsOff = true },
 		"bids that skip undelivered batches":        func(s *sim) { s.bugs.lateBids = true },
+		"no check of offsets after a fragment":      func(s *sim) { s.fragment(); s.fragments.checkOff = true },
+		"fragments joined without their manifest":   func(s *sim) { s.fragment(); s.fragments.manifestOff = true },
 		"keys that are not looked up":               func(s *sim) { s.idempotency.lookupsOff = true },
 		"key bounds that are not saved":             func(s *sim) { s.idempotency.boundsOff = true },
 		"eviction of unflushed keys":                func(s *sim) { s.idempotency.evictUnflushed = true },

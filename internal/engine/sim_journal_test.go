@@ -1,17 +1,19 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // journaled is a record of a journal.
 type journaled struct {
-	kind   byte // 'c' acquisition, 's' seal, 'r' record
+	kind   journalrecord.Kind
 	writer uint64
 	value  []byte
 }
@@ -39,55 +41,34 @@ type simItem struct {
 // the writer has not been sealed.
 func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool {
 	for _, r := range slices.Backward(br.journals[journal]) {
-		if r.writer == writer && r.kind != 'r' {
-			return r.kind == 'c'
+		if r.writer == writer && (r.kind == journalrecord.Acquire || r.kind == journalrecord.Seal) {
+			return r.kind == journalrecord.Acquire
 		}
 	}
 	return false
 }
 
 // land appends the batch in flight to the journal. The writer may turn out to be fenced, and the
-// worker may crash before or after the append. The result reports whether the worker has lost its
-// in-memory state.
-func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
+// worker may crash before or after each record. Unless calm is set, land may also stop after a fragment, and leave the
+// batch in flight. The result reports whether the worker has done either, or lost its in-memory state.
+func (cl *simCluster) land(w *simWorker, calm bool) (unfinished bool) {
 	b := w.flight
-	w.flight = nil
-	if cl.sim.bugs.earlyCalls {
+	if cl.sim.bugs.earlyCalls && w.records == nil {
 		cl.strays = append(cl.strays, requestsOf(b)...)
 		cl.stray(true)
 	}
 	if !calm && cl.sim.crashes(12) {
 		cl.sim.say("crash before the commit")
+		if w.records != nil {
+			cl.sim.fragments.crashed++
+		}
 		cl.crash(w)
 		return true
 	}
-	if !b.IsEmpty() {
-		b.Offset = w.next
-		value := b.Marshal(nil)
-		cl.sim.checker.checkSizes(b, value)
-		counts, at := cl.sim.brokers.counts(w.journal, w.writer), int64(len(cl.sim.brokers.journals[w.journal]))
-		cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{'r', w.writer, value})
-		if counts {
-			for _, r := range b.Changes {
-				cl.sim.checker.remember(r)
-			}
-			if cl.sim.programs != nil {
-				cl.sim.programs.commit(w.engine, b)
-			}
-		}
-		cl.sim.say("%s[%d]@%d commit by %x, valid: %v", w.journal.Topic, w.journal.Partition, at, w.writer, counts)
-		if !cl.sim.bugs.orderOff && at != w.next && !counts {
-			cl.sim.say("the writer has been sealed")
-			cl.crash(w)
-			return true
-		}
-		w.next = at + 1
-		if !calm && cl.sim.crashes(12) {
-			cl.sim.say("crash after the commit")
-			cl.crash(w)
-			return true
-		}
+	if !b.IsEmpty() && !cl.appendFlight(w, calm) {
+		return true
 	}
+	w.flight = nil
 	cl.sim.checker.checkDirect(b.Responses)
 	w.engine.commit()
 	cl.sim.edge.acknowledge(b)
@@ -97,6 +78,56 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 		cl.deliver(w.out, w, -1)
 	}
 	return false
+}
+
+// appendFlight appends the remaining records of the batch in flight, or some of them, and reports whether the worker
+// has learned that the batch is committed.
+func (cl *simCluster) appendFlight(w *simWorker, calm bool) bool {
+	b, br, f := w.flight, &cl.sim.brokers, &cl.sim.fragments
+	resumed := w.records != nil
+	if !resumed {
+		b.Offset = w.next
+		value := b.Marshal(nil)
+		cl.sim.checker.checkSizes(b, value)
+		w.records = new(journalrecord.Split(value, cmp.Or(f.bytes, len(value))))
+	}
+	for last := false; !last; {
+		kind, value := w.records.Next()
+		counts, at := br.counts(w.journal, w.writer), int64(len(br.journals[w.journal]))
+		br.journals[w.journal] = append(br.journals[w.journal], journaled{kind, w.writer, value})
+		last = w.records.Appended(at)
+		if last && counts {
+			for _, r := range b.Changes {
+				cl.sim.checker.remember(r)
+			}
+			if cl.sim.programs != nil {
+				cl.sim.programs.commit(w.engine, b)
+			}
+		}
+		cl.sim.say("%s[%d]@%d %c by %x, valid: %v", w.journal.Topic, w.journal.Partition, at, kind, w.writer, counts)
+		if !cl.sim.bugs.orderOff && (!resumed || !f.checkOff) && at != w.next && !counts {
+			cl.sim.say("the writer has been sealed")
+			if resumed {
+				f.sealed++
+			}
+			cl.crash(w)
+			return false
+		}
+		if resumed && at != w.next && br.journals[w.journal][at-1].writer != w.writer {
+			f.interleaved++
+		}
+		w.next = at + 1
+		if !last && !calm && cl.sim.rng.IntN(3) == 0 {
+			return false
+		}
+	}
+	w.records = nil
+	if !calm && cl.sim.crashes(12) {
+		cl.sim.say("crash after the commit")
+		cl.crash(w)
+		return false
+	}
+	return true
 }
 
 // dispatch adds the effects of a batch to the worker's outbox.
@@ -261,7 +292,7 @@ func (cl *simCluster) crash(w *simWorker) {
 		cl.zombies = append(cl.zombies, w.out)
 	}
 	w.engine, w.restoring, w.flight, w.writer, w.out = cl.newEngine(), nil, nil, 0, &simOutbox{}
-	w.direct, w.taken = nil, nil
+	w.direct, w.taken, w.records = nil, nil, nil
 	cl.strays, w.calls = append(cl.strays, w.calls...), nil
 	for _, tp := range w.owns {
 		w.restoring = append(w.restoring, &simRestore{tp: tp})
@@ -396,7 +427,7 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 	w.journal = record.TopicPartition{Topic: "journal", Partition: w.owns[0].Partition}
 	cl.sim.brokers.writers++
 	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
-	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: 'c', writer: w.writer})
+	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: journalrecord.Acquire, writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	w.delivered = w.next
 	cl.sim.say("%s[%d] has writer %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
@@ -404,7 +435,7 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 
 // catchUp moves a worker's position past the records of other writers, unless one of them is its seal.
 func (cl *simCluster) catchUp(w *simWorker) {
-	if w.writer != 0 && (cl.sim.brokers.counts(w.journal, w.writer) || cl.sim.bugs.blindCatchUp) {
+	if w.writer != 0 && w.records == nil && (cl.sim.brokers.counts(w.journal, w.writer) || cl.sim.bugs.blindCatchUp) {
 		w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	}
 }
@@ -412,16 +443,23 @@ func (cl *simCluster) catchUp(w *simWorker) {
 // tail seals the writer of a checkpoint and reads its commits after that checkpoint.
 func (br *simBrokers) tail(c Checkpoint) *Tail {
 	if !br.sim.bugs.sealOff && br.counts(c.Journal, c.Writer) {
-		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: 's', writer: c.Writer})
+		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: journalrecord.Seal, writer: c.Writer})
 	}
-	t := NewTail(c.From)
-	for _, r := range br.journals[c.Journal][c.From:] {
-		switch {
-		case r.kind == 's' && r.writer == c.Writer:
-			return t
-		case r.kind == 'r' && r.writer == c.Writer:
-			br.sim.must(t.Add(r.value))
+	t, values := NewTail(c.From), journalrecord.NewAssembler(c.Writer, c.From)
+	records := br.journals[c.Journal][c.From:]
+	for i, r := range records {
+		value, committed, err := values.Add(c.From+int64(i), journalrecord.Key(r.kind, r.writer), r.value)
+		br.sim.must(err)
+		if !committed {
+			continue
 		}
+		if r.kind == journalrecord.Manifest {
+			br.sim.fragments.assembled++
+			if br.sim.fragments.manifestOff {
+				value = joinFragments(records[:i+1])
+			}
+		}
+		br.sim.must(t.Add(value))
 	}
 	return t
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -46,7 +47,7 @@ func TestMain(m *testing.M) {
 
 // The simulation runs the engines of several workers on a simulated log, one batch at a time. A
 // seed determines the order of events and these faults:
-//   - Workers crash at every stage of a commit.
+//   - Workers crash or are sealed at every stage of a commit, including between its fragments.
 //   - Partitions move under load, and their previous owners may not notice.
 //   - Takeovers crash halfway or are overtaken by truncation.
 //   - Effects arrive twice, late, out of order or not at all.
@@ -124,6 +125,7 @@ type sim struct {
 	idempotency simIdempotency
 	moving      simMoving
 	sizes       simSizes
+	fragments   simFragments
 	provider    simProvider
 	lethal      simLethal
 	// programs is nil unless the workload consists of random programs.
@@ -286,6 +288,8 @@ type simWorker struct {
 	skew time.Duration
 	// flight is the batch being appended to the journal while the next one is built.
 	flight *Batch
+	// records is set while only some records of that batch are in the journal.
+	records *journalrecord.Splitter
 	// The first field lists the direct submissions that are waiting for a batch, and the second
 	// those in the batch being built.
 	direct []record.Record

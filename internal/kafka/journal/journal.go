@@ -4,15 +4,14 @@ package journal
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -47,35 +46,11 @@ type Journal struct {
 // unknown. The writer must discard its in-memory state and restore from the log.
 var ErrLost = errors.New("kafka: another worker has sealed the journal, or a record may be missing")
 
-// Kinds of journal records. A record's key consists of its kind followed by the writer id.
-const (
-	journalAcquire = 'c'
-	journalSeal    = 's'
-	journalRecord  = 'r'
-	// A large value is split into fragments. Its manifest lists their offsets as varints.
-	journalFragment = 'f'
-	journalManifest = 'm'
-)
-
-// keyBytes is the length of a record's key.
-const keyBytes = 9
-
-func journalKey(kind byte, writer uint64) []byte {
-	return binary.BigEndian.AppendUint64([]byte{kind}, writer)
-}
-
-func parseJournalKey(key []byte) (kind byte, writer uint64) {
-	if len(key) != keyBytes {
-		return 0, 0
-	}
-	return key[0], binary.BigEndian.Uint64(key[1:])
-}
-
 // Acquire starts a journal with a new writer id at the end of a partition. No record of the journal will exceed
 // cfg.MaxMessageBytes.
 func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg.WithDefaults(), p: p, tp: tp, writer: writerid.Journal()}
-	at, err := appendOne(ctx, p, tp, journalKey(journalAcquire, j.writer), nil)
+	at, err := appendOne(ctx, p, tp, journalrecord.Key(journalrecord.Acquire, j.writer), nil)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: acquire journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
@@ -102,30 +77,25 @@ func (j *Journal) Next() int64 { return j.next.Load() }
 // record is known to be committed. Every error wraps ErrLost, and means that the value may or may not
 // be committed. Append must not be called concurrently.
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
-	kind, next := byte(journalRecord), j.next.Load()
-	if limit := kafka.PayloadBytes(j.cfg.MaxMessageBytes) - keyBytes; len(value) > limit {
-		var manifest []byte
-		for fragment := range slices.Chunk(value, limit) {
-			at, err := j.appendAt(ctx, next, journalFragment, fragment)
-			if err != nil {
-				return 0, err
-			}
-			manifest, next = binary.AppendVarint(manifest, at), at+1
+	records := journalrecord.Split(value, kafka.PayloadBytes(j.cfg.MaxMessageBytes)-journalrecord.KeyBytes)
+	for next := j.next.Load(); ; {
+		kind, part := records.Next()
+		at, err := j.appendAt(ctx, next, kind, part)
+		if err != nil {
+			return 0, err
 		}
-		kind, value = journalManifest, manifest
+		next = at + 1
+		if records.Appended(at) {
+			j.next.Store(next)
+			return at, nil
+		}
 	}
-	at, err := j.appendAt(ctx, next, kind, value)
-	if err != nil {
-		return 0, err
-	}
-	j.next.Store(at + 1)
-	return at, nil
 }
 
 // appendAt writes one record, and returns its offset if the writer was not fenced before it. next is the
 // offset after the writer's previous record.
-func (j *Journal) appendAt(ctx context.Context, next int64, kind byte, value []byte) (int64, error) {
-	at, err := appendOne(ctx, j.p, j.tp, journalKey(kind, j.writer), value)
+func (j *Journal) appendAt(ctx context.Context, next int64, kind journalrecord.Kind, value []byte) (int64, error) {
+	at, err := appendOne(ctx, j.p, j.tp, journalrecord.Key(kind, j.writer), value)
 	if err == nil && at != next && !failpoint.Off(failpoint.JournalOrder) {
 		err = j.checkGap(ctx, next, at)
 	}
@@ -175,7 +145,7 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 	defer r.Close()
 	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
 		// A record with this writer's id is either its seal, or comes from an append whose response was lost.
-		if _, writer := parseJournalKey(r.Key); writer == j.writer {
+		if _, writer := journalrecord.ParseKey(r.Key); writer == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
 		if r.Offset == next {
@@ -198,38 +168,30 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		return err
 	}
 	defer r.Close()
-	fenced, want, fragments := false, from, map[int64][]byte{}
+	values, want := journalrecord.NewAssembler(writer, from), from
 	missing := func() error {
 		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
 	}
 	read := func(r record.Record) error {
-		if fenced {
+		if values.Sealed() {
 			return nil
 		}
 		if r.Offset != want {
 			return missing()
 		}
 		want++
-		switch kind, by := parseJournalKey(r.Key); {
-		case by != writer:
-		case kind == journalSeal:
-			fenced = true
-		case kind == journalRecord:
-			return fn(r.Value)
-		case kind == journalFragment:
-			fragments[r.Offset] = r.Value
-		case kind == journalManifest:
-			value, err := assemble(r, fragments, from)
-			if value == nil {
-				return err
-			}
-			return fn(value)
+		value, committed, err := values.Add(r.Offset, r.Key, r.Value)
+		if err != nil {
+			return txn.Errorf(errcode.DataLoss, "journal %s[%d]: %w; see the runbook partition-stalled", tp.Topic, tp.Partition, err)
 		}
-		return nil
+		if !committed {
+			return nil
+		}
+		return fn(value)
 	}
 	next, err := r.ReadTo(ctx, tp, from, read)
-	if err != nil || fenced || failpoint.Off(failpoint.JournalSeal) {
+	if err != nil || values.Sealed() || failpoint.Off(failpoint.JournalSeal) {
 		return err
 	}
 	if want < next {
@@ -237,32 +199,13 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 	}
 	// The writer is not fenced yet, so seal it. The seal also proves where the log ends, since a
 	// deposed leader cannot acknowledge it.
-	sealed, err := appendOne(ctx, p, tp, journalKey(journalSeal, writer), nil)
+	sealed, err := appendOne(ctx, p, tp, journalrecord.Key(journalrecord.Seal, writer), nil)
 	if err != nil {
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	_, err = r.ReadUntil(ctx, tp, want, sealed+1, read)
-	if err == nil && !fenced {
+	if err == nil && !values.Sealed() {
 		return missing()
 	}
 	return err
-}
-
-// assemble returns the value that a manifest commits, given the writer's fragments by offset. It returns
-// nil if the value begins before the offset from. Such a manifest is a late duplicate of a commit that the
-// reader did not ask for.
-func assemble(manifest record.Record, fragments map[int64][]byte, from int64) ([]byte, error) {
-	var parts [][]byte
-	for rest := manifest.Value; len(parts) == 0 || len(rest) > 0; {
-		at, n := binary.Varint(rest)
-		if n > 0 && at < from && len(parts) == 0 {
-			return nil, nil
-		}
-		if n <= 0 || fragments[at] == nil {
-			return nil, txn.Errorf(errcode.DataLoss, "journal %s[%d] lacks a fragment of the commit at offset %d; see the runbook partition-stalled",
-				manifest.Topic, manifest.Partition, manifest.Offset)
-		}
-		parts, rest = append(parts, fragments[at]), rest[n:]
-	}
-	return slices.Concat(parts...), nil
 }
