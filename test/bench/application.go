@@ -69,6 +69,9 @@ type nodeConfig struct {
 	// Session is the session timeout; 0 is the default.
 	Session time.Duration `json:"session_ns,omitempty"`
 
+	// Block is the time for which a withdrawal from a wallet blocks its worker.
+	Block time.Duration `json:"block_ns,omitempty"`
+
 	// Telemetry, if set, enables metrics and traces.
 	Telemetry *provider.Config `json:"telemetry,omitempty"`
 
@@ -87,7 +90,7 @@ type nodeConfig struct {
 func (c nodeConfig) application() node.Application {
 	switch c.App {
 	case appBank:
-		return bankApplication()
+		return bankApplication(c.Block)
 	case appTPCC:
 		return tpccApplication()
 	default:

@@ -24,10 +24,10 @@ var bankTables string
 const walletTable = "CREATE TABLE wallet (realm integer, number integer, balance bigint NOT NULL, payments bigint NOT NULL, PRIMARY KEY (realm, number));"
 
 // bankApplication returns the application for the transfer workloads.
-func bankApplication() node.Application {
+func bankApplication(block time.Duration) node.Application {
 	return node.Application{
 		Name:       appBank,
-		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{})},
+		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{block})},
 		Services:   []node.Service{bankv1.NewBank(bank{})},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + bankTables + walletTable)}},
 	}
@@ -54,9 +54,13 @@ func (account) Add(_ concern.Context, a *bankv1.Account, in *bankv1.Amount) (*ba
 	return a, addTo(&a.Balance, in)
 }
 
-type wallet struct{}
+// wallet blocks for the given time in each withdrawal.
+type wallet struct{ block time.Duration }
 
-func (wallet) Add(_ concern.Context, w *bankv1.Wallet, in *bankv1.Amount) (*bankv1.Wallet, error) {
+func (h wallet) Add(_ concern.Context, w *bankv1.Wallet, in *bankv1.Amount) (*bankv1.Wallet, error) {
+	if in.GetValue() < 0 {
+		time.Sleep(h.block)
+	}
 	w.Payments++
 	return w, addTo(&w.Balance, in)
 }

@@ -19,11 +19,10 @@ func aRun(rate float64, p50 time.Duration) *result {
 	// Add three rounds. The machine is slow while the baselines run in the first round, and fast
 	// while they run in the last.
 	for _, speed := range []float64{0.5, 1, 2} {
-		add(brokerKafka, sysRocketcycle, wlTrade, 1, 200, p50, &nodeCell{RSS: 200 << 20})
-		r.Cells[len(r.Cells)-1].Rivals = map[string]measured{sysFloor: {P50: time.Duration(2500/speed) * time.Microsecond}}
 		add(brokerKafka, sysRocketcycle, wlTrade, 512, rate, 0, &nodeCell{RSS: 500 << 20})
 		r.Cells[len(r.Cells)-1].Rivals = map[string]measured{sysTuned: {Rate: 10_000 * speed}}
 	}
+	r.Deployed = []ratio{{Broker: brokerKafka, Name: "p50 / ceiling", Value: ms(p50) / 2.5, Target: 1.5, Less: true}}
 	r.judge()
 	return r
 }
@@ -48,7 +47,7 @@ func TestJudgeComparesRatiosWithTargets(t *testing.T) {
 	}{
 		{"trade, 512 in flight: rate / " + sysSerializable, 2.25, true},
 		{"trade, 512 in flight: rate / " + sysTuned, 0.9, false},
-		{"p50 / bare commit", 1.2, true},
+		{"p50 / ceiling", 1.2, true},
 		{"memory", 244.0 / 300, true},
 	} {
 		got := r.ratio(t, c.name)
@@ -56,8 +55,8 @@ func TestJudgeComparesRatiosWithTargets(t *testing.T) {
 			t.Errorf("%s: %v, met %v; want %v, %v", c.name, got.Value, got.Met, c.value, c.met)
 		}
 	}
-	if got := aRun(9000, 4*time.Millisecond).ratio(t, "p50 / bare commit"); got.Met {
-		t.Errorf("%v is met with a p50 of 1.6 bare commits", got)
+	if got := aRun(9000, 4*time.Millisecond).ratio(t, "p50 / ceiling"); got.Met {
+		t.Errorf("%v is met with a p50 of 1.6 times the ceiling's", got)
 	}
 }
 
@@ -71,7 +70,7 @@ func TestCompareReportsRegressions(t *testing.T) {
 		"better":         {aRun(12_000, 4*time.Millisecond), ""},
 		"within":         {aRun(8500, 6*time.Millisecond), ""},
 		"lower rate":     {aRun(6000, 6*time.Millisecond), "trade, 512 in flight: rate / " + sysTuned},
-		"higher latency": {aRun(9000, 9*time.Millisecond), "p50 / bare commit"},
+		"higher latency": {aRun(9000, 9*time.Millisecond), "p50 / ceiling"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer

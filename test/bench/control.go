@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"runtime/metrics"
 	"runtime/pprof"
 	"sync"
 	"time"
@@ -52,6 +53,10 @@ type usage struct {
 	RSSBytes     uint64        `json:"rss_bytes"`
 	PeakRSSBytes uint64        `json:"peak_rss_bytes"`
 	CPU          time.Duration `json:"cpu_ns"`
+	// GCSeconds is the garbage collector's part of BusySeconds, the time for which the Go scheduler's processors were
+	// not idle. The runtime updates both at the end of each collection.
+	GCSeconds   float64 `json:"gc_seconds"`
+	BusySeconds float64 `json:"busy_seconds"`
 	// Processor is set only for nodes.
 	Processor processor.Status `json:"processor"`
 }
@@ -96,6 +101,11 @@ func answer(q request, r *reply, hooks childHooks) error {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		u := &usage{AllocBytes: m.TotalAlloc, AllocObjects: m.Mallocs}
+		cpu := []metrics.Sample{
+			{Name: "/cpu/classes/gc/total:cpu-seconds"}, {Name: "/cpu/classes/total:cpu-seconds"}, {Name: "/cpu/classes/idle:cpu-seconds"},
+		}
+		metrics.Read(cpu)
+		u.GCSeconds, u.BusySeconds = cpu[0].Value.Float64(), cpu[1].Value.Float64()-cpu[2].Value.Float64()
 		if err := u.readProcess(); err != nil {
 			return err
 		}

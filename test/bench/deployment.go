@@ -39,26 +39,24 @@ type dataset struct {
 type deployer struct{ *runner }
 
 // run runs the selected workloads.
-func (r deployer) run(ctx context.Context) error {
+func (r deployer) run(ctx context.Context) (err error) {
 	for _, w := range []struct {
 		name string
 		run  func(context.Context) error
 	}{
-		{wlService, r.service}, {wlPublished, r.published}, {wlLatency, r.latency}, {wlScale, r.scale}, {wlColocation, r.colocation},
+		{wlHold, r.hold}, {wlService, r.service}, {wlCeiling, r.ceiling}, {wlPublished, r.published}, {wlLatency, r.latency},
+		{wlOverload, r.overload}, {wlIdle, r.idle}, {wlScale, r.scale}, {wlScaleOut, r.scaleOut}, {wlColocation, r.colocation},
 		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlReplicated, r.replicated}, {wlRules, r.rules}, {wlBytes, r.bytes},
 	} {
-		if !r.o.has(w.name) {
-			continue
-		}
-		if err := w.run(ctx); err != nil {
-			return fmt.Errorf("%s: %w", w.name, err)
+		if r.o.has(w.name) {
+			err = errors.Join(err, runPart(ctx, w.name, w.run))
 		}
 	}
-	return nil
+	return err
 }
 
 // deployment is a system as users run it: server processes that callers reach through gRPC with the Go client, which
-// gives each request an idempotency key. The servers are either nodes with all roles, or the handwritten service.
+// gives each request an idempotency key. The servers are nodes with all roles, the handwritten service or the ceiling.
 type deployment struct {
 	deployer
 	system string
@@ -105,6 +103,22 @@ func (r deployer) deploy(ctx context.Context, environment string, data dataset, 
 	if err == nil {
 		defer target.Close()
 		err = pg.InstallGuards(ctx, target)
+	}
+	if err != nil {
+		d.close(ctx, &err)
+		return nil, err
+	}
+	return d, nil
+}
+
+// deployOne starts a platform with one node, which has the rows of a dataset in memory.
+func (r deployer) deployOne(ctx context.Context, environment string, data dataset) (*deployment, error) {
+	d, err := r.deploy(ctx, environment, data, preload)
+	if err != nil {
+		return nil, err
+	}
+	if err = d.resize(1); err == nil {
+		err = d.preloaded(ctx, data.rows)
 	}
 	if err != nil {
 		d.close(ctx, &err)
@@ -238,6 +252,8 @@ func (d *deployment) usage() (sum usage, err error) {
 		sum.AllocObjects += u.AllocObjects
 		sum.RSSBytes += u.RSSBytes
 		sum.CPU += u.CPU
+		sum.GCSeconds += u.GCSeconds
+		sum.BusySeconds += u.BusySeconds
 		p := &sum.Processor
 		p.Stats = p.Stats.Add(u.Processor.Stats)
 		p.Commits += u.Processor.Commits
@@ -251,7 +267,11 @@ func (d *deployment) usage() (sum usage, err error) {
 // operation returns the operation that makes a call through the caller's client.
 func (d *deployment) operation(c call) operation {
 	return func(ctx context.Context, caller int, rnd *rand.Rand) error {
-		err := c(ctx, d.conns[caller%len(d.conns)], rnd)
+		var conn grpc.ClientConnInterface // the ceiling's calls bring their own
+		if len(d.conns) > 0 {
+			conn = d.conns[caller%len(d.conns)]
+		}
+		err := c(ctx, conn, rnd)
 		if err == nil {
 			d.acknowledged.Add(1)
 		}
@@ -300,7 +320,7 @@ func (d *deployment) cell(ctx context.Context, workload string, inFlight int, c 
 		return cell{}, err
 	}
 	var at [2]snapshot
-	name := strings.NewReplacer(" ", "-", ",", "").Replace(fmt.Sprintf("%s %s %d", d.system, workload, inFlight))
+	name := d.profileName(fmt.Sprint(workload, " ", inFlight))
 	out, err := d.measure(ctx, d.at.kind, d.system, workload, inFlight, func(last bool) (err error) {
 		at[choose(last, 1, 0)].usage, err = d.usage()
 		return errors.Join(err, d.profile(d.servers[0].child, name, last))
@@ -316,6 +336,11 @@ func (d *deployment) cell(ctx context.Context, workload string, inFlight int, c 
 	out.LogBytesPer, out.WALBytesPer = float64(log-logBefore)/float64(out.all), float64(wal-walBefore)/float64(out.all)
 	d.progress(out)
 	return out, err
+}
+
+// profileName returns the file name for the profiles of a measurement, without an extension.
+func (d *deployment) profileName(measurement string) string {
+	return strings.NewReplacer(" ", "-", ",", "").Replace(d.system + " " + measurement)
 }
 
 // warm runs a workload without measuring it.

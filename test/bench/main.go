@@ -1,7 +1,7 @@
 // Command bench benchmarks the platform against handwritten baselines in a single run on one machine, and prints
 // the ratios.
 //
-//	make bench                       the default workloads, about 25 minutes
+//	make bench                       the default workloads, about 35 minutes
 //	make bench BENCHFLAGS=-quick     a smoke test of the same workloads
 //	make bench-compare               the last run against the recorded one
 //
@@ -44,8 +44,8 @@ func command(ctx context.Context, args []string) error {
 			return runChild(ctx, args[1:], runService)
 		case "broker":
 			return runChild(ctx, args[1:], runBroker)
-		case "floor":
-			return runChild(ctx, args[1:], runFloor)
+		case "ceiling":
+			return runChild(ctx, args[1:], runCeiling)
 		case "storage":
 			return runChild(ctx, args[1:], runStorage)
 		}

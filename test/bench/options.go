@@ -41,6 +41,8 @@ type options struct {
 	// Phase is the duration of each phase of the "database" workload, in which PostgreSQL is healthy, then slow,
 	// then down, and then healthy again.
 	Phase time.Duration `json:"phase_ns"`
+	// Hold is the duration of the "hold" workload.
+	Hold time.Duration `json:"hold_ns,omitempty"`
 	// Kafka holds librdkafka settings for the node and the load generator.
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
 
@@ -56,6 +58,11 @@ type paths struct {
 // The workloads that run on a deployment.
 const (
 	wlService    = "service"
+	wlCeiling    = "ceiling"
+	wlHold       = "hold"
+	wlOverload   = "overload"
+	wlIdle       = "idle"
+	wlScaleOut   = "scale-out"
 	wlPublished  = "published"
 	wlLatency    = "latency"
 	wlScale      = "scale"
@@ -71,7 +78,6 @@ const (
 // The workloads that measure one component.
 const (
 	wlPgx   = "pgx"
-	wlFloor = "bare commit"
 	wlTrade = "trade"
 	wlHot   = "hot"
 	wlFund  = "fund"
@@ -107,13 +113,13 @@ const (
 
 func defaultWorkloads() []string {
 	return []string{
-		wlService, wlPublished, wlLatency, wlScale, wlColocation, wlFailover, wlMisses, wlTPCC, wlReplicated,
-		wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
+		wlHold, wlService, wlCeiling, wlPublished, wlLatency, wlOverload, wlIdle, wlScale, wlScaleOut, wlColocation,
+		wlFailover, wlMisses, wlTPCC, wlReplicated, wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
 	}
 }
 
 func knownWorkloads() []string {
-	return append(defaultWorkloads(), wlFloor, wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules, wlBytes,
+	return append(defaultWorkloads(), wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules, wlBytes,
 		wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlTakeover, wlProcesses, wlTunnel, wlPush, wlLive)
 }
 
@@ -151,8 +157,9 @@ func parseOptions(args []string) (options, error) {
 	f.StringVar(&partitionCounts, "partition-counts", "4,64", "comma-separated partition counts to compare")
 	f.StringVar(&steps, "steps", "1,2,4,8,16", "comma-separated numbers of steps per transaction to compare")
 	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
+	f.DurationVar(&o.Hold, "hold", 0, "duration of the \"hold\" workload (default 5m, or 5s with -quick)")
 	f.StringVar(&o.paths.plot, "plot", "", "SVG file in which to plot the response times during a database failure (default: database.svg next to the result file)")
-	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform process and the load generator; they do not apply to the \"bare commit\" baseline, which measures Kafka alone")
+	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform process and the load generator; they do not apply to the ceiling")
 	f.StringVar(&o.paths.out, "out", "build/bench", "directory in which to write the results")
 	f.StringVar(&o.paths.dataDir, "data-dir", "", "directory in which the brokers and databases keep their data (default: a temporary directory)")
 	f.StringVar(&o.paths.cpuProfile, "cpuprofile", "", "write CPU profiles of the platform process and the load generator to this directory")
@@ -171,6 +178,7 @@ func parseOptions(args []string) (options, error) {
 	setDefault(&o.Duration, 4*time.Second, time.Second)
 	setDefault(&o.Warm, time.Second, 500*time.Millisecond)
 	setDefault(&o.BrokerWarm, time.Minute, 8*time.Second)
+	setDefault(&o.Hold, 5*time.Minute, 5*time.Second)
 	if o.Rounds <= 0 {
 		o.Rounds = choose(o.Quick, 1, 3)
 	}

@@ -74,8 +74,7 @@ func (r *result) judge() {
 }
 
 // judgeRivals adds a ratio for each workload that was measured alternately with a baseline (its
-// "rival"). The ratio is the median over all rounds. It compares response times if there is a
-// single caller, and throughput otherwise.
+// "rival"). The ratio is the median over all rounds.
 func (r *result) judgeRivals(broker string, add func(ratio)) {
 	for _, t := range []struct {
 		name, workload string
@@ -87,20 +86,17 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 		{"trade", wlTrade, 64, sysTuned, 0.75},
 		{"trade", wlTrade, 64, sysTuned + onSlowDisk, 1},
 		{"fund", wlFund, 512, sysStatement + onSlowDisk, 3},
-		{"trade", wlTrade, 1, sysFloor, choose(r.Options.LogOnly, 2.5, 1.5)},
-		{"trade between two processes", wlProcesses, 1, sysFloor, 4},
 	} {
 		var all []float64
-		alone := t.inFlight == 1
 		for _, c := range r.repeats(broker, sysRocketcycle, t.workload, t.inFlight) {
 			if theirs, ok := c.Rivals[t.rival]; ok {
-				all = append(all, choose(alone, float64(c.P50)/float64(theirs.P50), c.Rate/theirs.Rate))
+				all = append(all, c.Rate/theirs.Rate)
 			}
 		}
 		if slices.Sort(all); len(all) > 0 {
 			add(ratio{
-				Broker: broker, Name: fmt.Sprintf("%s, %d in flight: %s / %s", t.name, t.inFlight, choose(alone, "p50", "rate"), t.rival),
-				Value: all[len(all)/2], Target: t.target, Less: alone, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),
+				Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", t.name, t.inFlight, t.rival),
+				Value: all[len(all)/2], Target: t.target, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),
 			})
 		}
 	}
@@ -181,6 +177,11 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 				Broker: broker, Name: fmt.Sprintf("database: maximum lag in s, processors: %d", l.Processors), Value: l.Lag.Max.Seconds(),
 				Target: 1, Less: true, Absolute: true,
 			})
+		}
+	}
+	for _, l := range r.Live {
+		if l.Broker == broker && !l.Shared {
+			add(ratio{Broker: broker, Name: "live list: p50 from request to event in ms", Value: ms(l.Latency.P50), Target: 100, Less: true, Absolute: true})
 		}
 	}
 	for _, t := range r.Takeovers {

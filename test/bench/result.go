@@ -49,7 +49,7 @@ const (
 	sysRocketcycle  = "rocketcycle"
 	sysGRPC         = "rocketcycle gRPC"
 	sysService      = "pgx service"
-	sysFloor        = "bare commit"
+	sysCeiling      = "ceiling"
 	sysSerializable = "pgx serializable"
 	sysRowLocked    = "pgx row-locked"
 	sysTuned        = "pgx tuned"
@@ -100,6 +100,7 @@ type nodeCell struct {
 	CPUPer           float64 `json:"cpu_us_per_op"`
 	BusyPer          float64 `json:"worker_us_per_op"`
 	RSS              uint64  `json:"rss_bytes"`
+	GCShare          float64 `json:"gc_share"`
 	Attempts         float64 `json:"attempts_per_op"`
 	DeathsPer        float64 `json:"deaths_per_op"`
 	HopsPer          float64 `json:"hops_per_op"`

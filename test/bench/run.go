@@ -30,11 +30,9 @@ type runner struct {
 	pgPID  int
 	result *result
 	at     *broker // the current broker; nil while the PostgreSQL baselines run
-	// pgx, slowPgx and bare are the baselines that are measured alternately with the platform:
-	// PostgreSQL, PostgreSQL on a simulated slow disk, and the bare commit. Each is nil if the run
-	// does not need it.
+	// pgx and slowPgx are the baselines that are measured alternately with the platform: PostgreSQL, and PostgreSQL
+	// on a simulated slow disk. They are nil if the run does not need them.
 	pgx, slowPgx *baseline
-	bare         *floor
 }
 
 // measure runs a load and records the CPU time that it used.
@@ -125,11 +123,13 @@ func run(ctx context.Context, o options) (err error) {
 			return fmt.Errorf("pgx: %w", err)
 		}
 	}
+	var failed error // a failed workload does not discard the results of the others
 	for _, kind := range o.Brokers {
 		if err := r.broker(ctx, kind); err != nil {
-			return fmt.Errorf("%s: %w", kind, err)
+			failed = errors.Join(failed, fmt.Errorf("%s: %w", kind, err))
 		}
 	}
+	defer func() { err = errors.Join(err, failed) }()
 	r.result.Load[1] = loadAverage()
 	r.result.judge()
 	file, err := r.result.write(o.paths.out)
@@ -258,19 +258,8 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	}
 	bootstrap := r.at.bootstrap
 	defer func() { err = errors.Join(err, r.at.stop()) }()
-	if r.o.has(wlFloor) {
-		if r.bare, err = newFloor(ctx, bootstrap, r.o.Partitions); err != nil {
-			return fmt.Errorf("bare commit baseline: %w", err)
-		}
-		defer func() { err = errors.Join(err, r.bare.close()) }()
-		if err := r.floor(ctx, kind); err != nil {
-			return fmt.Errorf("bare commit baseline: %w", err)
-		}
-	}
 	if kind == r.o.Brokers[0] {
-		if err := (deployer{r}).run(ctx); err != nil {
-			return err
-		}
+		err = deployer{r}.run(ctx)
 	}
 	parts := []struct {
 		name      string
@@ -301,32 +290,22 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
 		}
-		if err := part.run(ctx, kind, bootstrap); err != nil {
-			return fmt.Errorf("%s: %w", part.name, err)
-		}
+		err = errors.Join(err, runPart(ctx, part.name, func(ctx context.Context) error { return part.run(ctx, kind, bootstrap) }))
 	}
-	return nil
+	return err
 }
 
-// floor warms up the broker, and measures the bare commit.
-func (r *runner) floor(ctx context.Context, kind string) error {
-	// During its first minute, Apache Kafka's JVM uses a full core for JIT compilation, regardless
-	// of the load.
-	warm := r.o.Warm
-	if kind == brokerKafka {
-		warm = r.o.BrokerWarm
+// runPart runs a part of the benchmark, unless the run was interrupted. It also reports a failure at once.
+func runPart(ctx context.Context, name string, run func(context.Context) error) error {
+	err := ctx.Err()
+	if err == nil {
+		err = run(ctx)
 	}
-	if _, err := load(ctx, 64, r.o.Seed, 0, warm, nil, r.bare.op); err != nil {
-		return err
+	if err != nil {
+		err = fmt.Errorf("%s: %w", name, err)
+		_, _ = fmt.Fprintln(os.Stderr, err)
 	}
-	for _, inFlight := range r.o.InFlight {
-		c, err := r.measure(ctx, kind, sysFloor, wlFloor, inFlight, nil, r.bare.op)
-		if err != nil {
-			return err
-		}
-		r.progress(c)
-	}
-	return nil
+	return err
 }
 
 func (r *runner) nodeConfig(ctx context.Context, environment, kind, bootstrap string, roles node.Roles) (nodeConfig, error) {
@@ -480,8 +459,6 @@ func (g *gameRun) cell(ctx context.Context, system, workload string, inFlight in
 func (r *runner) rivals(workload string, inFlight int) map[string]operation {
 	n := r.o.Characters
 	switch {
-	case inFlight == 1 && r.o.has(wlFloor) && (workload == wlTrade || workload == wlProcesses):
-		return map[string]operation{sysFloor: r.bare.op}
 	case r.pgx == nil:
 	case workload == wlTrade && inFlight == 64:
 		return map[string]operation{sysTuned: r.pgx.tradeTuned(n), sysTuned + onSlowDisk: r.slowPgx.tradeTuned(n)}
@@ -585,6 +562,7 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 		CPUPer:           float64(to.CPU-from.CPU) / float64(time.Microsecond) / ops,
 		BusyPer:          float64(q.Busy-p.Busy) / float64(time.Microsecond) / ops,
 		RSS:              to.RSSBytes,
+		GCShare:          (to.GCSeconds - from.GCSeconds) / max(to.BusySeconds-from.BusySeconds, 1e-9),
 		DeathsPer:        per(p.Stats.Restarts, q.Stats.Restarts),
 		HopsPer:          per(p.Stats.Hops, q.Stats.Hops),
 		LoadedPer:        per(p.Stats.Cache.Loads, q.Stats.Cache.Loads),

@@ -24,20 +24,14 @@ WHERE relkind = 'r' AND relname LIKE 'rkcy\_%' AND relname NOT IN ('rkcy_positio
 
 // bytes measures what a keyed trade adds to Kafka and to the platform's own tables, at a light and at full load.
 func (r deployer) bytes(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlBytes, characters(bytesCharacters), preload)
+	d, err := r.deployOne(ctx, wlBytes, characters(bytesCharacters))
 	if err != nil {
 		return err
 	}
 	defer d.close(ctx, &err)
-	if err := d.resize(1); err != nil {
-		return err
-	}
-	if err := d.preloaded(ctx, bytesCharacters); err != nil {
-		return err
-	}
 	op := d.operation(trade(pair, bytesCharacters))
 	err = d.bytesOf(ctx, fmt.Sprintf("%d per second", bytesRate), func() error {
-		_, err := openLoad(ctx, bytesRate, r.o.Seed, bytesDuration, op)
+		_, err := openLoad(ctx, bytesRate, maxOutstanding, r.o.Seed, bytesDuration, op)
 		return err
 	})
 	if err != nil {

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"time"
 
@@ -74,11 +76,11 @@ func (d *deployment) arrange(ctx context.Context, processes, active int, c call)
 	return d.warm(ctx, 2*d.o.Warm, c)
 }
 
-// Parameters of the colocation workload.
+// Parameters of the colocation and scale-out workloads.
 const (
 	realms          = 16
 	walletsPerRealm = 250
-	// remoteShare is the share of payments whose receiver is on the other worker.
+	// remoteShare is the share of payments whose receiver is on another worker.
 	remoteShare = 0.1
 	// slowHandler is the CPU time of the expensive variant's withdrawal.
 	slowHandler = 200 * time.Microsecond
@@ -97,13 +99,49 @@ func pay(hashes int32) call {
 	}
 }
 
-// colocation compares one process with two active processors, for a Concern with a partition key.
-func (r deployer) colocation(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlColocation, dataset{
+// wallets returns the dataset for payments.
+func wallets() dataset {
+	return dataset{
 		app: appBank, rows: realms * walletsPerRealm,
 		insert: fmt.Sprintf("INSERT INTO wallet SELECT i %% %[1]d, i / %[1]d, 1000000000, 0 FROM generate_series(0, $1::bigint - 1) AS i", realms),
 		audit:  "SELECT (sum(payments) / 2)::bigint, sum(balance)::bigint FROM wallet",
-	}, preload)
+	}
+}
+
+// scaleOut simulates processors on separate machines: a handler blocks its worker for 1 ms, which takes no CPU time from
+// the others. Each active processor gets hotInFlight callers.
+func (r deployer) scaleOut(ctx context.Context) (err error) {
+	d, err := r.deploy(ctx, wlScaleOut, wallets(), func(c *nodeConfig) { c.Preload, c.Partitions, c.Block = true, 8, time.Millisecond })
+	if err != nil {
+		return err
+	}
+	defer d.close(ctx, &err)
+	var single float64
+	for _, active := range []int{1, 2, 4, 8} {
+		if err := d.arrange(ctx, active, active, pay(0)); err != nil {
+			return err
+		}
+		var rates []float64
+		for range r.o.Rounds {
+			c, err := d.cell(ctx, fmt.Sprintf("pay, blocking handler, %d active", active), active*hotInFlight, pay(0))
+			if err != nil {
+				return err
+			}
+			rates = append(rates, c.Rate/cmp.Or(single, 1))
+		}
+		if active == 1 {
+			single = slices.Max(rates)
+			continue
+		}
+		name := fmt.Sprintf("simulated machines (a handler blocks for 1 ms), 10%% remote, %d active: rate / 1 active", active)
+		r.record(ratio{Name: name, Target: choose(active == 4, 3.0, 0)}, rates...)
+	}
+	return nil
+}
+
+// colocation compares one process with two active processors, for a Concern with a partition key.
+func (r deployer) colocation(ctx context.Context) (err error) {
+	d, err := r.deploy(ctx, wlColocation, wallets(), preload)
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -47,16 +48,10 @@ func (r deployer) latency(ctx context.Context) error {
 		}
 		for rate := firstRate; len(running) > 0; rate *= 2 {
 			for _, d := range slices.Clone(running) {
-				m, err := openLoad(ctx, rate, r.o.Seed, r.o.Duration, d.operation(c))
-				if err == nil {
-					err = d.audit(ctx)
-				}
+				m, err := d.openCell(ctx, rate, c)
 				if err != nil {
-					return fmt.Errorf("%s at %d/s: %w", d.system, rate, err)
+					return err
 				}
-				cell := latencyCell{d.system, rate, m}
-				r.result.Latencies = append(r.result.Latencies, cell)
-				_, _ = fmt.Fprintf(os.Stderr, "%-10s %s\n", r.at.kind, cell)
 				if m.P50 > saturated {
 					running = slices.DeleteFunc(running, func(o *deployment) bool { return o == d })
 				}
@@ -66,11 +61,34 @@ func (r deployer) latency(ctx context.Context) error {
 	})
 }
 
-// openLoad calls op at a fixed rate per second for the duration d, without waiting for earlier calls. A response time
-// counts from when the call was due, so it includes any delay in starting the call.
-func openLoad(ctx context.Context, rate int, seed uint64, d time.Duration, op operation) (measured, error) {
+// openCell measures the response times of a call at a fixed rate, and adds them to the result.
+func (d *deployment) openCell(ctx context.Context, rate int, c call) (measured, error) {
+	m, err := d.openLoad(ctx, fmt.Sprintf("%d per second", rate), rate, maxOutstanding, d.operation(c))
+	if err == nil {
+		cell := latencyCell{d.system, rate, m}
+		d.result.Latencies = append(d.result.Latencies, cell)
+		_, _ = fmt.Fprintf(os.Stderr, "%-10s %s\n", d.at.kind, cell)
+	}
+	return m, err
+}
+
+// openLoad runs an open-loop load for the duration of a measurement, and audits the database.
+func (d *deployment) openLoad(ctx context.Context, name string, rate, outstanding int, op operation) (measured, error) {
+	if err := d.profile(d.servers[0].child, d.profileName(name), false); err != nil {
+		return measured{}, err
+	}
+	m, err := openLoad(ctx, rate, outstanding, d.o.Seed, d.o.Duration, op)
+	if err := errors.Join(err, d.profile(d.servers[0].child, d.profileName(name), true)); err != nil {
+		return m, fmt.Errorf("%s at %d/s: %w", d.system, rate, err)
+	}
+	return m, d.audit(ctx)
+}
+
+// openLoad calls op at a fixed rate per second for the duration d, while fewer than outstanding calls are unanswered. A response
+// time counts from when the call was due, so it includes any delay in starting the call.
+func openLoad(ctx context.Context, rate, outstanding int, seed uint64, d time.Duration, op operation) (measured, error) {
 	calls, ctx := errgroup.WithContext(ctx)
-	calls.SetLimit(maxOutstanding)
+	calls.SetLimit(outstanding)
 	interval, began := time.Second/time.Duration(rate), time.Now()
 	took := make([]time.Duration, d/interval)
 	for i := 0; i < len(took) && ctx.Err() == nil; i++ {

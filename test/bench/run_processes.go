@@ -44,7 +44,7 @@ func (r *runner) processes(ctx context.Context, kind, bootstrap string) error {
 		if err := checkSums(ctx, g.client, r.o.Characters); err != nil { // this also warms the caches
 			return err
 		}
-		if err := g.versus(ctx, wlProcesses, 1, apartOp(g.client, shares)); err != nil {
+		if err := g.cell(ctx, sysRocketcycle, wlProcesses, 1, apartOp(g.client, shares)); err != nil {
 			return err
 		}
 		return checkSums(ctx, g.client, r.o.Characters)

@@ -54,7 +54,7 @@ type comparison struct {
 
 // withService starts a platform with one node and the handwritten service, both with the rows of a dataset in memory.
 func (r deployer) withService(ctx context.Context, name string, data dataset, f func(ours, theirs *deployment) error) (err error) {
-	ours, err := r.deploy(ctx, name, data, preload)
+	ours, err := r.deployOne(ctx, name, data)
 	if err != nil {
 		return err
 	}
@@ -64,12 +64,6 @@ func (r deployer) withService(ctx context.Context, name string, data dataset, f 
 		return err
 	}
 	defer theirs.close(ctx, &err)
-	if err := ours.resize(1); err != nil {
-		return err
-	}
-	if err := ours.preloaded(ctx, data.rows); err != nil {
-		return err
-	}
 	return f(ours, theirs)
 }
 
@@ -119,17 +113,17 @@ func (r deployer) service(ctx context.Context) error {
 	n := r.o.Characters
 	var workloads []comparison
 	for _, inFlight := range r.o.InFlight {
-		workloads = append(workloads, comparison{uniformTrade, inFlight, trade(pair, n), choose(inFlight == scaleInFlight, 1.5, 0)})
+		workloads = append(workloads, comparison{uniformTrade, inFlight, trade(pair, n), choose(inFlight == scaleInFlight, 4.0, 0)})
 	}
-	return r.againstService(ctx, wlService, characters(n), append(workloads, comparison{skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 5}))
+	return r.againstService(ctx, wlService, characters(n), append(workloads, comparison{skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 10}))
 }
 
 // published compares the workloads that SpacetimeDB and TigerBeetle publish results for with the handwritten service.
 func (r deployer) published(ctx context.Context) error {
 	const n = publishedAccounts
 	return r.againstService(ctx, wlPublished, accounts(n), []comparison{
-		{"transfer, uniform", scaleInFlight, transfer(pair, n), 1.5},
-		{"transfer, Zipf", scaleInFlight, transfer(bothSidesZipf, n), 5},
+		{"transfer, uniform", scaleInFlight, transfer(pair, n), 3},
+		{"transfer, Zipf", scaleInFlight, transfer(bothSidesZipf, n), 10},
 		{"transfer, one hot account", scaleInFlight, transfer(oneHotAccount, n), 0},
 	})
 }
@@ -163,7 +157,7 @@ func (r deployer) replicated(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, own.at.stop()) }()
 	n := r.o.Characters
 	return own.againstService(ctx, wlReplicated, characters(n), []comparison{
-		{"replicated " + uniformTrade, scaleInFlight, trade(pair, n), 0},
+		{"replicated " + uniformTrade, scaleInFlight, trade(pair, n), 3},
 		{"replicated " + skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 0},
 	})
 }

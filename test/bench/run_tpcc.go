@@ -70,7 +70,7 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 	if _, err := d.orders(ctx, 5*r.o.Warm); err != nil {
 		return err
 	}
-	var ratios []float64
+	var ratios, cpu, bytes, objects, collector []float64
 	for range r.o.Rounds {
 		ours, err := d.orders(ctx, 2*r.o.Duration)
 		if err != nil {
@@ -89,8 +89,14 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 		r.progress(ours)
 		r.progress(cell{Broker: brokerNone, System: "go-tpc", Workload: ours.Workload, InFlight: tpccTerminals, measured: rival})
 		ratios = append(ratios, ours.Rate/rival.Rate)
+		cpu, collector = append(cpu, ours.Node.CPUPer/1000), append(collector, 100*ours.Node.GCShare)
+		bytes, objects = append(bytes, ours.Node.AllocPer/1024), append(objects, ours.Node.ObjectsPer)
 	}
-	r.record(ratio{Name: fmt.Sprintf("TPC-C, %d warehouses, %d in flight: new orders / go-tpc", warehouses, tpccTerminals), Target: 2}, ratios...)
+	r.record(ratio{Name: fmt.Sprintf("TPC-C, %d warehouses, %d in flight: new orders / go-tpc", warehouses, tpccTerminals), Target: 2.5}, ratios...)
+	r.record(ratio{Name: "TPC-C: the node's CPU time per new order in ms", Less: true, Absolute: true}, cpu...)
+	r.record(ratio{Name: "TPC-C: KiB allocated per new order", Target: 150, Less: true}, bytes...)
+	r.record(ratio{Name: "TPC-C: objects allocated per new order", Less: true}, objects...)
+	r.record(ratio{Name: "TPC-C: the collector's share of the node's time in %", Target: 10, Less: true, Absolute: true}, collector...)
 	return nil
 }
 

@@ -156,3 +156,25 @@ func splitCores(postgres int, others []int, f func() error) error {
 	}
 	return errors.Join(err, pin(&all, &all))
 }
+
+// threadsAndConnections counts the threads of a process, and its connections to the port of a broker's address.
+func threadsAndConnections(pid int, broker string) (threads, connections int) {
+	dir := "/proc/" + strconv.Itoa(pid)
+	tasks, _ := filepath.Glob(dir + "/task/*")
+	files, _ := filepath.Glob(dir + "/fd/*")
+	open := map[string]bool{}
+	for _, file := range files {
+		if target, err := os.Readlink(file); err == nil {
+			open[target] = true
+		}
+	}
+	port, _ := strconv.Atoi(broker[strings.LastIndex(broker, ":")+1:])
+	table, _ := os.ReadFile(dir + "/net/tcp")
+	for line := range strings.Lines(string(table)) {
+		// The third field is the remote address, and the tenth the socket's inode.
+		if f := strings.Fields(line); len(f) > 9 && strings.HasSuffix(f[2], fmt.Sprintf(":%04X", port)) && open["socket:["+f[9]+"]"] {
+			connections++
+		}
+	}
+	return len(tasks), connections
+}
