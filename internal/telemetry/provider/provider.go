@@ -34,12 +34,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
+// writeTimeout limits the time for a response of the metrics server.
+const writeTimeout = 30 * time.Second
+
 // Config configures telemetry. An empty address disables the corresponding signal.
 type Config struct {
 	// Service and Instance name this process in traces.
 	Service, Instance string
 	// MetricsListen is the host:port that Prometheus scrapes. Port 0 picks a free port.
 	MetricsListen string
+	// RequireAdmin returns an error unless a request may have a profile. If it is nil, no profiles are served.
+	RequireAdmin func(*http.Request) error
 	// OTLPEndpoint is the gRPC endpoint that receives traces: host:port or http://host:port for
 	// plaintext, or https://host:port for TLS.
 	OTLPEndpoint string
@@ -139,6 +144,7 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second,
 		ErrorLog: slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelWarn),
 	}))
+	mux.HandleFunc("GET /debug/pprof/{name}", cfg.serveProfile)
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if !p.ready.Load() {
@@ -147,7 +153,7 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 		}
 		_, _ = io.WriteString(w, "ok\n")
 	})
-	server := &http.Server{Handler: forThisMachine(listener.Addr(), cfg.MetricsListen, mux), ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, WriteTimeout: 30 * time.Second}
+	server := &http.Server{Handler: forThisMachine(listener.Addr(), cfg.MetricsListen, mux), ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, WriteTimeout: writeTimeout}
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {

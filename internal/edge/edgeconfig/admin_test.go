@@ -1,0 +1,34 @@
+package edgeconfig
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+func TestRequireAdminRejectsLowerRolesAndMissingKeys(t *testing.T) {
+	admin, adminLine, _ := auth.NewKey("ada", auth.Admin)
+	operator, operatorLine, _ := auth.NewKey("otto", auth.Operator)
+	keys := filepath.Join(t.TempDir(), "keys")
+	if err := os.WriteFile(keys, []byte(adminLine+"\n"+operatorLine+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		file, key string
+		allowed   bool
+	}{{keys, admin, true}, {keys, operator, false}, {keys, "", false}, {keys + ".missing", admin, false}, {"", "", true}} {
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
+		if c.key != "" {
+			r.Header.Set("X-Api-Key", c.key)
+		}
+		err := RequireAdmin(&platformv1.File{Edge: &platformv1.Edge{Auth: &platformv1.Auth{Keys: &c.file}}}, r, nil)
+		if (err == nil) != c.allowed {
+			t.Errorf("%+v: got the error %v", c, err)
+		}
+	}
+}
