@@ -111,7 +111,7 @@ func TestOptionsReportEveryError(t *testing.T) {
 func TestOpenLoadCountsTimeFromWhenCallsAreDue(t *testing.T) {
 	release := make(chan struct{})
 	open := sync.OnceFunc(func() { time.AfterFunc(300*time.Millisecond, func() { close(release) }) })
-	m, err := openLoad(t.Context(), 100*maxOutstanding, 1, 30*time.Millisecond, func(context.Context, int, *rand.Rand) error {
+	m, err := openLoad(t.Context(), 100*maxOutstanding, maxOutstanding, 1, 30*time.Millisecond, func(context.Context, int, *rand.Rand) error {
 		open()
 		<-release
 		return nil
