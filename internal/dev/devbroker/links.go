@@ -3,22 +3,61 @@ package devbroker
 import (
 	"bufio"
 	"encoding/binary"
+	"maps"
 	"net"
 	"strings"
 	"sync"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Links lets a test freeze the connections of an embedded broker. While a client's connections are
+// Links lets a test count and freeze the connections of an embedded broker. While a client's connections are
 // frozen ("held"), no requests reach the broker and no responses reach the client. It is safe for
 // concurrent use.
 type Links struct {
 	mu      sync.Mutex
 	held    map[string]bool
 	changed chan struct{}
+	// requests counts the requests of each open connection.
+	requests map[*linkConn]map[kmsg.Key]int
 }
 
 // NewLinks returns a Links that holds no connections.
-func NewLinks() *Links { return &Links{held: map[string]bool{}, changed: make(chan struct{})} }
+func NewLinks() *Links {
+	return &Links{held: map[string]bool{}, changed: make(chan struct{}), requests: map[*linkConn]map[kmsg.Key]int{}}
+}
+
+// Requests returns the open connections of the clients whose id starts with the given prefix, by remote address. For
+// each, it counts the requests so far by kind.
+func (l *Links) Requests(client string) map[string]map[kmsg.Key]int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	out := map[string]map[kmsg.Key]int{}
+	for c, counts := range l.requests {
+		if strings.HasPrefix(c.client, client) {
+			out[c.RemoteAddr().String()] = maps.Clone(counts)
+		}
+	}
+	return out
+}
+
+// count records a request of c.
+func (c *linkConn) count(key kmsg.Key, _ uint32) {
+	l := c.links
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.requests[c] == nil {
+		l.requests[c] = map[kmsg.Key]int{}
+	}
+	l.requests[c][key]++
+}
+
+// forget removes the counts of c.
+func (c *linkConn) forget() {
+	c.links.mu.Lock()
+	defer c.links.mu.Unlock()
+	delete(c.links.requests, c)
+}
 
 // Hold freezes all current and future connections of the clients whose id starts with the given
 // prefix. An empty prefix matches every client.
@@ -56,7 +95,8 @@ func (l *Links) listener(of net.Listener) net.Listener {
 		return of
 	}
 	return wrappingListener{of, func(c net.Conn) net.Conn {
-		return &linkConn{Conn: c, links: l, in: bufio.NewReader(c), closed: make(chan struct{}), known: make(chan struct{})}
+		link := &linkConn{Conn: c, links: l, in: bufio.NewReader(c), closed: make(chan struct{}), known: make(chan struct{})}
+		return newRequestConn(link, link.count)
 	}}
 }
 
@@ -107,6 +147,7 @@ func (c *linkConn) Write(p []byte) (int, error) {
 // Close implements net.Conn.
 func (c *linkConn) Close() error {
 	c.once.Do(func() { close(c.closed) })
+	c.forget()
 	return c.Conn.Close()
 }
 
