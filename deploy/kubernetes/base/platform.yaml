@@ -7,14 +7,15 @@ min_insync_replicas: 2
 # The other replicas in process.yaml are standbys.
 active_processors: 1
 
-# Each partition takes three on the brokers; see docs/guide/managed-services.md.
+# Four partitions can keep four workers busy. Each takes three on the brokers;
+# see docs/guide/managed-services.md.
 concerns:
   - name: player
-    partitions: 12
+    partitions: 4
   - name: character
-    partitions: 12
+    partitions: 4
   - name: offer
-    partitions: 12
+    partitions: 4
 
 storage:
   targets:

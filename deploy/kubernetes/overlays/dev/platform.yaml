@@ -1,4 +1,4 @@
-# The platform file of the overlay: one broker, and few partitions.
+# The platform file of the overlay: one broker.
 name: rpg
 environment: dev
 development: true

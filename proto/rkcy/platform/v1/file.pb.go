@@ -901,7 +901,7 @@ type Edge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of partitions of the response topic. If there are more edges than partitions, some edges
 	// share a partition.
-	ResponsePartitions *int32 `protobuf:"varint,1,opt,name=response_partitions,json=responsePartitions,def=16" json:"response_partitions,omitempty"`
+	ResponsePartitions *int32 `protobuf:"varint,1,opt,name=response_partitions,json=responsePartitions,def=4" json:"response_partitions,omitempty"`
 	// HTTP listen address, as host:port. Port 0 picks a free port.
 	Http *string `protobuf:"bytes,2,opt,name=http,def=127.0.0.1:11370" json:"http,omitempty"`
 	// gRPC listen address, as host:port. Port 0 picks a free port.
@@ -942,7 +942,7 @@ type Edge struct {
 
 // Default values for Edge fields.
 const (
-	Default_Edge_ResponsePartitions = int32(16)
+	Default_Edge_ResponsePartitions = int32(4)
 	Default_Edge_Http               = string("127.0.0.1:11370")
 	Default_Edge_Grpc               = string("127.0.0.1:11371")
 	Default_Edge_MaxRequestBytes    = string("1MiB")
@@ -2017,9 +2017,9 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x04type\x18\x02 \x01(\t:\bpostgresB\x0e\xf2\x86\x19\n" +
 	"*\bpostgresR\x04type\x12\x10\n" +
 	"\x03dsn\x18\x03 \x01(\tR\x03dsn\x125\n" +
-	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\xee\x05\n" +
-	"\x04Edge\x12D\n" +
-	"\x13response_partitions\x18\x01 \x01(\x05:\x0216B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\x12responsePartitions\x12#\n" +
+	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\xed\x05\n" +
+	"\x04Edge\x12C\n" +
+	"\x13response_partitions\x18\x01 \x01(\x05:\x014B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\x12responsePartitions\x12#\n" +
 	"\x04http\x18\x02 \x01(\t:\x0f127.0.0.1:11370R\x04http\x12#\n" +
 	"\x04grpc\x18\x03 \x01(\t:\x0f127.0.0.1:11371R\x04grpc\x12D\n" +
 	"\x11max_request_bytes\x18\x04 \x01(\t:\x041MiBB\x12\xf2\x86\x19\x0e\"\f1KiB to 2MiBR\x0fmaxRequestBytes\x12<\n" +
