@@ -223,7 +223,7 @@ func TestDuplicateSequenceIsAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
-	b.cfg.Linger, b.cfg.Extra = 20*time.Second, map[string]string{"batch.num.messages": "3", "batch.size": "1000"}
+	b.cfg.Extra = map[string]string{"linger.ms": "20000", "batch.num.messages": "3", "batch.size": "1000"}
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer p.Close()
 	noError(t, p.Send(ctx, b.topic, 0, nil, make([]byte, 2000))) // fills a batch, so it does not linger

@@ -19,7 +19,8 @@ import (
 // Admin manages topics, groups and ACLs, and queries offsets. It is safe for concurrent use.
 type Admin struct {
 	cfg  Config
-	p    *kafka.Producer
+	p    *kafka.Producer // the client from which a is derived, or nil; see newQuietAdmin
+	pool *Pool           // nil unless the Admin is shared
 	a    *kafka.AdminClient
 	done chan struct{}
 	wg   sync.WaitGroup
@@ -68,8 +69,25 @@ func NewAdmin(cfg Config) (*Admin, error) {
 	return admin, nil
 }
 
-// Close closes the admin's connections.
+// newQuietAdmin returns an Admin that does not read its client's error events. That saves a goroutine that polls the
+// library ten times a second; see consumer for the cost. The library suppresses repeated errors, so few accumulate.
+func newQuietAdmin(cfg Config) (*Admin, error) {
+	cfg = cfg.WithDefaults()
+	if err := cfg.Validate(); err != nil {
+		return nil, err
+	}
+	a, err := kafka.NewAdminClient(cfg.with(nil))
+	if err != nil {
+		return nil, fmt.Errorf("kafka: admin: %w", err)
+	}
+	return &Admin{cfg: cfg, a: a, done: make(chan struct{})}, nil
+}
+
+// Close closes the admin's connections, unless it is shared and has other users.
 func (a *Admin) Close() {
+	if a.pool != nil && !a.pool.releaseAdmin() {
+		return
+	}
 	a.mu.Lock()
 	for _, g := range a.groups {
 		g.close()
@@ -79,8 +97,10 @@ func (a *Admin) Close() {
 	a.mu.Unlock()
 	close(a.done)
 	a.wg.Wait()
-	a.a.Close()
-	a.cfg.closeProducer(a.p)
+	_ = a.cfg.closeClient(func() error { a.a.Close(); return nil }) // closeClient logs the only possible error
+	if a.p != nil {
+		a.cfg.closeProducer(a.p)
+	}
 }
 
 // TopicSpec describes a topic.

@@ -20,12 +20,12 @@ import (
 // subscribes sends the same request and handles coordinator changes correctly.
 type groupView struct {
 	cfg Config
-	c   *kafka.Consumer
+	c   *consumer
 	mu  sync.Mutex // serializes Poll
 }
 
 func newGroupView(cfg Config, group string) (*groupView, error) {
-	c, err := kafka.NewConsumer(cfg.consumer(kafka.ConfigMap{"group.id": group}))
+	c, err := newConsumer(cfg.consumer(kafka.ConfigMap{"group.id": group}))
 	if err != nil {
 		return nil, fmt.Errorf("kafka: offset reader for group %s: %w", group, err)
 	}

@@ -162,7 +162,7 @@ func (a *Admin) acquireCoordinatorClient(ctx context.Context) (*coordinatorClien
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.coordinators == nil { // unless a concurrent request has created one
-		admin, err := NewAdmin(cfg)
+		admin, err := newQuietAdmin(cfg)
 		if err != nil {
 			return nil, err
 		}

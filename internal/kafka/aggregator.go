@@ -105,7 +105,11 @@ func (l *lane) add(r *record.Record, receipt Receipt) {
 // NewAggregator returns an Aggregator. It succeeds even if no broker is reachable. If owner is not
 // nil, each record is offered to it before the log is used.
 func NewAggregator(cfg Config, owner Owner) (*Aggregator, error) {
-	p, err := NewProducer(cfg)
+	open := NewProducer
+	if owner != nil && cfg.Pool != nil { // the log may never be needed
+		open = newLazyProducer
+	}
+	p, err := open(cfg)
 	if err != nil {
 		return nil, err
 	}

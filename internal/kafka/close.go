@@ -30,7 +30,7 @@ func (c Config) closeClient(f func() error) error {
 }
 
 // closeConsumer closes a consumer through closeClient. It does nothing if consumer is nil.
-func (c Config) closeConsumer(consumer *kafka.Consumer) {
+func (c Config) closeConsumer(consumer *consumer) {
 	if consumer == nil {
 		return
 	}

@@ -25,9 +25,6 @@ type Config struct {
 	// SendTimeout limits the wait for a record's acknowledgement, even if the context allows
 	// longer. The default is 30 s.
 	SendTimeout time.Duration
-	// Linger is the time for which the producer delays a record to batch it with others. The
-	// default is 0.
-	Linger time.Duration
 	// MaxMessageBytes is the maximum size of a record, including its framing. The default is
 	// defaults.MessageBytes.
 	MaxMessageBytes int
@@ -35,6 +32,9 @@ type Config struct {
 	Rejections *Rejections
 	// Shared, if not nil, serves the short reads of Readers, which then need no client of their own.
 	Shared *SharedReader
+	// Pool, if not nil, provides the clients for SharedAdmin and Reader.Follow. All configurations with the same Pool
+	// must have the same brokers and credentials.
+	Pool   *Pool
 	Logger *slog.Logger
 }
 
@@ -112,7 +112,7 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"enable.idempotence":           true,
 		"acks":                         "all",
 		"compression.type":             "lz4",
-		"linger.ms":                    int(c.Linger.Milliseconds()),
+		"linger.ms":                    0, // the library spins while an idempotent producer lingers
 		"message.max.bytes":            c.MaxMessageBytes,
 		"batch.size":                   MinMessageBytes, // the brokers' limit applies to whole batches
 		"queue.buffering.max.kbytes":   256 << 10,

@@ -1,6 +1,7 @@
 // Package kafka is the only package that imports librdkafka. It provides an idempotent Producer, a
 // consumer Group whose partitions start paused, a Reader that reads a partition up to its end, and
-// an Admin. Workers commit with package journal, not with Kafka transactions.
+// an Admin. A Pool lets the components of a process share clients. Workers commit with
+// package journal, not with Kafka transactions.
 //
 //	records, err := group.Poll(ctx, 1000, 50*time.Millisecond)
 //	...

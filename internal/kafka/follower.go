@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -13,7 +14,7 @@ import (
 // concurrent use.
 type Follower struct {
 	cfg     Config
-	c       *kafka.Consumer
+	c       *consumer
 	started map[record.TopicPartition]bool
 }
 
@@ -75,7 +76,7 @@ func (f *Follower) Stop(tp record.TopicPartition) error {
 // Poll waits up to the given duration for a Kafka record, and appends its inner records to a slice.
 // It appends nothing if there is none. Any error is fatal for the Follower.
 func (f *Follower) Poll(to []record.Record, wait time.Duration) ([]record.Record, error) {
-	switch e := f.c.Poll(int(wait.Milliseconds())).(type) {
+	switch e := f.c.poll(context.Background(), wait).(type) {
 	case *kafka.Message:
 		return recordOf(e).SplitTo(to), nil
 	case kafka.Error:

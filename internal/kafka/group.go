@@ -68,7 +68,7 @@ type GroupConfig struct {
 // Commit may be called concurrently.
 type Group struct {
 	cfg      Config
-	c        *kafka.Consumer
+	c        *consumer
 	settings kafka.ConfigMap // the settings of c
 	group    GroupConfig
 	listener Listener
@@ -162,7 +162,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 		settings["group.instance.id"] = g.InstanceID
 	}
 	settings = *cfg.consumer(settings)
-	c, err := kafka.NewConsumer(&settings)
+	c, err := newConsumer(&settings)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: group %s: %w", g.Group, err)
 	}
@@ -308,24 +308,19 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 		// idle one does once a second. This request wakes it.
 		_, _ = g.c.GetConsumerGroupMetadata()
 	}
-	// Poll in short intervals, to notice when ctx is done.
 	deadline := time.Now().Add(wait)
 	for len(records) < maximum && size < pollBytes {
-		timeout := 0
+		var timeout time.Duration
 		if len(records) == 0 {
 			if ctx.Err() != nil {
 				return nil, nil //nolint:nilerr // the caller checks ctx
 			}
-			// Round up, since a timeout of 0 would cause a busy loop.
-			timeout = int((min(time.Until(deadline), 100*time.Millisecond) + time.Millisecond - 1).Milliseconds())
-			if timeout < 0 {
-				return nil, nil
-			}
+			timeout = max(time.Until(deadline), 0)
 		}
 		if g.resumed.Swap(false) {
 			g.wake()
 		}
-		event := g.c.Poll(timeout)
+		event := g.c.poll(ctx, timeout)
 		if g.revoked != nil {
 			records = slices.DeleteFunc(records, func(r record.Record) bool {
 				return slices.Contains(g.revoked, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})

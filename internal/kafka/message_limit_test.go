@@ -23,7 +23,7 @@ import (
 func newLimitedFixture(t *testing.T) *fixture {
 	t.Helper()
 	cfg := kafkatest.Config(t)
-	cfg.Rejections, cfg.Linger = &kafka.Rejections{}, 5*time.Millisecond
+	cfg.Rejections, cfg.Extra = &kafka.Rejections{}, map[string]string{"linger.ms": "5"}
 	b := newFixtureOn(t, cfg, 1)
 	b.topic, b.cfg.MaxMessageBytes = kafkatest.Name(t, "limited"), kafka.MinMessageBytes
 	must[[]string](t)(b.admin.EnsureTopics(within(t, time.Minute), []kafka.TopicSpec{{

@@ -22,7 +22,7 @@ type Producer struct {
 	cfg Config
 
 	mu      sync.Mutex
-	cur     *idempotent
+	cur     *idempotent // nil until a producer from newLazyProducer is used
 	closed  bool
 	closers sync.WaitGroup // replaced producers that are still closing
 }
@@ -43,15 +43,24 @@ type idempotent struct {
 
 // NewProducer returns a Producer. It succeeds even if no broker is reachable.
 func NewProducer(cfg Config) (*Producer, error) {
+	p, err := newLazyProducer(cfg)
+	if err != nil {
+		return nil, err
+	}
+	if p.cur, err = newIdempotent(p.cfg, nil); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// newLazyProducer returns a Producer that opens its client for the first record, which then takes some 20 ms longer.
+// Even an idle client polls its library ten times a second; see consumer for the cost.
+func newLazyProducer(cfg Config) (*Producer, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	cur, err := newIdempotent(cfg, nil)
-	if err != nil {
-		return nil, err
-	}
-	return &Producer{cfg: cfg, cur: cur}, nil
+	return &Producer{cfg: cfg}, nil
 }
 
 // newIdempotent creates a librdkafka producer, with the given settings overriding the defaults.
@@ -162,6 +171,15 @@ func (p *Producer) current() (*idempotent, error) {
 	if p.closed {
 		return nil, txn.Errorf(errcode.Unavailable, "the producer is closed")
 	}
+	if p.cur == nil {
+		cfg := p.cfg
+		cfg.Bootstrap = cfg.knownBrokers()
+		cur, err := newIdempotent(cfg, nil)
+		if err != nil {
+			return nil, txn.Errorf(errcode.Unavailable, "%w", err)
+		}
+		p.cur = cur
+	}
 	return p.cur, nil
 }
 
@@ -243,7 +261,7 @@ func (p *Producer) Close() {
 	cur, was := p.cur, p.closed
 	p.closed = true
 	p.mu.Unlock()
-	if !was {
+	if !was && cur != nil {
 		cur.close()
 	}
 	p.closers.Wait()

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
@@ -21,14 +23,17 @@ const (
 // readerGroup is the group ID of consumers that join no group and commit nothing. The library requires one.
 const readerGroup = "rocketcycle.reader"
 
+// idleWait is the timeout of a poll that also ends with its context.
+const idleWait = time.Second
+
 // Reader reads partitions without joining a consumer group. It is not safe for concurrent use.
 type Reader struct {
 	cfg Config
 	// c is the client for reads that stop at an end offset. The admin shares its connections.
-	c     *kafka.Consumer
+	c     *consumer
 	admin *Admin
 	// follower is the client for reads that have no end offset. It is created on first use.
-	follower *kafka.Consumer
+	follower *consumer
 }
 
 // NewReader returns a Reader. It succeeds even if no broker is reachable.
@@ -54,7 +59,7 @@ func (r *Reader) open() error {
 	if err != nil {
 		return err
 	}
-	a, err := kafka.NewAdminClientFromConsumer(c)
+	a, err := kafka.NewAdminClientFromConsumer(c.Consumer)
 	if err != nil {
 		r.cfg.closeConsumer(c)
 		return fmt.Errorf("kafka: reader: %w", err)
@@ -82,7 +87,7 @@ func (r *Reader) Admin() (OffsetLister, error) {
 }
 
 // openFollower returns the client for unbounded reads.
-func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
+func (r *Reader) openFollower() (_ *consumer, err error) {
 	if r.follower == nil {
 		r.closeBounded() // the client for bounded reads would sit idle from now on
 		r.follower, err = r.consumer(kafka.ConfigMap{})
@@ -100,9 +105,9 @@ func (r *Reader) end(ctx context.Context, tp record.TopicPartition) (int64, erro
 	return ends[tp], err
 }
 
-func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
+func (r *Reader) consumer(more kafka.ConfigMap) (*consumer, error) {
 	more["group.id"] = readerGroup
-	c, err := kafka.NewConsumer(r.cfg.consumer(more))
+	c, err := newConsumer(r.cfg.consumer(more))
 	if err != nil {
 		return nil, fmt.Errorf("kafka: reader: %w", err)
 	}
@@ -156,7 +161,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 		if err := ctx.Err(); err != nil {
 			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, lastErr))
 		}
-		switch e := r.c.Poll(100).(type) {
+		switch e := r.c.poll(ctx, idleWait).(type) {
 		case *kafka.Message:
 			at := int64(e.TopicPartition.Offset)
 			if at >= end {
@@ -195,7 +200,7 @@ func firstOffset(from int64) int64 {
 	return from
 }
 
-func assign(c *kafka.Consumer, tp record.TopicPartition, from int64) error {
+func assign(c *consumer, tp record.TopicPartition, from int64) error {
 	at := toKafkaPartitions([]record.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(from)
 	if err := c.Assign(at); err != nil {
@@ -206,11 +211,12 @@ func assign(c *kafka.Consumer, tp record.TopicPartition, from int64) error {
 
 // lookUpLeaders makes a consumer look up the leaders of a topic now. If the topic is assigned to a client that is
 // already connected, the library does so only when a one-second timer fires. That timer also repeats a failed lookup.
-func lookUpLeaders(c *kafka.Consumer, topic string) { _, _ = c.GetMetadata(&topic, false, 200) }
+func lookUpLeaders(c *consumer, topic string) { _, _ = c.GetMetadata(&topic, false, 200) }
 
 // Follow calls fn for each record of a partition, starting at the given offset, until ctx is done.
 // The started callback, if not nil, is called once the start position is fixed; every record
-// written after that is delivered.
+// written after that is delivered. With Config.Pool, the first records can take half a second, because they wait for the
+// shared client's fetch in progress. fn must not modify the key or value of a record.
 func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int64, started func(), fn func(record.Record)) error {
 	if from == OffsetEnd {
 		end, err := r.end(ctx, tp)
@@ -219,25 +225,38 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 		}
 		from = end
 	}
+	from = firstOffset(from)
+	start := func() {}
+	if started != nil {
+		start = sync.OnceFunc(started)
+	}
+	var records []record.Record
+	deliver := func(m *kafka.Message) {
+		records = recordOf(m).SplitTo(records[:0])
+		for _, rec := range records {
+			fn(rec)
+		}
+	}
+	if p := r.cfg.Pool; p != nil {
+		r.closeBounded() // it would sit idle from now on
+		from = p.follow(ctx, r, tp, from, start, deliver)
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // cancellation is not an error
+		}
+	}
 	c, err := r.openFollower()
 	if err != nil {
 		return err
 	}
-	if err := assign(c, tp, firstOffset(from)); err != nil {
+	if err := assign(c, tp, from); err != nil {
 		return err
 	}
 	defer func() { _ = c.Unassign() }()
-	if started != nil {
-		started()
-	}
-	var records []record.Record
+	start()
 	for ctx.Err() == nil {
-		switch e := c.Poll(100).(type) {
+		switch e := c.poll(ctx, idleWait).(type) {
 		case *kafka.Message:
-			records = recordOf(e).SplitTo(records[:0])
-			for _, rec := range records {
-				fn(rec)
-			}
+			deliver(e)
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
 				return fmt.Errorf("kafka: follow %s[%d]: %w", tp.Topic, tp.Partition, denied(e))

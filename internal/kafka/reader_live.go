@@ -46,7 +46,7 @@ func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPar
 // multiRead is the state of a read of several partitions with one consumer.
 type multiRead struct {
 	r *Reader
-	c *kafka.Consumer
+	c *consumer
 	// left holds the end offsets not yet reached. It is nil for an unbounded read.
 	left map[record.TopicPartition]int64
 }
@@ -80,7 +80,7 @@ func (r *Reader) readMany(ctx context.Context, from, until map[record.TopicParti
 		return fmt.Errorf("kafka: assign %d partitions: %w", len(tps), err)
 	}
 	for ctx.Err() == nil && !g.done() {
-		batch, err := g.batch(gather)
+		batch, err := g.batch(ctx, gather)
 		if err != nil {
 			return err
 		}
@@ -102,10 +102,10 @@ func (g *multiRead) reached(tp record.TopicPartition, position int64) {
 func (g *multiRead) done() bool { return g.left != nil && len(g.left) == 0 }
 
 // batch waits for a record, and returns it with all others that arrive within the given duration.
-func (g *multiRead) batch(gather time.Duration) (batch []record.Record, err error) {
-	wait, deadline := 100*time.Millisecond, time.Time{}
+func (g *multiRead) batch(ctx context.Context, gather time.Duration) (batch []record.Record, err error) {
+	wait, deadline := idleWait, time.Time{}
 	for len(batch) < liveRecords && !g.done() {
-		switch e := g.c.Poll(int(wait.Milliseconds())).(type) {
+		switch e := g.c.poll(ctx, wait).(type) {
 		case *kafka.Message:
 			batch = recordOf(e).SplitTo(batch)
 			g.reached(record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}, int64(e.TopicPartition.Offset)+1)

@@ -16,16 +16,18 @@ const (
 	// maxSharedRead is the largest number of offsets that a Reader reads through its SharedReader. A longer read
 	// gets its own client, so that it does not delay the short ones.
 	maxSharedRead = 4096
-	// sharedPollMs is the longest that a new read waits for the poll in progress.
-	sharedPollMs = 2
+	// sharedPollWait is the longest that a new read waits for the poll in progress.
+	sharedPollWait = 2 * time.Millisecond
+	// sharedIdle is the time without reads after which a SharedReader closes its client.
+	sharedIdle = 8 * time.Second
 )
 
 // SharedReader serves the short reads of many Readers with one client; see Config.Shared. Creating, connecting and
-// closing a client takes much longer than such a read. A SharedReader is safe for concurrent use.
+// closing a client takes much longer than such a read. The reads come in bursts, such as a takeover, and the client is
+// closed between them. A SharedReader is safe for concurrent use.
 type SharedReader struct {
 	cfg   Config
 	admin *Admin
-	c     *kafka.Consumer
 	// requests carries new reads to the goroutine that owns c.
 	requests chan *sharedRead
 	// closed is closed by Close.
@@ -33,6 +35,9 @@ type SharedReader struct {
 	wg     sync.WaitGroup
 
 	// The remaining fields belong to the goroutine that owns c.
+
+	// c is nil while the reader is idle.
+	c *consumer
 
 	// running maps each assigned partition to its read.
 	running map[record.TopicPartition]*sharedRead
@@ -67,14 +72,9 @@ func NewSharedReader(cfg Config, admin *Admin) (*SharedReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A new read waits for the fetch in progress, so keep fetches short.
-	c, err := r.consumer(kafka.ConfigMap{"enable.partition.eof": true, "fetch.wait.max.ms": 2})
-	if err != nil {
-		return nil, err
-	}
 	s := &SharedReader{
-		cfg: r.cfg, admin: admin, c: c, requests: make(chan *sharedRead), closed: make(chan struct{}),
-		running: map[record.TopicPartition]*sharedRead{}, located: map[string]bool{},
+		cfg: r.cfg, admin: admin, requests: make(chan *sharedRead), closed: make(chan struct{}),
+		running: map[record.TopicPartition]*sharedRead{},
 	}
 	s.wg.Go(s.run)
 	return s, nil
@@ -85,6 +85,23 @@ func (s *SharedReader) Close() {
 	close(s.closed)
 	s.wg.Wait()
 	s.cfg.closeConsumer(s.c)
+}
+
+// open creates the client, unless there is one.
+func (s *SharedReader) open() (err error) {
+	if s.c != nil {
+		return nil
+	}
+	cfg := s.cfg
+	cfg.Bootstrap = s.admin.knownBrokers(context.Background()) // the configured ones may all be dead
+	// A new read waits for the fetch in progress, so keep fetches short.
+	s.c, err = newConsumer(cfg.consumer(kafka.ConfigMap{"group.id": readerGroup, "enable.partition.eof": true, "fetch.wait.max.ms": 2}))
+	if err != nil {
+		return fmt.Errorf("kafka: reader: %w", err)
+	}
+	s.located = map[string]bool{}
+	connect(s.c)
+	return nil
 }
 
 // readUntil implements Reader.ReadUntil. It calls fn on another goroutine, but not after it has returned.
@@ -100,19 +117,20 @@ func (s *SharedReader) readUntil(ctx context.Context, tp record.TopicPartition, 
 }
 
 func (s *SharedReader) run() {
-	connect(s.c)
-	idle := time.NewTicker(time.Second)
-	defer idle.Stop()
 	for {
 		if len(s.running)+len(s.waiting) == 0 {
 			s.lastErr = nil
+			var idle <-chan time.Time
+			if s.c != nil {
+				idle = time.After(sharedIdle)
+			}
 			select {
 			case r := <-s.requests:
 				s.waiting = append(s.waiting, r)
-			case <-idle.C: // discard connection events, which would otherwise accumulate
-				for e := s.c.Poll(0); e != nil; e = s.c.Poll(0) {
-					s.cfg.Logger.Debug("reader", "event", e.String())
-				}
+			case <-idle:
+				c := s.c
+				s.c = nil
+				s.wg.Go(func() { s.cfg.closeConsumer(c) })
 				continue
 			case <-s.closed:
 				return
@@ -126,6 +144,10 @@ func (s *SharedReader) run() {
 			s.failAll(errReaderClosed)
 			return
 		default:
+		}
+		if err := s.open(); err != nil {
+			s.failAll(err)
+			continue
 		}
 		s.startWaiting()
 		s.poll()
@@ -162,8 +184,8 @@ func (s *SharedReader) startWaiting() {
 // poll handles the available events, and ends the reads that were canceled.
 func (s *SharedReader) poll() {
 	const maxEvents = 256
-	for i, wait := 0, sharedPollMs; i < maxEvents && len(s.running) > 0; i, wait = i+1, 0 {
-		event := s.c.Poll(wait)
+	for i, wait := 0, sharedPollWait; i < maxEvents && len(s.running) > 0; i, wait = i+1, 0 {
+		event := s.c.poll(context.Background(), wait)
 		if event == nil {
 			break
 		}

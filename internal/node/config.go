@@ -76,6 +76,8 @@ type Config struct {
 
 	// rejections is shared by all producers of the node. New sets it.
 	rejections *kafka.Rejections
+	// pool holds the Kafka clients that the components of the node share. New sets it.
+	pool *kafka.Pool
 }
 
 // WithDefaults returns the configuration with defaults in place of zero values.
@@ -120,7 +122,7 @@ func (c Config) Validate() error {
 // log returns the configuration of the node's Kafka clients.
 func (c Config) log() kafka.Config {
 	log := Stream(c.Platform, clientID(c.Application.Name), c.Logger)
-	log.SendTimeout, log.Rejections = c.SendTimeout, c.rejections
+	log.SendTimeout, log.Rejections, log.Pool = c.SendTimeout, c.rejections, c.pool
 	return log
 }
 

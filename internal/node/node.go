@@ -74,7 +74,7 @@ func New(cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	cfg.rejections = &kafka.Rejections{}
+	cfg.rejections, cfg.pool = &kafka.Rejections{}, &kafka.Pool{}
 	n := &Node{
 		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(), rules: cfg.Application.Rules(),
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},

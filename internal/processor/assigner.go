@@ -20,6 +20,9 @@ const (
 	// heartbeatInterval is the time between heartbeats. A standby learns from a heartbeat that the active
 	// processor has left, so the interval adds to every failover.
 	heartbeatInterval = 100 * time.Millisecond
+	// soleOwnerWait is the time between the polls, and so between the heartbeats, of a processor that has all
+	// partitions. No rebalance can give it more, so no failover waits for it.
+	soleOwnerWait = 250 * time.Millisecond
 	// describeTimeout bounds one request for the members of the group.
 	describeTimeout = 2 * time.Second
 	// livenessInterval is the time between checks that the workers respond.
@@ -65,7 +68,7 @@ type assigner struct {
 // open connects to Kafka and starts to join the group.
 func (a *assigner) open() (err error) {
 	cfg := &a.p.cfg
-	if a.admin, err = kafka.NewAdmin(cfg.Stream); err != nil {
+	if a.admin, err = kafka.SharedAdmin(cfg.Stream); err != nil {
 		return err
 	}
 	a.topics, a.slots = a.subscription(), map[record.TopicPartition]bool{}
@@ -110,7 +113,7 @@ func (a *assigner) run(ctx context.Context) error {
 			a.topics = topics
 		}
 		a.polled.Store(new(time.Now()))
-		if _, err := a.group.Poll(ctx, 1, heartbeatInterval/2); err != nil {
+		if _, err := a.group.Poll(ctx, 1, a.pollWait()); err != nil {
 			return err
 		}
 		a.complete = a.complete || a.joined && a.allOwned(ctx)
@@ -119,6 +122,21 @@ func (a *assigner) run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// pollWait returns the timeout for a poll of the group.
+func (a *assigner) pollWait() time.Duration {
+	if a.settled.Load() && a.p.cfg.SlotTopic() != "" && a.covers(slices.Collect(maps.Keys(a.slots))) {
+		return min(soleOwnerWait, max(a.p.cfg.SessionTimeout/12, heartbeatInterval/2))
+	}
+	return heartbeatInterval / 2
+}
+
+// covers reports whether slots contain every current partition of the processor's Concerns.
+func (a *assigner) covers(slots []record.TopicPartition) bool {
+	return !slices.ContainsFunc(a.p.cfg.Concerns, func(c Served) bool {
+		return len(topology.SlotPartitions(slots, c.Topics.Process, c.Partitions)) < int(c.Partitions)
+	})
 }
 
 // allOwned reports whether every current partition of the processor's Concerns is in a slot of some member, and
@@ -135,9 +153,7 @@ func (a *assigner) allOwned(ctx context.Context) bool {
 			received = len(without(m.Partitions, slices.Collect(maps.Keys(a.slots)))) == 0
 		}
 	}
-	return err == nil && received && !slices.ContainsFunc(a.p.cfg.Concerns, func(c Served) bool {
-		return len(topology.SlotPartitions(slots, c.Topics.Process, c.Partitions)) < int(c.Partitions)
-	})
+	return err == nil && received && a.covers(slots)
 }
 
 // close leaves the group. It first waits until the workers, which must be stopping, have released

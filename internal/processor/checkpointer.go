@@ -11,9 +11,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// checkpointInterval is the minimum time between the periodic checkpoints of a worker. It determines
-// how much of the journal the next owner has to replay after a crash.
-const checkpointInterval = 500 * time.Millisecond
+// The time between the periodic checkpoints of a worker determines how much of the journal the next owner has to replay
+// after a crash. Each partition's checkpoint costs one or two requests, so the time is checkpointSpacing for each
+// checkpoint of the previous write, but between checkpointInterval and maxCheckpointInterval.
+const (
+	checkpointInterval    = 500 * time.Millisecond
+	checkpointSpacing     = 50 * time.Millisecond
+	maxCheckpointInterval = 2 * time.Second
+)
 
 // checkpointTimeout bounds the wait for a checkpoint write, which can delay a rebalance. A timeout
 // is harmless: the next owner merely replays more of the journal.
@@ -30,6 +35,8 @@ type checkpointer struct {
 
 	// lastBatch is when the last checkpoint batch was started.
 	lastBatch time.Time
+	// written is the number of checkpoints in the last write.
+	written int
 	// dirty is set if a checkpoint is needed: the engine has advanced since the last one, or its
 	// write has failed.
 	dirty bool
@@ -87,11 +94,12 @@ func (p *Processor) storageOf(tp record.TopicPartition) record.TopicPartition {
 	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.Storage, Partition: tp.Partition}
 }
 
-// due reports whether checkpointInterval has passed since the last checkpoint batch, and c has
+// due reports whether the interval has passed since the last checkpoint batch, and c has
 // delivered that batch. A flush ends at a checkpoint batch, so without the second condition, flushes
 // that take longer than the interval would never catch up. It returns false if c is nil.
 func (cp *checkpointer) due(c *committer) bool {
-	return c != nil && c.checkpointBatches.Load() == 0 && time.Since(cp.lastBatch) >= checkpointInterval
+	interval := min(max(time.Duration(cp.written)*checkpointSpacing, checkpointInterval), maxCheckpointInterval)
+	return c != nil && c.checkpointBatches.Load() == 0 && time.Since(cp.lastBatch) >= interval
 }
 
 // begin reports whether the batch that is about to be closed becomes a checkpoint batch. It does if
@@ -124,6 +132,7 @@ func (cp *checkpointer) startWrite(e *engine.Engine) {
 		return
 	}
 	write := &checkpointWrite{checkpoints: cp.pending, done: make(chan struct{})}
+	cp.written = len(cp.pending)
 	cp.pending, cp.running = map[record.TopicPartition]engine.Checkpoint{}, write
 	cp.member.wg.Go(func() {
 		defer close(write.done)

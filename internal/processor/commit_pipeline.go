@@ -24,7 +24,7 @@ import (
 //     worker learns the result, publishes the changes to direct reads and starts external calls.
 //  3. Respond (committer.sendLoop and respondLoop). Messages that their receivers have not committed are
 //     appended to the log. Once the brokers have acknowledged those, the responses and the cut report
-//     are released. If no message is outstanding, stage 2 does this.
+//     are released. If no message is outstanding, stage 2 does this, and passes the batch straight to stage 4.
 //  4. Flush (committer.flushLoop). Changes and state records have no waiting
 //     caller, so those of several batches are sent together. When the brokers have acknowledged all
 //     effects of a batch, it is delivered.

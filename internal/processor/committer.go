@@ -28,24 +28,30 @@ const (
 
 // These constants control how often effects are flushed. A produce request covers one partition and
 // costs as much as dozens of records. Under steady load, effects that no caller waits for are
-// therefore collected and flushed together. The pause between flushes is flushInterval, plus
-// flushIntervalPerPartition for each partition in the previous flush, up to maxFlushInterval. An
-// idle worker saves up its unused time as credit, up to maxFlushCredit, and skips pauses until the
-// credit is spent.
+// therefore collected and flushed together. The databases cannot use changes before their cut report, so a flush
+// normally ends with a batch that has one. flushInterval is for the case that none comes.
 //
-// Large batches indicate that requests are queueing, so CPU time is better spent on them than on
-// flushes. The pause therefore grows by its base length for every busyBatchResponses responses in
-// the average batch, up to checkpointInterval. It ends early when a checkpoint batch arrives or the
-// collected batches reach the size limit, which is between minFlushBytes and maxFlushBytes; see
-// flushLimit.
+// A flush that writes to many partitions costs many requests, so each partition adds flushIntervalPerPartition to the
+// following pause, during which reports are ignored. Large batches indicate that requests are queueing, and that CPU
+// time is better spent on them, so that amount is added again for every busyBatchResponses responses in the average
+// batch. The pause is at most checkpointInterval. It ends early when a checkpoint batch arrives or the collected
+// batches reach the size limit, which is between minFlushBytes and maxFlushBytes; see flushLimit.
+//
+// An idle worker saves up its unused time as credit, up to maxFlushCredit, and skips pauses until the credit is spent.
 const (
-	flushInterval             = 20 * time.Millisecond
-	flushIntervalPerPartition = time.Millisecond
-	maxFlushInterval          = 200 * time.Millisecond
+	flushInterval             = reportInterval + 20*time.Millisecond
+	flushIntervalPerPartition = 500 * time.Microsecond
 	maxFlushCredit            = time.Second
 	minFlushBytes             = 1 << 20
 	maxFlushBytes             = 16 << 20
 	busyBatchResponses        = 24
+)
+
+// During a pause, flushLoop sleeps through batches that are smaller than quietBatchBytes, until quietBatches of
+// them are queued. Together they stay below minFlushBytes.
+const (
+	quietBatchBytes = 4 << 10
+	quietBatches    = 128
 )
 
 // catchUpInterval is the time between an idle committer's checks for other writers' records; see catchUpLoop.
@@ -59,7 +65,7 @@ type committer struct {
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
 	// fast is the producer for records that a caller waits for: journal records, messages and responses. bulk is
-	// the producer for flushed effects, and has a longer linger time. Both belong to the worker's member struct.
+	// the producer for flushed effects. Both belong to the worker's member struct.
 	fast, bulk *kafka.Producer
 	relay      *relay
 	// report passes the cut report of a batch to the cut topic. It must not block.
@@ -71,20 +77,21 @@ type committer struct {
 	// wg tracks sendLoop, respondLoop, flushLoop and catchUpLoop.
 	wg sync.WaitGroup
 
-	// sendQueue carries every batch from commit to sendLoop, in journal order.
+	// sendQueue carries the batches that must wait for messages from commit to sendLoop, in journal order.
 	sendQueue chan *committedBatch
-	// respondQueue carries every batch from sendLoop to respondLoop, in journal order.
+	// respondQueue carries them on to respondLoop.
 	respondQueue chan *committedBatch
-	// flushQueue carries every batch from respondLoop to flushLoop, in journal order.
+	// flushQueue carries every batch to flushLoop once its responses are released, in journal order.
 	flushQueue chan *committedBatch
-	// unacknowledged counts the batches whose responses respondLoop has yet to release.
+	// queued is signaled when flushQueue has a batch that may end the pause between flushes.
+	queued chan struct{}
+	// unacknowledged counts the batches that have entered sendQueue, and have not reached flushQueue.
 	unacknowledged atomic.Int64
 	// caughtUp is set when the journal's position has moved without a commit, and cleared by the worker.
 	caughtUp atomic.Bool
 	// checkpointBatches counts the checkpoint batches that are committed but not delivered.
 	checkpointBatches atomic.Int64
 
-	responses responseQueue
 	// capacity enforces maxUndeliveredBytes. The commit method acquires each batch's share, and
 	// flushLoop releases it.
 	capacity *semaphore.Weighted
@@ -114,26 +121,19 @@ type committedBatch struct {
 	relayed *relayCall
 	// messages tracks the delivery of the messages that go through the log.
 	messages *kafka.Delivery
-	// responded is set once the responses have been released.
-	responded bool
+	// responses tracks the delivery of responses that an edge awaits in the log, or is nil.
+	responses *kafka.Delivery
+	// copyResponses is set if the flush must write the responses, because they may not have reached their edges.
+	copyResponses bool
 	// last maps each partition to the offset of the last record that the flush wrote there. It is
 	// set only for the final batch of a flush.
 	last map[record.TopicPartition]int64
 }
 
-// responseQueue preserves the order of records for the response topic, whether they are sent
-// immediately or with the next flush.
-type responseQueue struct {
-	mu sync.Mutex
-	// unsent holds the responses that have not been passed to the producer yet.
-	unsent []record.Record
-	// sent lists the deliveries that the next flush must wait for.
-	sent []*kafka.Delivery
-}
-
 func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.CutReport)) *committer {
 	c := &committer{
 		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
+		queued:       make(chan struct{}, 1),
 		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),
 		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
@@ -191,10 +191,9 @@ func (c *committer) commit(b *engine.Batch) error {
 	}
 	s.relayed = c.relay.start(c.ctx, b.Messages)
 	if len(b.Messages) == 0 && c.unacknowledged.Load() == 0 {
-		c.respond(s)
-	} else {
-		c.unacknowledged.Add(1)
+		return c.respond(s)
 	}
+	c.unacknowledged.Add(1)
 	select {
 	case c.sendQueue <- s:
 		return nil
@@ -209,9 +208,7 @@ func (c *committer) sendLoop() {
 	for {
 		select {
 		case s := <-c.sendQueue:
-			if !s.responded {
-				s.messages = c.fast.Deliver(c.ctx, c.relay.wait(s.relayed, s.batch.Messages))
-			}
+			s.messages = c.fast.Deliver(c.ctx, c.relay.wait(s.relayed, s.batch.Messages))
 			select {
 			case c.respondQueue <- s:
 			case <-c.ctx.Done():
@@ -224,51 +221,53 @@ func (c *committer) sendLoop() {
 	}
 }
 
-// respondLoop releases the responses of each batch once its messages are acknowledged, and passes
-// the batch to flushLoop. A client may send its next request as soon as it has a response, and that
-// request must be ordered after the messages.
+// respondLoop releases the responses of each batch once its messages are acknowledged. A client may send its next
+// request as soon as it has a response, and that request must be ordered after the messages.
 func (c *committer) respondLoop() {
 	for {
 		select {
 		case s := <-c.respondQueue:
-			if !s.responded {
-				if _, err := s.messages.Wait(c.ctx); err != nil {
-					failSubmissions(s.batch, err)
-					c.fail(err)
-					return
-				}
-				c.respond(s)
-				c.unacknowledged.Add(-1)
-			}
-			select {
-			case c.flushQueue <- s:
-			case <-c.ctx.Done():
+			if _, err := s.messages.Wait(c.ctx); err != nil {
+				failSubmissions(s.batch, err)
+				c.fail(err)
 				return
 			}
+			if c.respond(s) != nil {
+				return
+			}
+			c.unacknowledged.Add(-1)
 		case <-c.ctx.Done():
 			return
 		}
 	}
 }
 
-// respond releases the responses and the report of a batch. Responses that the edge of this process has received do not
-// need the log. Those that were returned through the tunnel may have been lost, and are written with the next flush.
-func (c *committer) respond(s *committedBatch) {
-	s.responded = true
-	if s.batch.Report != nil {
-		c.report(s.batch.Report)
+// respond releases the responses and the report of a batch, and passes the batch to flushLoop. Responses that the edge
+// of this process has received do not need the log. Those that were returned through the tunnel may have been lost, and
+// are written with the flush. Later responses can overtake them, which is harmless: an edge matches them by id.
+func (c *committer) respond(s *committedBatch) error {
+	b := s.batch
+	if b.Report != nil {
+		c.report(b.Report)
 	}
-	complete, certain := completeSubmissions(s.batch)
-	if complete && certain {
-		return
+	switch complete, certain := completeSubmissions(b); {
+	case !complete:
+		setTimestamps(b.Responses)
+		s.responses = c.fast.Deliver(c.ctx, b.Responses)
+	case !certain:
+		setTimestamps(b.Responses)
+		s.copyResponses = true
 	}
-	setTimestamps(s.batch.Responses)
-	c.responses.mu.Lock()
-	defer c.responses.mu.Unlock()
-	c.responses.unsent = append(c.responses.unsent, s.batch.Responses...)
-	if !complete {
-		c.sendResponses()
+	quiet := !b.Checkpoint && b.Report == nil && s.bytes < quietBatchBytes
+	select {
+	case c.flushQueue <- s:
+	case <-c.ctx.Done():
+		return c.failure()
 	}
+	if !quiet || len(c.flushQueue) >= quietBatches {
+		signal(c.queued)
+	}
+	return nil
 }
 
 // setTimestamps stamps records with the current time. Otherwise they would be stamped when flushed,
@@ -282,47 +281,54 @@ func setTimestamps(lists ...[]record.Record) {
 	}
 }
 
-// sendResponses passes the unsent responses to the producer. The caller must hold c.responses.mu.
-func (c *committer) sendResponses() {
-	q := &c.responses
-	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, q.unsent)), nil
-}
-
 // gather returns the batches of the next flush. It waits for the first batch, and then collects
-// more until the given time, or until they reach limit bytes. It returns nil if the committer has
-// stopped.
+// more until the given time, until a report within the last flushInterval before that time, or until they reach limit
+// bytes. It returns nil if the committer has stopped.
 func (c *committer) gather(until time.Time, limit int64) (batches []*committedBatch) {
-	var due <-chan time.Time
+	due := time.NewTimer(time.Until(until))
+	defer due.Stop()
 	var bytes int64
-	for expired := false; !expired || len(c.flushQueue) > 0; {
+	for expired := false; ; {
+		// Receive only what does not need a wait, so that commits do not wake this goroutine one by one.
+		for len(batches) == 0 || len(c.flushQueue) > 0 {
+			select {
+			case s := <-c.flushQueue:
+				batches, bytes = append(batches, s), bytes+s.bytes
+				// A checkpoint batch must be the last of its flush, because its checkpoints use the
+				// offsets that the flush returns.
+				if s.batch.Checkpoint || bytes >= limit {
+					return batches
+				}
+				expired = expired || s.batch.Report != nil && time.Until(until) < flushInterval
+			case <-c.ctx.Done():
+				return nil
+			}
+		}
+		if expired {
+			return batches
+		}
 		select {
-		case s := <-c.flushQueue:
-			batches, bytes = append(batches, s), bytes+s.bytes
-			// A checkpoint batch must be the last of its flush, because its checkpoints use the
-			// offsets that the flush returns.
-			if s.batch.Checkpoint || bytes >= limit {
-				return batches
-			}
-			if due == nil {
-				due = time.After(time.Until(until))
-			}
-		case <-due:
+		case <-c.queued:
+		case <-due.C:
 			expired = true
 		case <-c.ctx.Done():
 			return nil
 		}
 	}
-	return batches
 }
 
 // flushPause returns the pause after a flush that wrote batches to the given number of partitions.
 func flushPause(batches []*committedBatch, partitions int) time.Duration {
+	if partitions == 0 {
+		return 0
+	}
 	responses := 0
 	for _, s := range batches {
 		responses += len(s.batch.Replies)
 	}
-	pause := min(flushInterval+time.Duration(partitions)*flushIntervalPerPartition, maxFlushInterval)
-	return min(pause+pause*time.Duration(responses)/time.Duration(len(batches)*busyBatchResponses), checkpointInterval)
+	spacing := time.Duration(partitions) * flushIntervalPerPartition
+	spacing += spacing * time.Duration(responses) / time.Duration(len(batches)*busyBatchResponses)
+	return min(flushInterval+spacing, checkpointInterval)
 }
 
 // flushLimit returns the size limit for the flush that follows one of the given size and duration. The
@@ -369,28 +375,27 @@ func (c *committer) flushLoop() {
 		c.deliveredTo = batches[len(batches)-1].from
 		c.delivered = append(c.delivered, batches...)
 		c.mu.Unlock()
-		c.notify()
+		signal(c.wake)
 
-		credit := min(max(time.Since(next), 0), maxFlushCredit)
-		next = time.Now().Add(flushPause(batches, len(last)) - credit)
+		credit := min(max(began.Sub(next), 0), maxFlushCredit)
+		next = began.Add(flushPause(batches, len(last)) - credit)
 	}
 }
 
 // flush sends the remaining effects of batches and waits until they and all released responses are
-// acknowledged. It returns the last offset written to each partition, except in the response topic.
+// acknowledged. It returns the last offset that it has written to each partition.
 func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]int64, error) {
-	c.responses.mu.Lock()
-	c.sendResponses()
-	responses := c.responses.sent
-	c.responses.sent = nil
-	c.responses.mu.Unlock()
-	// Send the records grouped by topic, so that each topic gets one burst. A consumer refetches
-	// all its partitions for as long as records keep trickling in.
-	lists := make([][]record.Record, 0, len(batches))
+	changes := make([][]record.Record, 0, len(batches))
+	var copies []record.Record
 	for _, s := range batches {
-		lists = append(lists, s.batch.Changes)
+		changes = append(changes, s.batch.Changes)
+		if s.copyResponses {
+			copies = append(copies, s.batch.Responses...)
+		}
 	}
-	last, err := c.bulk.Deliver(c.ctx, record.AggregateChanges(lists...)).Wait(c.ctx)
+	// Send the records grouped by partition, so that each gets one burst. A consumer refetches
+	// all its partitions for as long as records keep trickling in.
+	last, err := c.bulk.Deliver(c.ctx, record.AggregateChanges(changes...), copies).Wait(c.ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -404,8 +409,11 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 		maps.Copy(more, last)
 		last = more
 	}
-	for _, d := range responses {
-		if _, err := d.Wait(c.ctx); err != nil {
+	for _, s := range batches {
+		if s.responses == nil {
+			continue
+		}
+		if _, err := s.responses.Wait(c.ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -436,12 +444,13 @@ func (c *committer) catchUpLoop() {
 // fail stops the committer and wakes the worker.
 func (c *committer) fail(err error) {
 	c.stop(fmt.Errorf("the effects of a committed batch may not have been delivered: %w", err))
-	c.notify()
+	signal(c.wake)
 }
 
-func (c *committer) notify() {
+// signal wakes the receiver of a channel with capacity 1.
+func signal(c chan<- struct{}) {
 	select {
-	case c.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }

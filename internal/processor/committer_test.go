@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -161,6 +162,20 @@ func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
 	}
 }
 
+// A report ends the pause between flushes, unless the previous flush was expensive and recent.
+func TestReportStartsFlushLateInPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for pause, want := range map[time.Duration]time.Duration{flushInterval / 2: 0, 2 * flushInterval: 2 * flushInterval} {
+			c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 1)}
+			c.flushQueue <- &committedBatch{batch: &engine.Batch{Report: &rkcyv1.CutReport{}}}
+			began := time.Now()
+			if c.gather(began.Add(pause), minFlushBytes); time.Since(began) != want {
+				t.Errorf("with %v of the pause left, the flush began after %v, want %v", pause, time.Since(began), want)
+			}
+		}
+	})
+}
+
 // A flush must stay small enough for slow brokers to acknowledge it within sendTimeout.
 func TestFlushLimit(t *testing.T) {
 	const old = 6 << 20
@@ -250,8 +265,8 @@ func TestBidPrecedesUndeliveredBatches(t *testing.T) {
 	await(t, "a bid starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
 }
 
-// Although batches share flushes, each partition receives its records in order, even when immediate
-// and deferred responses alternate. Each checkpoint gets the offset of its own state records.
+// Although batches share flushes, each storage partition receives its records in order, and so do the immediate and
+// the deferred responses. Each checkpoint gets the offset of its own state records.
 func TestFlushesPreserveOrder(t *testing.T) {
 	w, c := newCommittingWorker(t)
 	var topics engine.Topics
@@ -294,16 +309,18 @@ func TestFlushesPreserveOrder(t *testing.T) {
 	}
 	defer reader.Close()
 	for _, topic := range []string{topics.Storage, responses} {
-		next := 0
+		count, last := 0, map[bool]int{false: -1, true: -1}
 		_, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: topic}, 0, func(r record.Record) error {
-			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {
-				t.Fatalf("%s has value %q with timestamp %v, want %d with the time of its commit", topic, r.Value, r.Time, next)
+			i, err := strconv.Atoi(string(r.Value))
+			immediate := topic == responses && i%7 == 0
+			if i <= last[immediate] || r.Time.After(committed) {
+				t.Fatalf("%s has value %d with timestamp %v, want one above %d with the time of its commit", topic, i, r.Time, last[immediate])
 			}
-			next++
-			return nil
+			count, last[immediate] = count+1, i
+			return err
 		})
-		if err != nil || next != batches {
-			t.Errorf("%s has %d records: %v", topic, next, err)
+		if err != nil || count != batches {
+			t.Errorf("%s has %d records: %v", topic, count, err)
 		}
 	}
 }

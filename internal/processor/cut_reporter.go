@@ -98,7 +98,7 @@ func (r *cutReporter) run(ctx context.Context) {
 
 // write appends a report to the cut topic, and returns its offset.
 func (r *cutReporter) write(ctx context.Context, report *rkcyv1.CutReport) (int64, error) {
-	offset, err := WriteReport(ctx, r.member.fast, r.member.cfg.CutTopic, report)
+	offset, err := WriteReport(ctx, r.member.bulk, r.member.cfg.CutTopic, report)
 	if err != nil {
 		return 0, err
 	}

@@ -26,8 +26,8 @@ type member struct {
 	admin *kafka.Admin
 	// fast produces the records that a caller waits for: journal records, messages and responses.
 	fast *kafka.Producer
-	// bulk produces flushed effects and checkpoints. It uses a longer linger time to batch more
-	// records per request.
+	// bulk produces all other records: flushed effects, checkpoints and cut reports. A broker serves the requests of a
+	// connection one at a time, so they would delay those of fast.
 	bulk *kafka.Producer
 
 	// base is the context for background work. It is canceled when the worker stops, and no later

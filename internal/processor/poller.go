@@ -7,8 +7,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// poller fetches the process records of a worker on a separate goroutine, because the client
-// library cannot wait for records and for Go channels at the same time. It polls only on request.
+// poller fetches the process records of a worker on a separate goroutine, because a poll
+// cannot wait for records and for Go channels at the same time. It polls only on request.
 type poller struct {
 	member *member
 
@@ -25,10 +25,19 @@ type poller struct {
 	stale bool
 	// lagging is set if the last poll was full, so the log may have more records.
 	lagging bool
+	// cancel ends the poll in progress if it is a long one, and is otherwise nil.
+	cancel context.CancelFunc
 }
+
+// longPollWait is the timeout of a poll for which nothing else waits.
+const longPollWait = time.Second
+
+// restorePollWait replaces longPollWait during a takeover. A restored partition is adopted only between two polls.
+const restorePollWait = 5 * time.Millisecond
 
 // pollRequest holds the arguments of one poll.
 type pollRequest struct {
+	ctx context.Context //nolint:containedctx // the poll runs on another goroutine than its caller
 	// maximum is the number of records at which the poll returns.
 	maximum int
 	// wait is the longest wait for the first record.
@@ -48,9 +57,9 @@ func newPoller(m *member) *poller {
 }
 
 // run serves poll requests until close is called.
-func (p *poller) run(ctx context.Context) {
+func (p *poller) run() {
 	for r := range p.requests {
-		records, err := p.member.input.Poll(ctx, r.maximum, r.wait)
+		records, err := p.member.input.Poll(r.ctx, r.maximum, r.wait)
 		p.results <- pollResult{records, len(records) >= r.maximum, err}
 	}
 }
@@ -58,19 +67,31 @@ func (p *poller) run(ctx context.Context) {
 // request starts a poll for at most maximum records. The worker must receive the result from
 // p.results and pass it to take. restoring is set if the worker is taking partitions over.
 func (p *poller) request(maximum int, restoring bool) {
-	wait := pollWait
+	r := pollRequest{ctx: context.Background(), maximum: maximum}
 	switch {
 	case p.lagging:
-		wait = 0 // do not block: after a full poll, the worker accepts no submissions until the next poll returns
+		r.wait = 0 // do not block: after a full poll, the worker accepts no submissions until the next poll returns
 	case restoring:
-		wait = restorePollWait
+		r.wait = restorePollWait
+	default:
+		r.wait = longPollWait
+		r.ctx, p.cancel = context.WithCancel(r.ctx)
 	}
 	p.busy, p.stale = true, false
-	p.requests <- pollRequest{maximum, wait}
+	p.requests <- r
+}
+
+// interrupt makes a long poll return at once.
+func (p *poller) interrupt() {
+	if p.cancel != nil {
+		p.cancel()
+		p.cancel = nil
+	}
 }
 
 // take completes a request and returns its records, or none if they are stale.
 func (p *poller) take(got pollResult) ([]record.Record, error) {
+	p.interrupt()
 	p.busy, p.lagging = false, got.more
 	if p.stale {
 		return nil, got.err
@@ -78,5 +99,8 @@ func (p *poller) take(got pollResult) ([]record.Record, error) {
 	return got.records, got.err
 }
 
-// close makes run return after the poll in progress.
-func (p *poller) close() { close(p.requests) }
+// close makes run return.
+func (p *poller) close() {
+	p.interrupt()
+	close(p.requests)
+}

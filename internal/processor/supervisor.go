@@ -55,7 +55,7 @@ func (w *worker) supervise(ctx context.Context) error {
 
 // loop is the poll loop. It runs on the worker goroutine until ctx ends or a poll fails.
 func (w *worker) loop(ctx context.Context) error {
-	tick := time.NewTicker(pollWait)
+	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		if err := w.turn(tick.C); err != nil {

@@ -16,21 +16,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/saga"
 )
 
-// pollWait is the longest that a poll, or an idle worker, waits. It is therefore the resolution of
-// timers and lock deadlines.
-const pollWait = 50 * time.Millisecond
+// tickInterval is the longest that an idle worker waits. It is therefore the resolution of timers and lock deadlines.
+const tickInterval = 50 * time.Millisecond
 
-// restorePollWait replaces pollWait during a takeover. A restored partition is adopted only between two polls.
-const restorePollWait = 5 * time.Millisecond
-
-const (
-	// sendTimeout is the time within which the brokers must acknowledge a record. After that, the
-	// worker treats the commit as failed and restores its partitions.
-	sendTimeout = 10 * time.Second
-	// bulkLinger is the linger time of the bulk producer. It is long enough for all of a flush's
-	// records for one partition to be queued before the client library sends a request.
-	bulkLinger = 3 * time.Millisecond
-)
+// sendTimeout is the time within which the brokers must acknowledge a record. After that, the
+// worker treats the commit as failed and restores its partitions.
+const sendTimeout = 10 * time.Second
 
 // finishWait is the time that a stopping worker has to finish its work.
 const finishWait = 15 * time.Second
@@ -141,7 +132,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 		}
 	})()
 
-	if w.member.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
+	if w.member.admin, err = kafka.SharedAdmin(w.cfg.Stream); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.admin.Close()
@@ -158,7 +149,6 @@ func (w *worker) run(ctx context.Context) (err error) {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.fast.Close()
-	stream.Linger = bulkLinger
 	if w.member.bulk, err = kafka.NewProducer(stream); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
@@ -168,7 +158,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, w.member.input.Close()) }()
 	w.member.wg.Go(func() { w.member.input.Prepare(ctx, w.p.processTopics()) })
-	w.member.wg.Go(func() { w.poller.run(ctx) })
+	w.member.wg.Go(w.poller.run)
 	defer func() {
 		w.poller.close()
 		if owned := w.member.ownedPartitions(); len(owned) > 0 {
@@ -218,6 +208,9 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.renewOffsets()
 	w.takeDelivered()
+	if len(w.restorer.running) > 0 {
+		w.poller.interrupt()
+	}
 	if w.pipeline.inFlight == nil && !w.poller.busy {
 		w.adopt()
 	}

@@ -99,7 +99,7 @@ func New(cfg Config, admin *kafka.Admin) *Worker { return &Worker{cfg: cfg, admi
 
 // Run runs a round at once and then every minute, until ctx is done.
 func Run(ctx context.Context, cfg Config) error {
-	admin, err := kafka.NewAdmin(cfg.Log)
+	admin, err := kafka.SharedAdmin(cfg.Log)
 	if err != nil {
 		return err
 	}

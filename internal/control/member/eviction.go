@@ -48,18 +48,18 @@ func (m *Member) Evict(reason error) {
 
 // WatchLag evicts the member if Watch lags behind the end of the platform topic for three session
 // timeouts, or for minLagLimit if that is longer. A lagging process would never read the record
-// that fences it, so it must detect the lag itself. WatchLag uses separate connections, and runs
+// that fences it, so it must detect the lag itself. WatchLag does not share the connections of Watch, and runs
 // until ctx is done.
 func (m *Member) WatchLag(ctx context.Context) error { return m.withAdmin(ctx, m.watchLag) }
 
-// withAdmin waits until the member has announced itself, and then runs watch with a client of its own.
+// withAdmin waits until the member has announced itself, and then runs watch.
 func (m *Member) withAdmin(ctx context.Context, watch func(context.Context, *kafka.Admin)) error {
 	select {
 	case <-m.announced:
 	case <-ctx.Done():
 		return nil
 	}
-	admin, err := kafka.NewAdmin(m.cfg.Log)
+	admin, err := kafka.SharedAdmin(m.cfg.Log)
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ func (m *Member) WatchProcessors(ctx context.Context) error {
 		if s := m.State(); s != nil && assignsSeparately(s.Current.GetConfig(), s.Members()) {
 			if admin == nil {
 				var err error
-				if admin, err = kafka.NewAdmin(m.cfg.Log); err != nil {
+				if admin, err = kafka.SharedAdmin(m.cfg.Log); err != nil {
 					return err
 				}
 				defer admin.Close()

@@ -70,7 +70,7 @@ func (p *Publisher) Revoked([]record.TopicPartition, bool) {
 
 // Run publishes until ctx is done or an error occurs. A new publisher can then continue.
 func (p *Publisher) Run(ctx context.Context) error {
-	admin, err := kafka.NewAdmin(p.cfg.Log)
+	admin, err := kafka.SharedAdmin(p.cfg.Log)
 	if err != nil {
 		return fmt.Errorf("events: %w", err)
 	}

@@ -119,7 +119,7 @@ func (w *Worker) Status() (handled uint64, failing string, oldest time.Time) {
 // Run handles changes until ctx is done, and then waits up to stopTimeout for running calls. It
 // must be called only once.
 func (w *Worker) Run(ctx context.Context) error {
-	admin, err := kafka.NewAdmin(w.cfg.Log)
+	admin, err := kafka.SharedAdmin(w.cfg.Log)
 	if err != nil {
 		return fmt.Errorf("change handler: %w", err)
 	}

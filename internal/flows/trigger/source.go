@@ -134,7 +134,7 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 		return err
 	}
 	defer s.producer.Close()
-	if s.admin, err = kafka.NewAdmin(r.Log); err != nil {
+	if s.admin, err = kafka.SharedAdmin(r.Log); err != nil {
 		return err
 	}
 	defer s.admin.Close()

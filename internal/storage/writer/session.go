@@ -21,6 +21,8 @@ import (
 const (
 	// pollWait is the longest that one step of the writer waits for a record.
 	pollWait = 50 * time.Millisecond
+	// idleWait replaces pollWait while the target has everything. The next report ends the wait.
+	idleWait = 250 * time.Millisecond
 	// readAheadWait is the poll timeout of readAhead, and thus the longest that stopping it can delay
 	// the writer after an update.
 	readAheadWait = 2 * time.Millisecond
@@ -124,6 +126,8 @@ func (s *session) wait() time.Duration {
 		return 0
 	case s.cut != nil && s.collector.Tear() == nil:
 		return min(max(time.Until(s.nextCut), 0), pollWait)
+	case s.w.caughtUp.Load() != nil && s.w.isIdle():
+		return idleWait
 	}
 	return pollWait
 }

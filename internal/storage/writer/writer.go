@@ -164,7 +164,7 @@ func New(cfg Config) (*Writer, error) {
 // Run writes changes until ctx ends, and then finishes the update in progress and leaves the group.
 // It may be called only once.
 func (w *Writer) Run(ctx context.Context) (err error) {
-	if w.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
+	if w.admin, err = kafka.SharedAdmin(w.cfg.Stream); err != nil {
 		return fmt.Errorf("storage writer: %w", err)
 	}
 	defer w.admin.Close()

@@ -40,7 +40,7 @@ func latest[T any](p *atomic.Pointer[T]) (value T) {
 
 // WatchLag measures the lag of the node's consumer groups for the metrics, until ctx is done.
 func (m *Monitor) WatchLag(ctx context.Context) error {
-	admin, err := kafka.NewAdmin(m.cfg.Log)
+	admin, err := kafka.SharedAdmin(m.cfg.Log)
 	if err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ type watchedGroup struct {
 
 // WatchProgress samples offsets until ctx is done. WatchStalls publishes the stalls that it finds.
 func (m *Monitor) WatchProgress(ctx context.Context) error {
-	admin, err := kafka.NewAdmin(m.cfg.Log)
+	admin, err := kafka.SharedAdmin(m.cfg.Log)
 	if err != nil {
 		return err
 	}

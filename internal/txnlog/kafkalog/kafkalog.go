@@ -44,7 +44,7 @@ var _ txnlog.Log = (*Log)(nil)
 
 // Open returns a Log. The brokers need not be reachable yet. The caller must call Close.
 func Open(cfg Config) (*Log, error) {
-	admin, err := kafka.NewAdmin(cfg.Kafka)
+	admin, err := kafka.SharedAdmin(cfg.Kafka)
 	if err != nil {
 		return nil, err
 	}
