@@ -26,6 +26,7 @@ func newOrders() *benchApp {
 	open := pb.NewNewOrderRow(nil).Indexes[0]
 	return &benchApp{
 		concerns: logic.Concerns(), functions: pb.NewTpcc(logic.Service{}).Functions,
+		created: []string{pb.OrderConcern, pb.OrderLineConcern, pb.NewOrderRowConcern, pb.NewOrder(logic.Order{}).Indexes[0].Name},
 		row: func(name, key string) proto.Message {
 			switch name {
 			case pb.WarehouseConcern:

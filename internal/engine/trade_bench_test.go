@@ -38,6 +38,8 @@ type benchApp struct {
 	functions []txn.Function
 	// row returns a stored instance, or nil.
 	row func(concern, key string) proto.Message
+	// created lists the Concerns whose tables are empty.
+	created []string
 	// request returns the next transaction.
 	request func() txn.Step
 }
@@ -77,6 +79,18 @@ func (a *benchApp) served(b testing.TB) map[string]*engine.Concern {
 		served[d.Name] = &engine.Concern{Model: m, Topics: engine.Topics{Process: d.Name, State: d.Name + ".state", Storage: d.Name + ".storage"}}
 	}
 	return served
+}
+
+// scanKeys gives an engine filters of the existing keys, so that it can create instances without a load.
+func (a *benchApp) scanKeys(e *engine.Engine) {
+	stamps := map[string]string{}
+	for _, name := range a.created {
+		stamps[name] = "unchanged"
+	}
+	e.Step(engine.Input{Now: time.Now, Stamps: stamps})
+	for s := e.NextKeyScan(); s != nil; s = e.NextKeyScan() {
+		e.Step(engine.Input{Now: time.Now, KeyScans: []*engine.KeyScan{s}})
+	}
 }
 
 // firstVisits returns the first visits of n transactions with idempotency keys.
@@ -208,6 +222,9 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 		for _, tp := range record.Partitions(topic, benchPartitions) {
 			engines[tp.Partition%workers].Adopt(engine.NewRestorer(tp, c).Bid(engine.Checkpoint{}))
 		}
+	}
+	for _, e := range engines {
+		a.scanKeys(e)
 	}
 	send := func(records []record.Record) {
 		for _, r := range records {

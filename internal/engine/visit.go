@@ -48,9 +48,6 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	r := x.newRun(p, v, unit)
 	out := r.runWatched()
 	x.crashes.endAttempt(out.State != function.Suspended)
-	if out.State != function.Returned || !protocol.IsIsolated(v.GetTxn()) {
-		r.detach(&out)
-	}
 	if out.State == function.Suspended && r.canReload() {
 		x.reload(r)
 		return
@@ -60,6 +57,9 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		v.Target = nil
 		x.start(p, v)
 		return
+	}
+	if out.State != function.Returned || !protocol.IsIsolated(v.GetTxn()) {
+		r.detach(&out)
 	}
 	x.env.countVisits(r)
 	x.env.stats.Cache.Hits += r.hits
