@@ -53,7 +53,7 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 		x.env.stats.Replays++
 	}
 	d, call := x.env.cfg.Sequencer, v.GetTxn().GetCall()
-	x.runner.started()
+	x.runner.started(v)
 	watch := x.runner.beginFunction(v, call)
 	out := d.Replay(v, x.env.cfg.Functions)
 	x.runner.endFunction(watch)

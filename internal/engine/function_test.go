@@ -391,7 +391,7 @@ func TestPanicInTheModelFailsItsTransaction(t *testing.T) {
 // panickingObserver panics when a command has run.
 type panickingObserver struct{}
 
-func (panickingObserver) Started() {}
+func (panickingObserver) Started(*rkcyv1.Visit) {}
 
 func (panickingObserver) Finished(e Execution) {
 	if e.Command != nil {

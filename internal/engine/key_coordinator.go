@@ -140,7 +140,7 @@ func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
 		!errdetail.Final(failure.GetDetails()) && failure.GetDetails()[errdetail.Outcome] != errdetail.OutcomeUnknown
 }
 
-// begin records a new key and returns the first visit of its transaction, or nil if it is rejected.
+// begin records a new key, and turns v into the first visit of its transaction. It returns v, or nil if it is rejected.
 func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency.Digest) *rkcyv1.Visit {
 	t, accepted := v.GetTxn(), protocol.IsAccepted(v)
 	want := t.GetIdempotency()
@@ -162,11 +162,11 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	p.keys.running.Begin(runningRecord(v), digest)
 	// Reserve room for the state record, which flush writes even if the batch is full.
 	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + fieldOverhead + statelog.RecordOverhead
-	first := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
-	if protocol.Target(first) == nil {
-		first.Target = protocol.Place(protocol.Destination(v, k.env.cfg.Router))
+	*v = rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
+	if protocol.Target(v) == nil {
+		v.Target = protocol.Place(k.env.cfg.Router.IdempotencyCoordinator(), protocol.CoordinatorKey(want.GetKey()))
 	}
-	return first
+	return v
 }
 
 // runningRecord returns the idempotency record of the unfinished transaction of v.

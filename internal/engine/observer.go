@@ -11,7 +11,7 @@ import (
 // Observer is notified of each execution of a command and each run of a function, on the engine's goroutine. The
 // commands that a function calls may be nested within its run. Unlike the engine, an Observer may read a clock.
 type Observer interface {
-	Started()
+	Started(*rkcyv1.Visit)
 	Finished(Execution)
 }
 

@@ -236,7 +236,7 @@ func (r *run) runFunction() function.Outcome {
 		r.x.env.stats.Replays++
 	}
 	runner := r.x.runner
-	runner.started()
+	runner.started(r.v)
 	r.watch = runner.beginFunction(r.v, r.unit)
 	out := r.x.env.cfg.Functions.Run(r.v, r)
 	if r.unwatch(); r.diverged {

@@ -32,7 +32,7 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) 
 	r.call = seam.Call{Visit: v, Step: s, Instance: &e.Copy, Config: r.env.configSet, Limits: r.env.cfg.effectLimits(), Arena: &r.arena}
 	r.effect, e.returnedBy = seam.Effect{}, nil
 	out := &r.effect
-	r.started()
+	r.started(v)
 	if abort = r.execute(e.part, c); abort != nil {
 		r.finished(e.part, c, v, s, abort)
 		return nil, abort
@@ -88,9 +88,9 @@ func (r *runner) endFunction(watch uint64) {
 	}
 }
 
-func (r *runner) started() {
+func (r *runner) started(v *rkcyv1.Visit) {
 	if o := r.env.cfg.Observer; o != nil {
-		o.Started()
+		o.Started(v)
 	}
 }
 

@@ -28,7 +28,7 @@ func (c *traceCluster) printDecisions(before, after engine.Stats) {
 }
 
 // Started implements engine.Observer.
-func (c *traceCluster) Started() {
+func (c *traceCluster) Started(*rkcyv1.Visit) {
 	if c.ticking {
 		c.ticking = false
 		c.printf("a timer is due")

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -212,7 +213,7 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 	engines, inputs := make([]*engine.Engine, workers), make([][]record.Record, workers)
 	for i := range engines {
 		engines[i] = engine.New(engine.Config{
-			Concerns: served, Functions: functions, ResponseTopic: traceResponse, Router: a, History: true,
+			Sequencer: saga.Driver{}, Concerns: served, Functions: functions, ResponseTopic: traceResponse, Router: a, History: true,
 			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, IdempotencyBytes: math.MaxInt64, BatchRecords: math.MaxInt,
 		})
 	}

@@ -33,7 +33,9 @@ type Command struct {
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
 	own concern.Command
-	run runFunc
+	// editsList is set instead of run if the command maintains an index.
+	editsList bool
+	run       runFunc
 }
 
 // runFunc executes a command, and returns the new instance and the result. A nil instance means that the instance does

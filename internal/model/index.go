@@ -3,9 +3,11 @@ package model
 import (
 	"bytes"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -86,35 +88,58 @@ func (s *Concern) indexStep(x concern.Index, key, command, value string, order [
 func (s *Concern) indexCommands(read *Command) map[string]*Command {
 	return map[string]*Command{
 		txn.CommandRead:        read,
-		protocol.CommandInsert: {Name: protocol.CommandInsert, run: editIndex(protocol.CommandInsert, indexlist.Insert)},
-		protocol.CommandRemove: {Name: protocol.CommandRemove, run: editIndex(protocol.CommandRemove, indexlist.Remove)},
+		protocol.CommandInsert: {Name: protocol.CommandInsert, editsList: true},
+		protocol.CommandRemove: {Name: protocol.CommandRemove, editsList: true},
 		commandRestrict:        {Name: commandRestrict, readOnly: true, run: s.restrict},
 		concern.CommandScan:    {Name: concern.CommandScan, readOnly: true, run: scanIndex},
 		protocol.CommandRepair: {Name: protocol.CommandRepair, run: misplacedRepair},
 	}
 }
 
-// editIndex returns the handler of a command that applies edit to a list.
-func editIndex(command string, edit func(list, order []byte, key string) []byte) runFunc {
-	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
-		in := &rkcyv1.IndexEntry{}
-		if err := decodePayload(raw, "payload", command, in); err != nil {
-			return nil, nil, err
-		}
-		old, _ := instance.(*rkcyv1.IndexList)
-		list := edit(old.GetEntries(), in.GetOrder(), in.GetKey())
-		if len(list) == 0 {
-			return nil, &rkcyv1.Empty{}, nil
-		}
-		return &rkcyv1.IndexList{Value: ctx.Key(), Entries: list}, &rkcyv1.Empty{}, nil
+// Field numbers of rkcyv1.IndexList.
+const listValue, listEntries = 1, 2
+
+// editList inserts an entry into a list, or removes it. Lists are long, so it copies the stored bytes once instead of
+// decoding and encoding them.
+func (s *Concern) editList(c *Command, call *seam.Call, out *seam.Effect) error {
+	in, w, key := &rkcyv1.IndexEntry{}, call.Instance, call.Step.GetKey()
+	if err := decodePayload(call.Step.GetPayload(), "payload", c.Name, in); err != nil {
+		return err
 	}
+	var old, entry []byte
+	for raw := w.Current.GetValue(); len(raw) > 0; {
+		number, kind, n := protowire.ConsumeField(raw)
+		if n < 0 {
+			return txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, protowire.ParseError(n))
+		}
+		if number == listEntries && kind == protowire.BytesType {
+			old, _ = protowire.ConsumeBytes(raw[1:])
+		}
+		raw = raw[n:]
+	}
+	if c.Name == protocol.CommandInsert {
+		entry = indexlist.Append(make([]byte, 0, 64), in.GetOrder(), in.GetKey())
+	}
+	before, after := indexlist.Cut(old, in.GetOrder(), in.GetKey())
+	size := len(before) + len(entry) + len(after)
+	w.Decoded, out.Result = nil, []byte{}
+	if size == 0 {
+		return s.write(call, nil, nil, nil, out)
+	}
+	value := call.Arena.Bytes(len(key) + size + 2*protocol.FieldOverhead)
+	value = protowire.AppendString(protowire.AppendTag(value, listValue, protowire.BytesType), key)
+	value = protowire.AppendVarint(protowire.AppendTag(value, listEntries, protowire.BytesType), uint64(size)) //nolint:gosec // a length
+	value = append(append(append(value, before...), entry...), after...)
+	if err := s.checkList(key, value[len(value)-size:], call.Limits.Instance); err != nil {
+		return err
+	}
+	return s.write(call, value, nil, nil, out)
 }
 
-// checkList returns an error if instance is a list that is too long, given the size limit of an instance.
-func (s *Concern) checkList(instance proto.Message, limit int) *txn.Error {
-	list, _ := instance.(*rkcyv1.IndexList)
-	if entries, limit := list.GetEntries(), indexlist.MaxBytes(limit); list != nil && len(entries) > limit {
-		return indexlist.TooLong(s.Definition.Name, list.GetValue(), indexlist.Len(entries), len(entries), limit)
+// checkList returns an error if the entries of a list are too long, given the size limit of an instance.
+func (s *Concern) checkList(key string, entries []byte, limit int) error {
+	if limit = indexlist.MaxBytes(limit); len(entries) > limit {
+		return indexlist.TooLong(s.Definition.Name, key, indexlist.Len(entries), len(entries), limit)
 	}
 	return nil
 }

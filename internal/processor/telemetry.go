@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // processorTelemetry holds the instruments that all workers of a processor share. It is immutable.
@@ -84,6 +86,10 @@ type stepRecorder struct {
 	// running holds the starts of the running function and command, in that order.
 	running  []executionStart
 	building *stepBatch
+	// runs counts the outermost executions of the open batch, and stride is how many of them share one measurement.
+	runs, stride int
+	// skipped is the nesting depth of the running executions if they are not measured, and otherwise 0.
+	skipped int
 
 	// mu guards free, the batches available for reuse.
 	mu   sync.Mutex
@@ -132,13 +138,36 @@ func (r *stepRecorder) observer() engine.Observer {
 	return r
 }
 
+// measuredPerBatch is about how many functions and single commands of a batch are measured. Measuring costs a third as
+// much as running a small transaction, so large batches are sampled.
+const measuredPerBatch = 8
+
+// measures reports whether the execution that a visit begins is to be measured. Traced ones always are.
+func (r *stepRecorder) measures(v *rkcyv1.Visit) bool {
+	r.runs++
+	return r.stride <= 1 || rand.IntN(r.stride) == 0 || r.isTraced(v) //nolint:gosec // only a sample
+}
+
+func (r *stepRecorder) isTraced(v *rkcyv1.Visit) bool {
+	h := v.GetTxn().GetHeaders()
+	return r.t.tracer != nil && len(h) > 0 && txnctx.Sampled(h[txnctx.HeaderTraceparent])
+}
+
 // Started implements engine.Observer.
-func (r *stepRecorder) Started() {
+func (r *stepRecorder) Started(v *rkcyv1.Visit) {
+	if len(r.running) == 0 && (r.skipped > 0 || !r.measures(v)) {
+		r.skipped++
+		return
+	}
 	r.running = append(r.running, executionStart{time.Now(), len(r.building.steps)})
 }
 
 // Finished implements engine.Observer.
 func (r *stepRecorder) Finished(s engine.Execution) {
+	if r.skipped > 0 {
+		r.skipped--
+		return
+	}
 	start := r.running[len(r.running)-1]
 	r.running = r.running[:len(r.running)-1]
 	times := stepTimes{command: r.t.commands[s.Command], queued: s.Time, began: start.at, ended: time.Now()}
@@ -148,13 +177,11 @@ func (r *stepRecorder) Finished(s engine.Execution) {
 	if times.command == nil && times.byFunction == nil { // the name of an unknown function must not become a label
 		return
 	}
-	if r.t.tracer != nil {
-		if h := s.Visit.GetTxn().GetHeaders(); len(h) > 0 && txnctx.Sampled(h[txnctx.HeaderTraceparent]) {
-			times.traced = traceStep(s)
-			r.building.traced++
-			for _, call := range r.building.steps[start.index:] {
-				call.traced.run = times.traced
-			}
+	if r.isTraced(s.Visit) {
+		times.traced = traceStep(s)
+		r.building.traced++
+		for _, call := range r.building.steps[start.index:] {
+			call.traced.run = times.traced
 		}
 	}
 	r.building.steps = slices.Insert(r.building.steps, start.index, times)
@@ -167,6 +194,7 @@ func (r *stepRecorder) take() *stepBatch {
 		return nil
 	}
 	b := r.building
+	r.runs, r.stride = 0, r.runs/measuredPerBatch
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n := len(r.free); n > 0 {
@@ -181,7 +209,7 @@ func (r *stepRecorder) take() *stepBatch {
 func (r *stepRecorder) drop() {
 	if r != nil {
 		r.building.reset()
-		r.running = nil
+		r.running, r.skipped = nil, 0
 	}
 }
 

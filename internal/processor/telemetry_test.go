@@ -54,7 +54,7 @@ func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 		now := time.Now()
 		batch := func() {
 			for range 100 {
-				r.Started()
+				r.Started(nil)
 				r.Finished(s)
 			}
 			r.finish(r.take(), now, now, nil)
@@ -72,7 +72,7 @@ func BenchmarkStepRecorder(b *testing.B) {
 	b.ReportAllocs()
 	n := 0
 	for b.Loop() {
-		r.Started()
+		r.Started(nil)
 		r.Finished(s)
 		if n++; n%100 == 0 {
 			r.finish(r.take(), s.Time, s.Time, nil)
@@ -85,7 +85,7 @@ func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 	r, s := testRecorder(t, sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans)))
 	for i := range 3 {
 		s.Visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-0" + string(rune('1'+i)) + "000000000000000000000000000000-0200000000000000-01"}
-		r.Started()
+		r.Started(nil)
 		r.Finished(s)
 	}
 	failure := errors.New("fenced")
@@ -111,13 +111,13 @@ func TestSpansOfSuspendedFunction(t *testing.T) {
 	r, command := testRecorder(t, sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans)))
 	command.Visit.Txn.Call = &rkcyv1.Step{Function: function.ListName}
 	command.Visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-01000000000000000000000000000000-0200000000000000-01"}
-	r.Started()
+	r.Started(nil)
 	r.Finished(command)
-	r.Started()
-	r.Started()
+	r.Started(nil)
+	r.Started(nil)
 	r.Finished(command)
 	r.Finished(engine.Execution{Visit: command.Visit, Step: command.Visit.GetTxn().GetCall(), Suspended: true})
-	r.Started()
+	r.Started(nil)
 	r.Finished(engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: "unknown"}})
 	r.finish(r.take(), time.Now(), time.Now(), nil)
 	got, request := spans.GetSpans(), trace.SpanID{2}

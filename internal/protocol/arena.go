@@ -96,18 +96,32 @@ func (a *Arena) Messages() *[]proto.Message {
 	return &a.messages
 }
 
+// Bytes returns an empty slice with room for n bytes.
+func (a *Arena) Bytes(n int) []byte {
+	spare := a.spare()
+	if a == nil || n > cap(spare) {
+		return make([]byte, 0, n)
+	}
+	a.used += n
+	return spare[:0:n]
+}
+
 // Encode is like codec.AppendReport with an empty buffer. The encoding of an empty message is not nil.
 func (a *Arena) Encode(m proto.Message) ([]byte, codec.Report, error) {
+	spare := a.spare()
+	raw, report, err := codec.AppendReport(spare, m)
+	if a != nil && len(raw) <= cap(spare) { // otherwise it is on the heap
+		a.used += len(raw)
+	}
+	return slices.Clip(raw), report, err
+}
+
+func (a *Arena) spare() []byte {
 	if a == nil {
-		return codec.AppendReport([]byte{}, m)
+		return []byte{}
 	}
 	if a.bytes == nil {
 		a.bytes = make([]byte, arenaBytes)
 	}
-	spare := a.bytes[a.used:a.used]
-	raw, report, err := codec.AppendReport(spare, m)
-	if len(raw) <= cap(spare) { // otherwise it is on the heap
-		a.used += len(raw)
-	}
-	return slices.Clip(raw), report, err
+	return a.bytes[a.used:a.used]
 }

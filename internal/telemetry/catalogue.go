@@ -106,7 +106,7 @@ func Catalogue() []Metric {
 
 		{"rkcy.step.duration", histogram, "s", processor, labels(LabelConcern, LabelCommand), "Time from a step's arrival in the log to the commit of its effects. For a step that did not go through the log, it starts at the step's execution."},
 		{"rkcy.step.queue.duration", histogram, "s", processor, labels(LabelConcern), "Time from a step's arrival in the log to its execution, including waits for the previous batch and for locks. Steps that did not go through the log are not counted."},
-		{"rkcy.step.execution.duration", histogram, "s", processor, labels(LabelConcern, LabelCommand), "Time spent in the command handler."},
+		{"rkcy.step.execution.duration", histogram, "s", processor, labels(LabelConcern, LabelCommand), "Time spent in the command handler. Under load, this and the other durations of steps and functions are sampled: about eight transactions per batch, and all traced ones. Use their quantiles, not their counts."},
 		{"rkcy.step.commit.duration", histogram, "s", processor, labels(LabelConcern), "Time from the end of a step's execution to the commit of its batch, including the rest of the batch and the previous commit."},
 		{"rkcy.function.duration", histogram, "s", processor, labels(LabelFunction), "Time spent in one run of a function, including the commands that ran within it. A function that is suspended runs again."},
 		{"rkcy.function.replays", counter, "{run}", processor, nil, "Runs of functions against the results of their earlier calls."},

@@ -62,6 +62,8 @@ type tx struct {
 		calls [4]call
 		list  [4]*call
 	}
+	// unused is the storage for the next calls.
+	unused []call
 	// operations counts the calls, including those after the run has stopped.
 	operations int
 	// asked is set once the function has asked for a result. independent counts the calls before that.
@@ -253,13 +255,12 @@ func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
 
 func (t *tx) newCall() (c *call) {
 	if t.operations == 0 {
-		t.calls = t.first.list[:0]
+		t.calls, t.unused = t.first.list[:0], t.first.calls[:]
 	}
-	if t.operations < len(t.first.calls) {
-		c = &t.first.calls[t.operations]
-	} else {
-		c = &call{}
+	if len(t.unused) == 0 {
+		t.unused = make([]call, min(3*t.operations, 256))
 	}
+	c, t.unused = &t.unused[0], t.unused[1:]
 	c.tx = t
 	return c
 }

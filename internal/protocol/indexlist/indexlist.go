@@ -66,16 +66,10 @@ func Append(list, order []byte, key string) []byte {
 	return protowire.AppendString(protowire.AppendBytes(list, order), key)
 }
 
-// Insert returns a copy of a list that contains the entry once.
-func Insert(list, order []byte, key string) []byte {
+// Cut returns the entries of a list that precede and follow an entry, which need not be in the list.
+func Cut(list, order []byte, key string) (before, after []byte) {
 	start, end := find(list, order, []byte(key))
-	return slices.Concat(list[:start], Append(nil, order, key), list[end:])
-}
-
-// Remove returns a copy of a list that does not contain the entry.
-func Remove(list, order []byte, key string) []byte {
-	start, end := find(list, order, []byte(key))
-	return slices.Concat(list[:start], list[end:])
+	return list[:start], list[end:]
 }
 
 // find returns the bytes that an entry occupies. If the entry is missing, the range is empty and lies where the

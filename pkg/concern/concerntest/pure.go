@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // pure wraps the handlers of d so that each runs twice and fails the test if the outcomes differ.
@@ -93,7 +94,7 @@ type replayCheck struct {
 	reported txn.ID
 }
 
-func (*replayCheck) Started() {}
+func (*replayCheck) Started(*rkcyv1.Visit) {}
 
 func (c *replayCheck) Finished(e engine.Execution) {
 	if id := txn.ID(e.Visit.GetTxn().GetId()); e.Diverged && id != c.reported {

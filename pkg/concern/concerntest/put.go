@@ -1,6 +1,8 @@
 package concerntest
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
@@ -27,9 +29,9 @@ func (r *Runner) put(m proto.Message) {
 	key := d.KeyOf(m)
 	for _, x := range d.Indexes {
 		if old := r.rehearsal.Instance(d.Name, key); old.GetVersion() > 0 {
-			r.editList(x, key, r.message(d.Name, old), indexlist.Remove)
+			r.editList(x, key, r.message(d.Name, old), false)
 		}
-		r.editList(x, key, m, indexlist.Insert)
+		r.editList(x, key, m, true)
 	}
 	r.store(d.Name, key, &rkcyv1.Instance{Value: r.marshal(m), Version: 1})
 	for _, u := range d.Unique {
@@ -40,7 +42,7 @@ func (r *Runner) put(m proto.Message) {
 }
 
 // editList inserts or removes the entry of an instance in a secondary index.
-func (r *Runner) editList(x concern.Index, key string, m proto.Message, edit func(list, order []byte, key string) []byte) {
+func (r *Runner) editList(x concern.Index, key string, m proto.Message, insert bool) {
 	r.t.Helper()
 	value, order := x.Position(m)
 	if value == "" {
@@ -50,7 +52,11 @@ func (r *Runner) editList(x concern.Index, key string, m proto.Message, edit fun
 	if err := proto.Unmarshal(r.rehearsal.Instance(x.Name, value).GetValue(), list); err != nil {
 		r.t.Fatal(err)
 	}
-	list.Value, list.Entries = value, edit(list.GetEntries(), order, key)
+	before, after := indexlist.Cut(list.GetEntries(), order, key)
+	if insert {
+		before = indexlist.Append(slices.Clip(before), order, key)
+	}
+	list.Value, list.Entries = value, slices.Concat(before, after)
 	r.store(x.Name, value, &rkcyv1.Instance{Value: r.marshal(list), Version: 1})
 }
 

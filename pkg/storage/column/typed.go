@@ -28,7 +28,7 @@ func ScanKey(concern, key string, parts ...any) error {
 		case *int64:
 			err = scanInt(part, texts[i], 64)
 		default:
-			panic(fmt.Sprintf("column: ScanKey cannot store a part in a %T", part))
+			panic(fmt.Sprintf("column: part %d of ScanKey is not a *string, an *int32 or an *int64", i+1))
 		}
 	}
 	if err != nil {
@@ -39,7 +39,7 @@ func ScanKey(concern, key string, parts ...any) error {
 
 func scanInt[T int32 | int64](to *T, text string, bits int) error {
 	n, err := strconv.ParseInt(text, 10, bits)
-	if err != nil || strconv.FormatInt(n, 10) != text {
+	if err != nil || string(strconv.AppendInt(make([]byte, 0, 20), n, 10)) != text {
 		return fmt.Errorf("%q must be a %d-bit integer without a plus sign or leading zeros", text, bits)
 	}
 	*to = T(n)
