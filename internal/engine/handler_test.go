@@ -171,3 +171,38 @@ func mustModel(t testing.TB, def concern.Definition) *model.Concern {
 	}
 	return m
 }
+
+// A call passes messages without encoding them, but neither side may reach the other's memory through them.
+func TestCallsShareNoMemory(t *testing.T) {
+	x := newTable(t)
+	x.redefine("alpha", func(def *concern.Definition) {
+		def.Commands = append(def.Commands, concern.Command{
+			Name: "Keep", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
+			Run: func(_ concern.Context, instance, payload proto.Message) (proto.Message, error) {
+				l, in := instance.(*list), payload.(*list)
+				in.Paths[0] += " handled"
+				if l.Paths == nil {
+					l.Paths = in.GetPaths()
+				}
+				return l, nil
+			},
+		})
+	})
+	x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
+		in := &list{Paths: []string{"sent"}}
+		keep := txn.NewStep("alpha", "k0", "Keep", rkcyv1.Access_ACCESS_WRITE, in, func() *list { return &list{} })
+		txn.Call(tx, keep)
+		if in.GetPaths()[0] != "sent" {
+			t.Errorf("the handler has changed the function's payload to %q", in.GetPaths())
+		}
+		in.Paths[0] = "changed by the function"
+		result, err := txn.Call(tx, keep).Get()
+		if err != nil {
+			return nil, err
+		}
+		result.Paths[0] = "changed in the result"
+		return txn.Call(tx, keep).Get()
+	})
+	x.rest()
+	x.wantEntries("sent handled")
+}

@@ -255,11 +255,12 @@ func (r *run) unwatch() {
 }
 
 // Call implements function.Host.
-func (r *run) Call(s *rkcyv1.Step) error {
+func (r *run) Call(s *rkcyv1.Step, payload proto.Message) error {
 	if r.watch == 0 { // a deferred call in a function that was abandoned; it must not touch the engine
 		return function.ErrSuspended
 	}
 	r.unwatch()
+	r.x.runner.typed, r.x.runner.payload = s, payload
 	var err error
 	if r.diverged = r.returned; r.diverged {
 		err = txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: it makes an additional call, %s; if it was not being upgraded, make it deterministic",
@@ -269,6 +270,7 @@ func (r *run) Call(s *rkcyv1.Step) error {
 	} else if failure := r.add(s, !r.x.env.cfg.StrictReplay || len(r.v.GetSteps()) >= strictCalls); failure != nil {
 		err = failure
 	}
+	r.x.runner.typed, r.x.runner.payload = nil, nil
 	r.watch = r.x.runner.beginFunction(r.v, r.unit)
 	return err
 }

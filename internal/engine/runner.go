@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"runtime/debug"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -20,6 +22,9 @@ type runner struct {
 
 	// arena holds the steps, results and changes of the current run.
 	arena protocol.Arena
+	// typed is the call that a function is making, and payload its argument as a message. Both are nil between calls.
+	typed   *rkcyv1.Step
+	payload proto.Message
 	// call and effect are the arguments of the command that is running.
 	call   seam.Call
 	effect seam.Effect
@@ -30,6 +35,9 @@ type runner struct {
 // transaction.
 func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
 	r.call = seam.Call{Visit: v, Step: s, Instance: &e.Copy, Config: r.env.configSet, Limits: r.env.cfg.effectLimits(), Arena: &r.arena}
+	if s == r.typed {
+		r.call.Payload = r.payload
+	}
 	r.effect, e.returnedBy = seam.Effect{}, nil
 	out := &r.effect
 	r.started(v)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -40,7 +41,32 @@ type Command struct {
 
 // runFunc executes a command, and returns the new instance and the result. A nil instance means that the instance does
 // not exist.
-type runFunc func(ctx concern.Context, instance proto.Message, payload []byte) (after, result proto.Message, err error)
+type runFunc func(ctx concern.Context, instance proto.Message, arg payload) (after, result proto.Message, err error)
+
+// payload is the argument of a command.
+type payload struct {
+	raw []byte
+	// message, if not nil, is the message that raw encodes. It belongs to the function that has made the call.
+	message proto.Message
+}
+
+// decode returns a copy of the payload that has the given type. newMessage returns an empty message of that type.
+func (p payload) decode(command string, typ reflect.Type, newMessage func() proto.Message) (proto.Message, error) {
+	if len(p.raw) > 0 && reflect.TypeOf(p.message) == typ {
+		return codec.Clone(p.message), nil
+	}
+	m := newMessage()
+	return m, decodePayload(p.raw, "payload", command, m)
+}
+
+// goType returns the type of a generated message. The Go type of a dynamic message does not identify its descriptor, so
+// the result is then one that no message has.
+func goType(m proto.Message) reflect.Type {
+	if _, dynamic := m.(protoreflect.Message); dynamic {
+		return reflect.TypeFor[struct{}]()
+	}
+	return reflect.TypeOf(m)
+}
 
 // ReadOnly implements seam.Command.
 func (c *Command) ReadOnly() bool { return c.readOnly }
@@ -53,6 +79,8 @@ type Concern struct {
 	// restore is the create command that undoes a delete.
 	restore *Command
 	rule    *access.Rule
+	// typ is the goType of an instance.
+	typ reflect.Type
 }
 
 // All returns the commands in any order.
@@ -78,7 +106,7 @@ func New(def concern.Definition) (*Concern, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule}
+	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule, typ: goType(def.New())}
 	for _, c := range []*Command{
 		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
@@ -93,7 +121,7 @@ func New(def concern.Definition) (*Concern, error) {
 	}
 	if def.Mapping.InsertOnly {
 		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete} {
-			s.byName[name].run = func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+			s.byName[name].run = func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 				return nil, nil, s.errInsertOnly()
 			}
 		}
@@ -161,8 +189,8 @@ func decodePayload(raw []byte, part, command string, into proto.Message) error {
 
 // creator returns the run function of a create command. validate may be nil.
 func (s *Concern) creator(validate func(concern.Context, proto.Message) error) runFunc {
-	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
-		in, err := s.decodeNew(ctx, instance, raw)
+	return func(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
+		in, err := s.decodeNew(ctx, instance, arg)
 		if err == nil && validate != nil {
 			err = validate(ctx, in)
 		}
@@ -171,15 +199,15 @@ func (s *Concern) creator(validate func(concern.Context, proto.Message) error) r
 }
 
 // decodeNew returns the instance that a create command is to store.
-func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, error) {
+func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, error) {
 	if instance != nil && s.Definition.Taken != nil {
 		return nil, s.Definition.Taken(ctx)
 	}
 	if instance != nil {
 		return nil, txn.Errorf(errcode.AlreadyExists, "%s %q already exists", s.Definition.Name, ctx.Key())
 	}
-	in := s.Definition.New()
-	if err := decodePayload(raw, "payload", txn.CommandCreate, in); err != nil {
+	in, err := arg.decode(txn.CommandCreate, s.typ, s.Definition.New)
+	if err != nil {
 		return nil, err
 	}
 	if key := s.Definition.KeyOf(in); key != ctx.Key() {
@@ -188,19 +216,19 @@ func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, raw []b
 	return in, nil
 }
 
-func (s *Concern) read(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) read(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
 	return instance, instance, nil
 }
 
-func (s *Concern) update(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) update(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
 	change := &rkcyv1.UpdatePayload{}
-	if err := decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
+	if err := decodePayload(arg.raw, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, nil, err
 	}
 	in := s.Definition.New()
@@ -250,7 +278,7 @@ func setPath(dst, src protoreflect.Message, path string) error {
 	return nil
 }
 
-func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
+func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
@@ -264,12 +292,13 @@ func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) 
 }
 
 func (s *Concern) own(own concern.Command) runFunc {
-	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
+	typ := goType(own.NewPayload())
+	return func(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
 		if instance == nil {
 			return nil, nil, s.missing(ctx.Key())
 		}
-		in := own.NewPayload()
-		if err := decodePayload(raw, "payload", own.Name, in); err != nil {
+		in, err := arg.decode(own.Name, typ, own.NewPayload)
+		if err != nil {
 			return nil, nil, err
 		}
 		if !own.ReadOnly {
@@ -277,7 +306,7 @@ func (s *Concern) own(own concern.Command) runFunc {
 			return instance, result, err
 		}
 		var result proto.Message
-		err := lend(own.Name, instance, func(given proto.Message) (err error) {
+		err = lend(own.Name, instance, func(given proto.Message) (err error) {
 			result, err = own.Run(ctx, given, in)
 			return err
 		})

@@ -98,7 +98,7 @@ func (s *Concern) constrain(key string, before []string, after proto.Message) (o
 }
 
 // restrict is the handler of commandRestrict. Its error names no child, so that an end user may see it.
-func (s *Concern) restrict(ctx concern.Context, list proto.Message, _ []byte) (after, result proto.Message, err error) {
+func (s *Concern) restrict(ctx concern.Context, list proto.Message, _ payload) (after, result proto.Message, err error) {
 	if list == nil {
 		return nil, &rkcyv1.Empty{}, nil
 	}

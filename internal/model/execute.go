@@ -88,7 +88,7 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if p.restricted {
 		after, result, err = s.runRestricted(ctx, c, w, p)
 	} else {
-		after, result, err = s.call(ctx, c, w.Current, w.Decoded, call.Step.GetPayload())
+		after, result, err = s.call(ctx, c, w.Current, w.Decoded, payload{call.Step.GetPayload(), call.Payload})
 	}
 	if err != nil {
 		return txn.AsError(err)

@@ -14,9 +14,9 @@ import (
 
 // call runs a command on instance, the decoded value of stored. It returns the instance to store, and the result.
 func (s *Concern) call(
-	ctx concern.Context, c *Command, stored *rkcyv1.Instance, instance proto.Message, payload []byte,
+	ctx concern.Context, c *Command, stored *rkcyv1.Instance, instance proto.Message, arg payload,
 ) (after, result proto.Message, err error) {
-	after, result, err = c.run(ctx, instance, payload)
+	after, result, err = c.run(ctx, instance, arg)
 	if err != nil || c.readOnly || after == nil {
 		return after, result, err
 	}

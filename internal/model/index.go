@@ -144,9 +144,9 @@ func (s *Concern) checkList(key string, entries []byte, limit int) error {
 	return nil
 }
 
-func scanIndex(_ concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
+func scanIndex(_ concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
 	in := &rkcyv1.IndexScan{}
-	if err := decodePayload(raw, "payload", concern.CommandScan, in); err != nil {
+	if err := decodePayload(arg.raw, "payload", concern.CommandScan, in); err != nil {
 		return nil, nil, err
 	}
 	list, _ := instance.(*rkcyv1.IndexList)

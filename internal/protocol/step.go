@@ -63,11 +63,12 @@ func Delay(s txn.Step, now time.Time) time.Duration {
 
 // EncodeStep validates s and stores it in the empty message out. The saga argument is true if a saga makes the call.
 func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
-	return (*Arena)(nil).EncodeStep(out, s, saga)
+	_, err := (*Arena)(nil).EncodeStep(out, s, saga)
+	return err
 }
 
-// EncodeStep is like the function EncodeStep, but keeps the payload in a.
-func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
+// EncodeStep is like the function EncodeStep, but keeps the payload in a. It returns the message that it has encoded.
+func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
 	out.Access, out.Precondition, out.AsCaller = s.Access, s.Precondition, s.AsCaller
 	if s.Within > 0 {
@@ -78,17 +79,17 @@ func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error 
 	}
 	err := checkStep(out, s, saga)
 	if err == nil {
-		out.Payload, err = a.encodePayload(s.Payload)
+		payload, out.Payload, err = a.encodePayload(s.Payload)
 	}
 	if err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%s: %w", strings.ToValidUTF8(s.String(), "\uFFFD"), err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s: %w", strings.ToValidUTF8(s.String(), "\uFFFD"), err)
 	}
-	return nil
+	return payload, nil
 }
 
 func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	switch n := len(s.Precondition.GetVersions()) + len(s.Precondition.GetOtherThan()); {
-	case !utf8.ValidString(s.Function) || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) || !utf8.ValidString(s.Compensation):
+	case !utf8.ValidString(s.Function) || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) || !utf8.ValidString(out.GetCompensation()):
 		return errors.New("a name in the step is not valid UTF-8")
 	case n > txnlimit.MaxPreconditionVersions:
 		return fmt.Errorf("the precondition lists %d versions; at most %d are allowed", n, txnlimit.MaxPreconditionVersions)
@@ -112,23 +113,27 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 
 // EncodePayload serializes the payload of a step, which may be nil. It drops unknown fields, which a client may
 // have sent, and returns an error for text that cannot be stored.
-func EncodePayload(m proto.Message) ([]byte, error) { return (*Arena)(nil).encodePayload(m) }
+func EncodePayload(m proto.Message) ([]byte, error) {
+	_, raw, err := (*Arena)(nil).encodePayload(m)
+	return raw, err
+}
 
-func (a *Arena) encodePayload(m proto.Message) ([]byte, error) {
+func (a *Arena) encodePayload(m proto.Message) (encoded proto.Message, raw []byte, _ error) {
 	switch invalid := m.(type) {
 	case nil:
-		return nil, nil
+		return nil, nil, nil
 	case interface{ PayloadError() error }:
-		return nil, invalid.PayloadError()
+		return nil, nil, invalid.PayloadError()
 	}
 	raw, report, err := a.Encode(m)
 	if err == nil && report.Unknown() {
-		raw, report, err = a.Encode(txnlimit.WithoutUnknown(m))
+		m = txnlimit.WithoutUnknown(m)
+		raw, report, err = a.Encode(m)
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return raw, report.CheckText()
+	return m, raw, report.CheckText()
 }
 
 // Describe returns a step as it appears in messages, such as `character "brock" DebitFunds`.

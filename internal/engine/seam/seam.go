@@ -54,6 +54,8 @@ type Call struct {
 	// Visit carries the transaction, and Step names the command and holds its payload. Both are read-only.
 	Visit *rkcyv1.Visit
 	Step  *rkcyv1.Step
+	// Payload, if not nil, is the message that Step.Payload encodes. It belongs to the function, so it is read-only too.
+	Payload proto.Message
 	// Instance is the instance that Step names.
 	Instance *Copy
 	// Config is the value of engine.Input.Config, which the engine only passes on.

@@ -65,7 +65,9 @@ type Host interface {
 	// Call records a call, and sets its Result if it can run at once. If Call returns ErrSuspended, the call
 	// is not recorded and the run is suspended. Any other error fails the transaction. A panic in
 	// Call is passed on to the caller of Run.
-	Call(*rkcyv1.Step) error
+	//
+	// payload is the message that s.Payload encodes, or nil. The function may modify it once Call has returned.
+	Call(s *rkcyv1.Step, payload proto.Message) error
 }
 
 // resultHost is a Host that can save a function the cost of allocating its calls, and of decoding their results.
@@ -128,7 +130,7 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 		}
 	}
 	if results, ok := host.(resultHost); ok {
-		t.results, t.arena = results, results.Arena()
+		t.arena = results.Arena()
 	}
 	replay := len(v.GetSteps()) > 0
 	t.remember(v.GetSteps())

@@ -40,8 +40,6 @@ type tx struct {
 	call *rkcyv1.Step
 	// host is nil in a saga, whose new calls are added to collected instead.
 	host Host
-	// results is the host if it keeps decoded results, and otherwise nil.
-	results resultHost
 	// arena is nil if the calls are allocated on the heap.
 	arena          *protocol.Arena
 	collected      []*rkcyv1.Step
@@ -61,9 +59,9 @@ type tx struct {
 	first struct {
 		calls [4]call
 		list  [4]*call
+		// unused is the storage for the next calls, here or elsewhere.
+		unused []call
 	}
-	// unused is the storage for the next calls.
-	unused []call
 	// operations counts the calls, including those after the run has stopped.
 	operations int
 	// asked is set once the function has asked for a result. independent counts the calls before that.
@@ -243,24 +241,25 @@ func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
 		return c
 	}
 	step := t.arena.Step()
-	if err := t.arena.EncodeStep(step, s, t.saga); err != nil {
+	payload, err := t.arena.EncodeStep(step, s, t.saga)
+	if err != nil {
 		t.stop(Invalid, err)
 		return c
 	}
 	step.Wait = wait
 	step.NewKey = t.isNewKey(step)
-	t.add(c, step, s.Payload)
+	t.add(c, step, payload)
 	return c
 }
 
 func (t *tx) newCall() (c *call) {
 	if t.operations == 0 {
-		t.calls, t.unused = t.first.list[:0], t.first.calls[:]
+		t.calls, t.first.unused = t.first.list[:0], t.first.calls[:]
 	}
-	if len(t.unused) == 0 {
-		t.unused = make([]call, min(3*t.operations, 256))
+	if len(t.first.unused) == 0 {
+		t.first.unused = make([]call, min(3*t.operations, 256))
 	}
-	c, t.unused = &t.unused[0], t.unused[1:]
+	c, t.first.unused = &t.first.unused[0], t.first.unused[1:]
 	c.tx = t
 	return c
 }
@@ -280,7 +279,7 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 	case t.host == nil:
 		t.collected = append(slices.Grow(t.collected, len(t.first.calls)), s)
 	default:
-		t.callHost(s)
+		t.callHost(s, payload)
 	}
 	if t.stopped == nil {
 		c.step, t.calls = s, append(t.calls, c)
@@ -291,7 +290,7 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 }
 
 // callHost passes a new call to the host, and stops the run if the host does not accept it.
-func (t *tx) callHost(s *rkcyv1.Step) {
+func (t *tx) callHost(s *rkcyv1.Step, payload proto.Message) {
 	t.owner.refusal = errNested
 	defer func() {
 		t.owner.refusal, t.hostPanic = nil, recover()
@@ -299,7 +298,7 @@ func (t *tx) callHost(s *rkcyv1.Step) {
 			t.stop(Invalid, errEnded)
 		}
 	}()
-	if err := t.host.Call(s); errors.Is(err, ErrSuspended) {
+	if err := t.host.Call(s, payload); errors.Is(err, ErrSuspended) {
 		t.stop(Suspended, err)
 	} else if err != nil {
 		t.stop(Invalid, err)
@@ -438,10 +437,10 @@ func (c *call) Get() ([]byte, error) {
 
 // Take implements txn.RawFuture.
 func (c *call) Take() proto.Message {
-	if !c.tx.owner.admits() || c.tx.results == nil {
-		return nil
+	if results, ok := c.tx.host.(resultHost); ok && c.tx.owner.admits() {
+		return results.Take(c.step)
 	}
-	return c.tx.results.Take(c.step)
+	return nil
 }
 
 // ignoredError returns the error of a call that has failed, unless the function has seen it.
