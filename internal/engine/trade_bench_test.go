@@ -180,9 +180,9 @@ func BenchmarkTrade(b *testing.B) {
 		for workers := int32(1); workers <= 2; workers++ {
 			b.Run(fmt.Sprintf("hot=%v/workers=%d", hot > 0, workers), func(b *testing.B) {
 				b.ReportAllocs()
-				total, batches := rpgTrades(hot).run(b, 0, b.N, workers, b.ResetTimer)
-				b.ReportMetric(float64(total.Hops)/float64(b.N), "hops/op")
-				b.ReportMetric(float64(total.Restarts)/float64(b.N), "restarts/op")
+				total, batches := rpgTrades(hot).run(b, 3*benchCharacters, b.N, workers, b.ResetTimer)
+				b.ReportMetric(float64(total.Hops)/float64(3*benchCharacters+b.N), "hops/op")
+				b.ReportMetric(float64(total.Restarts)/float64(3*benchCharacters+b.N), "restarts/op")
 				b.ReportMetric(1000*float64(batches)/float64(b.N), "batches/1000op")
 			})
 		}

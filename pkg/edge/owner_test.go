@@ -78,7 +78,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 		if result = run.Result; run.Err != nil {
 			out.Error = run.Err.ToProto()
 		}
-	} else if err := o.Call(call); err != nil {
+	} else if err := o.Call(call, nil); err != nil {
 		out.Error = txn.AsError(err).ToProto()
 	} else {
 		result = call.GetResult()
