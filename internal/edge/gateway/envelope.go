@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
@@ -51,13 +52,13 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 }
 
 // decodeBody decodes the request body of an envelope into v.
-func decodeBody(codec frame.Codec, m *method, body []byte, v any) error {
+func decodeBody(format frame.Codec, m *method, body []byte, v any) error {
 	in, ok := v.(proto.Message)
 	switch {
 	case !ok:
 		return errNoMessage
-	case codec == frame.Proto:
-		if err := proto.Unmarshal(body, in); err != nil {
+	case format == frame.Proto:
+		if err := codec.UnmarshalUntrusted(body, in); err != nil {
 			return explain(mem.BufferSlice{mem.SliceBuffer(body)}, in, err).Err()
 		}
 		return nil
