@@ -23,6 +23,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -105,18 +106,12 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 	if err != nil {
 		return err
 	}
-	// The client expects an edge: it asks for the time, and takes errors in any other form for transport failures.
-	asEdge := func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-		out, err := next(ctx, in)
-		if err != nil {
-			return nil, gateway.StatusOf(status.Convert(err).Err()).Err()
-		}
-		return out, nil
-	}
-	server, s := grpc.NewServer(grpc.NumStreamWorkers(scaleInFlight), grpc.UnaryInterceptor(asEdge)), &pgxService{pool: pool}
+	// The service gets the same stream, codec and flow control as an edge. The client asks for the time once.
+	server := grpc.NewServer(mux.ServerOption(), grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(4<<20))
 	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
-	rpgv1.RegisterRpgServiceServer(server, s)
-	bankv1.RegisterBankServer(server, s)
+	streamed, s := mux.Register(server), &pgxService{pool: pool}
+	rpgv1.RegisterRpgServiceServer(streamed, s)
+	bankv1.RegisterBankServer(streamed, s)
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
 	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: l.Addr().String()}, childHooks{})
