@@ -33,7 +33,6 @@ func (r deployer) hold(ctx context.Context) (err error) {
 		return err
 	}
 	defer d.close(ctx, &err)
-	r.at.warm = true // the first windows warm up the broker
 	var rates, memory, lags []float64
 	stop := make(chan struct{})
 	both, running := errgroup.WithContext(ctx)
