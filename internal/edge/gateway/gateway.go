@@ -159,6 +159,8 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
+		// With dynamic windows, gRPC would measure the connection with a ping for nearly every frame.
+		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(4<<20),
 		// Time limit for a new connection's handshake. A graceful shutdown waits for handshakes, so a client that
 		// never completes one delays the shutdown by this long.
 		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),

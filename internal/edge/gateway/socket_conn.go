@@ -54,7 +54,7 @@ func (s *socket) kind() websocket.MessageType {
 
 // Read implements mux.Transport.
 func (s *socket) Read() ([]byte, error) {
-	kind, data, err := s.ws.Read(context.Background())
+	kind, data, err := s.ws.Read(s.conn.ctx) // unlike Abort, the context also interrupts a closing handshake
 	if err == nil && kind != s.kind() {
 		return nil, fmt.Errorf("%w: a %v message is not valid with the subprotocol %s", mux.ErrBadFrame, kind, s.conn.codec)
 	}
