@@ -44,8 +44,8 @@ type position struct {
 
 // positions appends the position of an instance, which may be nil, in each of the Concern's indexes.
 func (s *Concern) positions(to []position, instance proto.Message) []position {
-	for _, x := range s.Definition.Indexes {
-		value, order := x.Position(instance)
+	for i := range s.Definition.Indexes {
+		value, order := s.Definition.Indexes[i].Position(instance)
 		to = append(to, position{value, bytes.Clone(order)}) // the sort key may be a field that a handler then modifies
 	}
 	return to

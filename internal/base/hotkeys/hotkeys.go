@@ -7,6 +7,8 @@ package hotkeys
 import (
 	"cmp"
 	"slices"
+
+	"github.com/cespare/xxhash/v2"
 )
 
 const (
@@ -19,16 +21,8 @@ const (
 // Key is a key within a namespace, such as the key of an instance within its Concern.
 type Key struct{ Space, Name string }
 
-// hash returns the FNV-1a hash of k.
-func (k Key) hash() uint32 {
-	h := uint32(2166136261)
-	for _, s := range [...]string{k.Space, k.Name} {
-		for i := range len(s) {
-			h = (h ^ uint32(s[i])) * 16777619
-		}
-	}
-	return h ^ h>>16
-}
+// hash hashes only the length of the namespace, which is enough to tell most namespaces apart.
+func (k Key) hash() uint64 { return xxhash.Sum64String(k.Name) + uint64(len(k.Space)) }
 
 // Entry is a key with its count.
 type Entry struct {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -224,6 +225,10 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 		panic(fmt.Sprintf("column: %s: %v", desc.FullName(), err))
 	}
 	references, nesting := checkReferences(desc), nestingFields(desc)
+	small := math.MaxInt
+	for _, l := range limits {
+		small = min(small, l.holdsBelow())
+	}
 	return func(effective time.Time, m proto.Message) error {
 		r := m.ProtoReflect()
 		for _, d := range all {
@@ -235,9 +240,11 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 		if err := checkNesting(r, nesting); err != nil {
 			return err
 		}
-		for _, l := range limits {
-			if err := l.holds(r); err != nil {
-				return err
+		if len(limits) > 0 && codec.Size(m) >= small {
+			for _, l := range limits {
+				if err := l.holds(r); err != nil {
+					return err
+				}
 			}
 		}
 		for _, c := range checks {

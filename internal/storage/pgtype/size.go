@@ -165,6 +165,8 @@ type sizedValue struct {
 	field string
 	max   int
 	size  func(protoreflect.Message) int
+	// plain is set if the size is the length of a string field, and so less than that of the encoded message.
+	plain bool
 }
 
 // sizeLimitsOf compiles the limits of a message, except for those that no instance can exceed.
@@ -208,6 +210,7 @@ func sizedValueOf(desc protoreflect.MessageDescriptor, name string) (sizedValue,
 		if sizeOf := sizerOf(c.GetType()); sizeOf != nil {
 			text := c.textFunc()
 			v.size = func(r protoreflect.Message) int { return sizeOf(text(r)) }
+			v.plain = c.GetType() == Text && c.fd.Kind() == protoreflect.StringKind && !c.fd.IsList()
 		}
 		return v, nil
 	}
@@ -247,6 +250,14 @@ func (c storedColumn) textFunc() func(protoreflect.Message) string {
 		text, _ := value.(string)
 		return text
 	}
+}
+
+// holdsBelow returns a size such that the limit holds for every message whose encoding is shorter.
+func (l sizeLimit) holdsBelow() int {
+	if slices.ContainsFunc(l.values, func(v sizedValue) bool { return !v.plain }) {
+		return 0
+	}
+	return l.room / max(len(l.values), 1)
 }
 
 // holds returns an error that names the largest value, if the values together exceed the limit.
