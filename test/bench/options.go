@@ -33,11 +33,7 @@ type options struct {
 	KeyedRequests int           `json:"keyed_requests"`
 	OpaqueKeys    bool          `json:"opaque_keys,omitempty"`
 	Quick         bool          `json:"quick"`
-	// Instances, PartitionCounts and Steps list the numbers of instances, partitions and
-	// transaction steps that the scaling workloads measure.
-	Instances       []int `json:"instances"`
-	PartitionCounts []int `json:"partition_counts"`
-	Steps           []int `json:"steps"`
+	scalingSizes
 	// Phase is the duration of each phase of the "database" workload, in which PostgreSQL is healthy, then slow,
 	// then down, and then healthy again.
 	Phase time.Duration `json:"phase_ns"`
@@ -47,6 +43,13 @@ type options struct {
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
 
 	paths paths
+}
+
+// scalingSizes lists the numbers of instances, partitions and transaction steps that the scaling workloads measure.
+type scalingSizes struct {
+	Instances       []int `json:"instances"`
+	PartitionCounts []int `json:"partition_counts"`
+	Steps           []int `json:"steps"`
 }
 
 // paths names the files and directories that a run writes. They are not part of the result.

@@ -15,7 +15,7 @@ func (r deployer) idle(ctx context.Context) (err error) {
 	if err := d.resize(1); err != nil {
 		return err
 	}
-	sleep(ctx, 8*r.o.Warm) // until the clients of the takeover are closed, and the last checkpoint is written
+	sleep(ctx, 12*r.o.Warm) // until the clients of the takeover are closed, and the last checkpoint is written
 	node := d.servers[0]
 	if err := d.profile(node.child, wlIdle, false); err != nil {
 		return err
