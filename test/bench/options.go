@@ -75,6 +75,7 @@ const (
 	wlTPCC       = "tpcc"
 	wlReplicated = "replicated"
 	wlBytes      = "bytes"
+	wlMemory     = "memory"
 	wlRules      = "rules"
 )
 
@@ -122,7 +123,7 @@ func defaultWorkloads() []string {
 }
 
 func knownWorkloads() []string {
-	return append(defaultWorkloads(), wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules, wlBytes,
+	return append(defaultWorkloads(), wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules, wlBytes, wlMemory,
 		wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlTakeover, wlProcesses, wlTunnel, wlPush, wlLive)
 }
 
