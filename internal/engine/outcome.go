@@ -118,7 +118,7 @@ func (p *partition) awaitedChanges() uint64 {
 // blockRecord returns the storage record for a block of outcome records.
 func blockRecord(topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) record.Record {
 	return record.Record{
-		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(number),
+		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(),
 		Value: serialized(codec.Append(nil, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
 	}
 }

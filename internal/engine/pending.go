@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"encoding/binary"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -64,13 +62,11 @@ func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
 	p.changes++
 	p.touched, o.reports.wanted = true, o.cutNumber+1
 	value := serialized(codec.Append(nil, &rkcyv1.Change{Pending: pending, CutNumber: o.cutNumber}))
-	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(p.changes), value)
+	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(), value)
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)
 }
 
 // internalKey returns the Kafka key for an internal storage record, which holds idempotency records or
-// a Pending record instead of a change. number is the record's sequence number. The key starts with
-// NUL, so it cannot collide with an instance key. It includes the number because the keys within an
-// aggregated record must be distinct.
-func internalKey(number uint64) []byte { return binary.AppendUvarint([]byte{0}, number) }
+// a Pending record instead of a change. It is NUL, so it cannot collide with an instance key.
+func internalKey() []byte { return []byte{0} }

@@ -308,3 +308,34 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 		}
 	}
 }
+
+// A change that a later one overwrites costs only the copy of its key.
+func TestOverwrittenChangesAreNotKeptDecoded(t *testing.T) {
+	const n, runs = 1000, 5
+	p := storage.Partition{Concern: "a", Generation: 1}
+	var records []*record.Record
+	var cuts []*Frontier
+	for i := range uint64(n * (runs + 1)) {
+		c := &rkcyv1.Change{Key: fmt.Sprint("key", i%10), TxnId: make([]byte, 16), After: &rkcyv1.Instance{Value: make([]byte, 100), Version: i + 1}}
+		records = append(records, &record.Record{Offset: int64(i), Sequence: i + 1, Value: marshal(t, c)})
+		if i%n == 0 {
+			cuts = append(cuts, frontierAt(t, 1, limits{p: i + n}))
+		}
+	}
+	c := NewCollector(storage.Position{}, 0)
+	perCut := testing.AllocsPerRun(runs, func() {
+		for _, r := range records[:n] {
+			if _, err := c.Add(p, r); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.Begin(cuts[0])
+		if batches, _ := c.Finish(); len(batches[0].Changes) != 10 || batches[0].Changes[9].GetAfter().GetVersion() != records[n-1].Sequence {
+			t.Fatalf("the cut has the changes %v", batches[0].Changes)
+		}
+		records, cuts = records[n:], cuts[1:]
+	})
+	if perCut > 1.2*n {
+		t.Errorf("a cut of %d changes makes %v allocations", n, perCut)
+	}
+}

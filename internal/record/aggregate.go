@@ -3,7 +3,6 @@ package record
 import (
 	"bytes"
 	"errors"
-	"hash/maphash"
 	"slices"
 	"time"
 
@@ -245,19 +244,15 @@ func Aggregate(records []Record) []Record {
 }
 
 // AggregateChanges groups records of storage topics by partition and aggregates them. Each inner
-// record keeps its sequence number and time. The keys within an aggregated record are distinct, so
-// an offset and a key together identify a change.
+// record keeps its sequence number and time.
 func AggregateChanges(lists ...[]Record) (out []Record) {
-	keys, seed := make([]uint64, 0, maxAggregateChanges), maphash.MakeSeed()
 	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
 		first, taken, size := rest[0], load{}, 0
-		keys = keys[:0]
 		for _, r := range rest[:min(len(rest), maxAggregateChanges)] {
-			key := maphash.Bytes(seed, r.Key)
-			if r.Partition != first.Partition || r.Topic != first.Topic || slices.Contains(keys, key) || !canAggregate(r) || !taken.add(r) {
+			if r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
 				break
 			}
-			keys, size = append(keys, key), size+sizeBytes(fieldRecords, sizeInner(r))
+			size += sizeBytes(fieldRecords, sizeInner(r))
 		}
 		if taken.records < 2 {
 			out, rest = append(out, *first), rest[1:]

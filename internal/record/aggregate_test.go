@@ -175,7 +175,7 @@ func TestAggregateChanges(t *testing.T) {
 		}
 		sizes, want = append(sizes, len(list)), want[len(list):]
 	}
-	if !slices.Equal(sizes, []int{3, 1, 1, 1, 2, maxAggregateChanges, 2}) {
+	if !slices.Equal(sizes, []int{5, 1, 2, maxAggregateChanges, 2}) {
 		t.Errorf("changes per record: %v", sizes)
 	}
 }

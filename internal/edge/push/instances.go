@@ -127,18 +127,28 @@ func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool,
 	return offset, text == position(p, offset), nil
 }
 
-// take passes the records that a feed has read to the topics of their instances.
+// take passes the records that a feed has read to the topics of their instances. It publishes only an instance's last
+// change in the batch. An aggregated record can hold several, and a client that resumed after the offset of the first
+// would miss the others.
 func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	var changed []*topic
 	for i := range batch {
 		if t := h.topics[topicID{feed, string(batch[i].Key)}]; t != nil {
+			scheduled := t.latest != nil
 			h.handle(t, &batch[i])
+			if !scheduled && t.latest != nil {
+				changed = append(changed, t)
+			}
 		}
+	}
+	for _, t := range changed {
+		h.schedule(t)
 	}
 }
 
-// handle publishes the change in a storage record, or schedules its publication. mu must be held.
+// handle makes the change in a storage record the latest of t. mu must be held.
 func (h *instances) handle(t *topic, r *record.Record) {
 	if r.Sequence != 0 && r.Sequence <= t.number {
 		return
@@ -153,9 +163,10 @@ func (h *instances) handle(t *topic, r *record.Record) {
 		c.deleted = c.deleted || t.latest.deleted
 	}
 	t.latest = c
-	if t.timer != nil {
-		return
-	}
+}
+
+// schedule publishes the latest change of t, at once or when its linger has passed. mu must be held.
+func (h *instances) schedule(t *topic) {
 	if wait := h.linger(t) - time.Since(t.lastPublished); wait > 0 {
 		t.timer = time.AfterFunc(wait, func() {
 			h.mu.Lock()

@@ -225,6 +225,23 @@ func TestSubscribeIgnoresDuplicateChanges(t *testing.T) {
 	w.want("GAP 0 missed 2", "CHANGED 4")
 }
 
+// Changes that are read together may share an offset, so only the last has a position from which a client can resume.
+func TestSubscribePublishesLastChangeOfBatch(t *testing.T) {
+	log, other, now := newLog(), newLog(), &state{version: 1}
+	s := newService(t, log, func(c *push.Config) { c.Current, c.MessagesPerSecond = now.read, 1 })
+	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
+	w.want("CURRENT 1")
+	other.change(t, "k", 2)
+	other.change(t, "k", 3)
+	log.mu.Lock()
+	log.records[changes] = other.records[changes]
+	log.mu.Unlock()
+	log.change(t, "another", 1) // wakes the feed
+	if got := w.next(); got.GetVersion() != 3 && got.GetKind() != edgev1.InstanceEvent_GAP || got.GetMissed() != 1 {
+		t.Errorf("the first event is %v, want version 3 after one missed change", got)
+	}
+}
+
 // A slow client gets the latest change and a count of the skipped ones, without holding up other
 // clients.
 func TestSubscribeSlowReader(t *testing.T) {
