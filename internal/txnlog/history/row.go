@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/s2"
+	"github.com/klauspost/compress/zstd"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
@@ -29,9 +30,28 @@ type Row struct {
 	Records []byte
 }
 
+// Rows are full only under load, when CPU time is scarce, and are then compressed with S2. Other rows get zstd, which
+// takes four times as long, but makes small rows much smaller. The codecs are safe for
+// concurrent use. Their options are valid, so creating them cannot fail.
+var (
+	encoder = sync.OnceValue(func() *zstd.Encoder {
+		e, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(2*rowBytes))
+		return e
+	})
+	decoder = sync.OnceValue(func() *zstd.Decoder {
+		d, _ := zstd.NewReader(nil)
+		return d
+	})
+)
+
 // Unpack returns the entries in Row.Records, in the form that idempotency.Each reads.
-func Unpack(records []byte) ([]byte, error) {
-	entries, err := s2.Decode(nil, records)
+func Unpack(records []byte) (entries []byte, err error) {
+	// S2 begins with the size, a varint of several bytes for a full row. The magic number of zstd begins with 0x28.
+	if len(records) > 0 && records[0] >= 0x80 {
+		entries, err = s2.Decode(nil, records)
+	} else {
+		entries, err = decoder().DecodeAll(records, nil)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("corrupt row of outcome records: %w", err)
 	}
@@ -110,7 +130,11 @@ func (b *rowBuilder) cover(at time.Time) {
 func (b *rowBuilder) finish() Row {
 	r := b.Row
 	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), append([]int64{}, r.Hashes...)
-	b.compressed = s2.Encode(b.compressed[:cap(b.compressed)], b.entries)
+	if len(b.entries) >= rowBytes {
+		b.compressed = s2.Encode(b.compressed[:cap(b.compressed)], b.entries)
+	} else {
+		b.compressed = encoder().EncodeAll(b.entries, b.compressed[:0])
+	}
 	r.Records = append([]byte{}, b.compressed...)
 	b.reset()
 	return r

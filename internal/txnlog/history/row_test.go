@@ -1,12 +1,15 @@
 package history_test
 
 import (
+	"bytes"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // An engine runs a transaction with any ID of 16 bytes. An error from Rows would stop every storage worker for good.
@@ -21,5 +24,41 @@ func TestRowsAcceptTheZeroID(t *testing.T) {
 	block.History = true
 	if rows, err := history.Rows([]*rkcyv1.OutcomeBlock{block}); err != nil || len(rows) != 1 {
 		t.Errorf("%d rows, and the error %v", len(rows), err)
+	}
+}
+
+// Full and partial rows are compressed differently. Together they have every record, in order.
+func TestRowsUnpackToTheirRecords(t *testing.T) {
+	var b idempotency.Builder
+	var blocks []*rkcyv1.OutcomeBlock
+	var want, got []byte
+	for i := range 300 {
+		id := history.IDAt(time.Now(), i)
+		response, err := proto.Marshal(&rkcyv1.Response{TxnId: id[:], EndedMs: 1, Value: make([]byte, 1000)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.Add(idempotency.Digest{}, nil, response)
+		block := b.Finish(1)
+		block.History = true
+		entries, err := idempotency.Decompress(nil, block)
+		if err != nil {
+			t.Fatal(err)
+		}
+		blocks, want = append(blocks, block), append(want, entries...)
+	}
+	rows, err := history.Rows(blocks)
+	if err != nil || len(rows) != 3 {
+		t.Fatalf("%d rows, and the error %v", len(rows), err)
+	}
+	for i, r := range rows {
+		entries, err := history.Unpack(r.Records)
+		if err != nil || len(r.Terms) == 0 {
+			t.Fatalf("row %d has %d terms, and the error %v", i, len(r.Terms), err)
+		}
+		got = append(got, entries...)
+	}
+	if !bytes.Equal(got, want) {
+		t.Errorf("the rows have %d bytes of records, which differ from the %d of the blocks", len(got), len(want))
 	}
 }
