@@ -53,10 +53,7 @@ func (r *cutReporter) enqueue(report *rkcyv1.CutReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.queued = merged(r.queued, report)
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	signal(r.wake)
 }
 
 // merged returns the report that replaces two unwritten ones. Either may be nil.
@@ -132,6 +129,7 @@ func (r *cutReporter) follow(ctx context.Context, from int64) {
 				report := &rkcyv1.CutReport{}
 				if from = rec.Offset + 1; proto.Unmarshal(rec.Value, report) == nil {
 					r.observe(rec.Offset, report)
+					signal(r.member.wake) // it may ask this worker to close a cut number
 				}
 			})
 			reader.Close()

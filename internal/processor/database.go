@@ -48,8 +48,6 @@ type database struct {
 
 	// scans maps each running scan to the function that cancels it. It belongs to the worker goroutine.
 	scans map[*engine.KeyScan]context.CancelFunc
-	// loaded is signaled when a load has ended.
-	loaded chan struct{}
 	// offers carries the rows that direct reads have loaded to the worker goroutine.
 	offers chan engine.Offer
 
@@ -72,7 +70,7 @@ type database struct {
 }
 
 func newDatabase(m *member) *database {
-	return &database{member: m, scans: map[*engine.KeyScan]context.CancelFunc{}, loaded: make(chan struct{}, 1), offers: make(chan engine.Offer, 1024)}
+	return &database{member: m, scans: map[*engine.KeyScan]context.CancelFunc{}, offers: make(chan engine.Offer, 1024)}
 }
 
 // fill moves the results of background work since the last call into the engine's input.
@@ -116,10 +114,7 @@ func (d *database) startLoads(e *engine.Engine) {
 			d.mu.Lock()
 			d.endedLoads = append(d.endedLoads, load)
 			d.mu.Unlock()
-			select {
-			case d.loaded <- struct{}{}:
-			default:
-			}
+			signal(d.member.wake)
 		})
 	}
 }
@@ -283,6 +278,9 @@ func (d *database) pollChanges(ctx context.Context) {
 			}
 			d.allStale = d.allStale || keys == nil
 			d.mu.Unlock()
+			if keys == nil || len(keys) > 0 {
+				signal(d.member.wake)
+			}
 		} else if ctx.Err() == nil {
 			d.member.cfg.Logger.Debug("cannot read the changes made by other programs", "error", err)
 		}

@@ -41,6 +41,9 @@ type member struct {
 	// Only the worker goroutine changes it.
 	owned []record.TopicPartition
 
+	// wake is signaled when background work has a result that the worker should not leave until its next tick.
+	wake chan struct{}
+
 	// lease permits direct reads.
 	lease lease
 	// renewNow wakes keepLease for an immediate renewal.

@@ -55,11 +55,20 @@ func (w *worker) supervise(ctx context.Context) error {
 
 // loop is the poll loop. It runs on the worker goroutine until ctx ends or a poll fails.
 func (w *worker) loop(ctx context.Context) error {
-	tick := time.NewTicker(tickInterval)
+	tick, interval := time.NewTicker(tickInterval), tickInterval
 	defer tick.Stop()
+	defer context.AfterFunc(ctx, func() { signal(w.member.wake) })()
 	for ctx.Err() == nil {
 		if err := w.turn(tick.C); err != nil {
 			return err
+		}
+		next := tickInterval
+		if w.isIdle() {
+			next = idleTickInterval
+		}
+		if next != interval {
+			tick.Reset(next)
+			interval = next
 		}
 	}
 	return nil

@@ -16,8 +16,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/saga"
 )
 
-// tickInterval is the longest that an idle worker waits. It is therefore the resolution of timers and lock deadlines.
-const tickInterval = 50 * time.Millisecond
+const (
+	// tickInterval is the longest that a worker waits for an event. It is therefore the resolution of timers and lock
+	// deadlines.
+	tickInterval = 50 * time.Millisecond
+	// idleTickInterval replaces tickInterval once a worker has had nothing to do, or to wait for, for idleAfter.
+	idleTickInterval = 250 * time.Millisecond
+	idleAfter        = 3 * time.Second
+)
 
 // sendTimeout is the time within which the brokers must acknowledge a record. After that, the
 // worker treats the commit as failed and restores its partitions.
@@ -70,12 +76,14 @@ type worker struct {
 	stopped map[record.TopicPartition]bool
 	// fetched maps each process partition to the offset after the last record polled from it.
 	fetched map[record.TopicPartition]int64
+	// lastEvent is when the worker last had input, or a result of background work.
+	lastEvent time.Time
 	// failures tracks failed commits in order to report a stall.
 	failures commitFailures
 }
 
 func newWorker(p *Processor) *worker {
-	m := &member{p: p, cfg: p.cfg, renewNow: make(chan struct{}, 1)}
+	m := &member{p: p, cfg: p.cfg, wake: make(chan struct{}, 1), renewNow: make(chan struct{}, 1)}
 	w := &worker{
 		p: p, cfg: p.cfg, member: m,
 		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
@@ -208,7 +216,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.renewOffsets()
 	w.takeDelivered()
-	if len(w.restorer.running) > 0 {
+	if len(w.restorer.running)+len(w.restorer.results) > 0 {
 		w.poller.interrupt()
 	}
 	if w.pipeline.inFlight == nil && !w.poller.busy {
@@ -244,9 +252,9 @@ func (w *worker) turn(tick <-chan time.Time) error {
 // true if the worker takes no more input for now; await then accepts no submissions and no results of external
 // calls or loads.
 func (w *worker) await(tick <-chan time.Time, full bool) error {
-	submissions, relayed, callResults, loaded := w.submissions, w.relayed, w.calls.results, w.database.loaded
+	submissions, relayed, callResults, wake := w.submissions, w.relayed, w.calls.results, w.member.wake
 	if full {
-		submissions, relayed, callResults, loaded = nil, nil, nil, nil
+		submissions, relayed, callResults, wake = nil, nil, nil, nil
 	}
 	if w.poller.lagging { // transactions in progress take priority over new ones
 		submissions = nil
@@ -259,16 +267,19 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	case r := <-callResults:
 		w.calls.collect(r)
 		w.process(nil, nil)
-	case <-loaded:
+	case <-wake:
 		w.process(nil, nil)
 	case got := <-w.poller.results:
 		records, err := w.poller.take(got)
 		if err != nil {
 			return err
 		}
+		if len(records) == 0 {
+			return nil
+		}
 		if err := w.checkFetched(records); err != nil {
 			w.restartAfterFailure(err)
-		} else if len(records) > 0 {
+		} else {
 			w.process(records, nil)
 		}
 	case f := <-w.callbacks:
@@ -279,8 +290,19 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 		if w.pipeline.inFlight == nil {
 			w.process(nil, nil)
 		}
+		return nil
 	}
+	w.lastEvent = time.Now()
 	return nil
+}
+
+// isIdle reports whether the worker has had no event for idleAfter, and has no work that depends on ticks.
+func (w *worker) isIdle() bool {
+	if time.Since(w.lastEvent) < idleAfter || w.status.waiting != (engine.Waiting{}) {
+		return false
+	}
+	_, hasTimer := w.engine.NextDue()
+	return !hasTimer && len(w.restorer.running)+len(w.database.scans) == 0
 }
 
 // process runs one step of the engine with records, submissions, and the results of background
@@ -292,6 +314,9 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 		Records: records, Submissions: direct, CallResults: w.calls.take(), LogRouting: w.cfg.LogRouting(),
 	}
 	w.database.fill(&in)
+	if len(in.Offers) > 0 {
+		w.lastEvent = began
+	}
 	decline(w.engine.Step(in))
 	w.recordAttempts()
 	w.status.addBusy(began)

@@ -44,3 +44,22 @@ func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 		t.Errorf("%d submissions wait after the log was read: %v", len(w.submissions), err)
 	}
 }
+
+// An idle worker ticks slowly, so any event must end that state, and an empty poll must not.
+func TestEventEndsIdleness(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	adoptEmpty(w)
+	w.poller.results <- pollResult{}
+	if err := w.await(nil, false); err != nil || !w.isIdle() {
+		t.Fatalf("the worker is not idle after an empty poll: %v", err)
+	}
+	w.status.waiting.Waiters = 1
+	if w.isIdle() {
+		t.Error("the worker is idle although a waiter has a deadline")
+	}
+	w.status.waiting.Waiters = 0
+	signal(w.member.wake)
+	if err := w.await(nil, false); err != nil || w.isIdle() {
+		t.Errorf("the worker is idle after an event: %v", err)
+	}
+}
