@@ -85,6 +85,9 @@ func (c *requestConn) beginRequest() error {
 		return err
 	}
 	c.left = 4 + int(size)
+	if link, ok := c.Conn.(*linkConn); ok {
+		link.count(key)
+	}
 	if c.observe != nil {
 		c.observe(key, binary.BigEndian.Uint32(head[8:]))
 	}

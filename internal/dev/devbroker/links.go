@@ -42,7 +42,7 @@ func (l *Links) Requests(client string) map[string]map[kmsg.Key]int {
 }
 
 // count records a request of c.
-func (c *linkConn) count(key kmsg.Key, _ uint32) {
+func (c *linkConn) count(key kmsg.Key) {
 	l := c.links
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,8 +95,7 @@ func (l *Links) listener(of net.Listener) net.Listener {
 		return of
 	}
 	return wrappingListener{of, func(c net.Conn) net.Conn {
-		link := &linkConn{Conn: c, links: l, in: bufio.NewReader(c), closed: make(chan struct{}), known: make(chan struct{})}
-		return newRequestConn(link, link.count)
+		return &linkConn{Conn: c, links: l, in: bufio.NewReader(c), closed: make(chan struct{}), known: make(chan struct{})}
 	}}
 }
 
