@@ -64,8 +64,10 @@ type lane struct {
 	waiting []*batch
 	// offered and logging are the numbers of batches that are with the owner and on the way to the log.
 	offered, logging int
-	// size and requests describe the last batch sent: its bytes, and its number of requests.
-	size, requests int
+	// requests is the number of requests in the last batch sent.
+	requests int
+	// buffer is free memory in which to build the next batch, or nil.
+	buffer []byte
 	// writer is the writer id of the lane's requests. It is replaced once its expiry time has
 	// passed.
 	writer  uint64
@@ -79,6 +81,7 @@ type lane struct {
 type batch struct {
 	lane     *lane
 	records  record.Builder
+	record   record.Record // set by take
 	receipts []Receipt
 }
 
@@ -96,10 +99,23 @@ func (l *lane) add(r *record.Record, receipt Receipt) {
 	l.sequence++
 	r.Writer, r.Sequence = l.writer, l.sequence
 	r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value) // a Builder copies all records but its first
-	b := &batch{lane: l, records: record.Builder{SizeHint: l.size + l.size/4}, receipts: make([]Receipt, 1, 1+l.requests)}
+	b := &batch{lane: l, records: record.Builder{Buffer: l.buffer}, receipts: make([]Receipt, 1, 1+l.requests)}
 	b.records.Add(r)
 	b.receipts[0] = receipt
-	l.waiting = append(l.waiting, b)
+	l.waiting, l.buffer = append(l.waiting, b), nil
+}
+
+// take removes the first waiting batch. It copies an aggregated value, which wastes less memory than growing a new one
+// for each batch.
+func (l *lane) take() *batch {
+	b := l.waiting[0]
+	l.waiting, l.requests = slices.Delete(l.waiting, 0, 1), len(b.receipts)
+	b.record, l.buffer = b.records.Record(), b.records.Buffer
+	if l.requests > 1 {
+		l.buffer, b.record.Value = b.record.Value, bytes.Clone(b.record.Value)
+	}
+	b.records = record.Builder{}
+	return b
 }
 
 // NewAggregator returns an Aggregator. It succeeds even if no broker is reachable. If owner is not
@@ -163,10 +179,9 @@ func (p *Aggregator) Flush() {
 	p.mu.Lock()
 	for _, l := range p.queued {
 		for len(l.waiting) > 0 && l.logging == 0 && l.offered < laneWindow {
-			b := l.waiting[0]
-			l.waiting, l.size, l.requests = slices.Delete(l.waiting, 0, 1), len(b.records.Record().Value), len(b.receipts)
+			b := l.take()
 			p.wg.Add(1)
-			if p.owner == nil || l.size > record.MaxAggregateBytes || time.Now().Before(l.pausedUntil) {
+			if p.owner == nil || len(b.record.Value) > record.MaxAggregateBytes || time.Now().Before(l.pausedUntil) {
 				l.logging++
 				go p.log(b, false)
 				continue
@@ -182,7 +197,7 @@ func (p *Aggregator) Flush() {
 	}
 	records := make([]record.Record, len(batches))
 	for i, b := range batches {
-		records[i] = b.records.Record()
+		records[i] = b.record
 	}
 	p.owner(records, func(i int, err error) { p.returned(batches[i], err) })
 }
@@ -210,7 +225,7 @@ func (p *Aggregator) returned(b *batch, err error) {
 
 // log appends a batch to the log. unsure is true if the owner may have committed it.
 func (p *Aggregator) log(b *batch, unsure bool) {
-	r := b.records.Record()
+	r := b.record
 	err := p.p.send(context.Background(), r) // SendTimeout bounds the wait
 	if err != nil && unsure {
 		err = txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w", r.Topic, r.Partition, err).

@@ -271,8 +271,8 @@ func AggregateChanges(lists ...[]Record) (out []Record) {
 
 // Builder aggregates records as they arrive. The zero value is empty.
 type Builder struct {
-	// SizeHint is the expected size of the aggregated value, in bytes.
-	SizeHint int
+	// Buffer, which may be nil, is the memory in which an aggregated value starts.
+	Buffer []byte
 
 	load   load
 	result Record
@@ -288,7 +288,7 @@ func (b *Builder) Add(r *Record) bool {
 		b.result = *r
 		return true
 	case b.load.records == 2:
-		b.result.Value = appendInner(make([]byte, 0, min(b.SizeHint, MaxAggregateBytes)), &b.result)
+		b.result.Value = appendInner(b.Buffer[:0], &b.result)
 		b.result.Key, b.result.Headers = []byte(aggregateKey), nil
 	}
 	b.result.Value = appendInner(b.result.Value, r)

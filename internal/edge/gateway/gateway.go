@@ -138,8 +138,13 @@ func (s *Gateway) register(list []Service) error {
 // maxHeaderBytes limits the size of a request's headers over HTTP and gRPC.
 const maxHeaderBytes = 64 << 10
 
-// streamWorkers is the number of long-lived goroutines that handle gRPC requests.
-const streamWorkers = 64
+// streamWorkers is the number of long-lived goroutines that handle gRPC requests. A plain call keeps its goroutine
+// until the commit, so a busy edge needs hundreds.
+const streamWorkers = 512
+
+// receiveWindow is gRPC's flow-control window for one stream. A fixed window saves the pings with which gRPC would
+// estimate one, at nearly every request under a light load.
+const receiveWindow = 1 << 20
 
 // maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
 // calls. It bounds the resources that a connection can hold before the limits on requests and
@@ -157,6 +162,7 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		// Long-lived goroutines avoid growing a new stack for each request. When all are busy, gRPC
 		// starts a new goroutine.
 		grpc.NumStreamWorkers(streamWorkers),
+		grpc.StaticStreamWindowSize(receiveWindow), grpc.StaticConnWindowSize(4*receiveWindow),
 		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		// With dynamic windows, gRPC would measure the connection with a ping for nearly every frame.

@@ -49,7 +49,8 @@ func (s *remoteStream) receive(r *request) error {
 	// WriteStatus is not part of gRPC's public interface, but it is the only way to interrupt
 	// RecvMsg without a goroutine per request.
 	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(interface{ WriteStatus(*status.Status) error })
-	if !ok || s.receiveTimeout == 0 {
+	deadline, bounded := s.ServerStream.Context().Deadline() // gRPC itself ends the wait then
+	if !ok || s.receiveTimeout == 0 || bounded && time.Until(deadline) <= s.receiveTimeout {
 		return s.ServerStream.RecvMsg(r)
 	}
 	tooLate := func() *status.Status {

@@ -111,8 +111,9 @@ func (c Config) Validate() error {
 type Client struct {
 	cfg Config
 
-	seed    maphash.Seed // for the claims
-	scratch sync.Pool
+	seed maphash.Seed // for the claims
+	// scratch and responses hold unused values of the types *scratch and *rkcyv1.Response.
+	scratch, responses sync.Pool
 	// inFlight is the length of waiting.
 	inFlight atomic.Int64
 
@@ -136,7 +137,8 @@ func New(cfg Config) (*Client, error) {
 	}
 	return &Client{
 		cfg: cfg, seed: maphash.MakeSeed(), scratch: sync.Pool{New: func() any { return &scratch{} }},
-		waiting: map[txn.ID]*Call{}, writers: map[instance]int{},
+		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
+		waiting:   map[txn.ID]*Call{}, writers: map[instance]int{},
 	}, nil
 }
 
@@ -465,7 +467,7 @@ func (c *Client) InFlight() int { return int(c.inFlight.Load()) }
 // responses for other edges and responses without a waiting caller. It returns an error if value is
 // not a valid Response. value must not be modified afterward.
 func (c *Client) Deliver(value []byte) error {
-	r := &rkcyv1.Response{}
+	r := c.responses.Get().(*rkcyv1.Response) //nolint:forcetypeassert // the pool holds no other type
 	if err := codec.Unmarshal(value, r); err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
@@ -491,6 +493,10 @@ func (c *Client) Deliver(value []byte) error {
 	case call == nil:
 	case call.response == nil:
 		call.respond(r)
+		if c.cfg.OnResponse == nil { // nobody has kept r
+			r.Reset()
+			c.responses.Put(r)
+		}
 	default:
 		select {
 		case call.response <- r:
