@@ -1,0 +1,230 @@
+//go:build !race
+
+package cost
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+// The limits for one trade. They include the storage worker and the history.
+const (
+	maxAllocations = 100
+	maxHeapBytes   = 16 << 10
+	maxKafkaBytes  = 800
+)
+
+const (
+	characters = 1000
+	callers    = 512
+	trades     = 20_000
+)
+
+// These environment variables make the test binary run the node.
+const envBootstrap, envDSN = "RKCY_COST_BOOTSTRAP", "RKCY_COST_DSN"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(envBootstrap) == "" {
+		os.Exit(devpostgres.Main(m))
+	}
+	if err := serve(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func application() node.Application {
+	return node.Application{
+		Name:           "rpg",
+		Concerns:       []node.Concern{rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping())},
+		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		Services:       edge.Services(),
+	}
+}
+
+// platform returns a platform file with the default settings.
+func platform(bootstrap, dsn string) platformfile.Config {
+	return application().Complete(platformfile.Config{File: &platformv1.File{
+		Name: new("cost"), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: &bootstrap},
+		Concerns: []*platformv1.Concern{{Name: new(rpgv1.PlayerConcern)}, {Name: new(rpgv1.CharacterConcern)}},
+		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}},
+		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
+	}})
+}
+
+// serve runs a node until standard input ends. It prints the node's address, and then answers each line of input with
+// the number of allocations so far and their bytes.
+func serve() error {
+	n, err := node.New(node.Config{
+		Application: application(), Platform: platform(os.Getenv(envBootstrap), os.Getenv(envDSN)), Roles: node.AllRoles(),
+		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	})
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	go func() {
+		defer stop()
+		<-n.Ready()
+		fmt.Println(n.GRPCAddr())
+		for in := bufio.NewScanner(os.Stdin); in.Scan(); {
+			var m runtime.MemStats
+			runtime.ReadMemStats(&m)
+			fmt.Println(m.Mallocs, m.TotalAlloc)
+		}
+	}()
+	return n.Run(ctx)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startNode starts the child process. It returns the node's address, and a function that reads its counters.
+func startNode(t *testing.T, bootstrap, dsn string) (addr string, allocated func() (objects, bytes int64)) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), os.Args[0]) //nolint:gosec // runs this same executable
+	cmd.Env, cmd.Stderr = append(os.Environ(), envBootstrap+"="+bootstrap, envDSN+"="+dsn), t.Output()
+	in, err := cmd.StdinPipe()
+	must(t, err)
+	pipe, err := cmd.StdoutPipe()
+	must(t, err)
+	must(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context has killed it
+	out := bufio.NewReader(pipe)
+	_, err = fmt.Fscanln(out, &addr)
+	must(t, err)
+	return addr, func() (objects, bytes int64) {
+		_, err := fmt.Fprintln(in)
+		must(t, err)
+		_, err = fmt.Fscanln(out, &objects, &bytes)
+		must(t, err)
+		return objects, bytes
+	}
+}
+
+// countProduced returns the size of the record batches that the cluster receives, after compression.
+func countProduced(cluster *kfake.Cluster) *atomic.Int64 {
+	var bytes atomic.Int64
+	cluster.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		for _, topic := range r.(*kmsg.ProduceRequest).Topics {
+			for _, partition := range topic.Partitions {
+				bytes.Add(int64(len(partition.Records)))
+			}
+		}
+		return nil, nil, false
+	})
+	return &bytes
+}
+
+// concurrently calls do with the numbers below n.
+func concurrently(t *testing.T, n int, do func(i int) error) {
+	t.Helper()
+	var group errgroup.Group
+	group.SetLimit(callers)
+	for i := range n {
+		group.Go(func() error { return do(i) })
+	}
+	must(t, group.Wait())
+}
+
+// A keyed trade from the Go client stays within its limits on allocations in the node and on bytes written to Kafka.
+func TestStreamedTradeStaysWithinLimits(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	cluster, dsn := kafkatest.Cluster(t, kfake.NumBrokers(1)), devpostgres.Test(t).NewDatabase(t)
+	produced, bootstrap := countProduced(cluster), cluster.ListenAddrs()[0]
+	_, err := pg.Migrate(ctx, dsn, db.Migrations(), nil)
+	must(t, err)
+	update, err := rollout.PrepareUpdate(ctx, kafka.Config{Bootstrap: bootstrap}, platform(bootstrap, dsn))
+	must(t, err)
+	_, err = update.Apply(ctx, "test")
+	must(t, err)
+	addr, allocated := startNode(t, bootstrap, dsn)
+	conn, err := client.New(client.Config{Addrs: []string{addr}})
+	must(t, err)
+	defer conn.Close()
+	database, err := pgx.Connect(ctx, dsn)
+	must(t, err)
+	defer func() { _ = database.Close(ctx) }()
+
+	game, id := rpgv1.NewRpgServiceClient(conn), func(i int) string { return "c" + strconv.Itoa(characters+i%characters) }
+	concurrently(t, characters, func(i int) error {
+		_, err := game.CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id(i), Username: "user" + id(i)}})
+		if err == nil {
+			_, err = game.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+				Id: id(i), PlayerId: id(i), Fullname: "Number " + id(i), Currency: &rpgv1.Currency{Gold: 1e6, Faction_0: 1e6},
+			}})
+		}
+		return err
+	})
+	versions := characters
+	// trade runs n trades, and waits until the database has them.
+	trade := func(n int) {
+		concurrently(t, n, func(int) error {
+			lhs := rand.N(characters) //nolint:gosec // the pairs need not be secret
+			_, err := game.Trade(ctx, &rpgv1.TradeRequest{
+				Lhs: &rpgv1.TradeSide{CharacterId: id(lhs), Currency: &rpgv1.Currency{Gold: 5}},
+				Rhs: &rpgv1.TradeSide{CharacterId: id(lhs + 1 + rand.N(characters-1)), Currency: &rpgv1.Currency{Faction_0: 3}}, //nolint:gosec // likewise
+			})
+			return err
+		})
+		versions += 2 * n
+		for stored := 0; stored < versions; time.Sleep(50 * time.Millisecond) {
+			must(t, database.QueryRow(ctx, "SELECT coalesce(sum(rkcy_version), 0)::bigint FROM character").Scan(&stored))
+		}
+	}
+	trade(trades / 4) // buffers and tables grow
+	objectsBefore, bytesBefore := allocated()
+	producedBefore := produced.Load()
+	trade(trades)
+	objects, bytes := allocated()
+	for _, c := range []struct {
+		what         string
+		total, limit int64
+	}{
+		{"allocations", objects - objectsBefore, maxAllocations},
+		{"allocated bytes", bytes - bytesBefore, maxHeapBytes},
+		{"bytes written to Kafka", produced.Load() - producedBefore, maxKafkaBytes},
+	} {
+		t.Logf("%s per trade: %d", c.what, c.total/trades)
+		if c.total <= 0 || c.total/trades > c.limit {
+			t.Errorf("%s per trade: %d, want at most %d", c.what, c.total/trades, c.limit)
+		}
+	}
+}
