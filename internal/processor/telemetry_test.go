@@ -244,3 +244,31 @@ func (r *rig) startWith(change func(*Config)) (*Processor, func()) {
 	r.t.Cleanup(stop)
 	return p, stop
 }
+
+func TestLargeBatchesAreSampled(t *testing.T) {
+	r, command := testRecorder(t, nil)
+	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: function.ListName}}
+	batch := func(runs int) (measured int) {
+		for range runs {
+			r.Started(run.Visit)
+			r.Started(run.Visit)
+			r.Finished(command)
+			r.Finished(run)
+		}
+		return len(r.take().steps)
+	}
+	total := 0
+	batch(1000)
+	for range 100 {
+		n := batch(1000)
+		if total += n / 2; n%2 != 0 {
+			t.Fatal("a function was measured without its command, or the reverse")
+		}
+	}
+	if want := 100 * measuredPerBatch; total < want/2 || total > 2*want {
+		t.Errorf("%d runs of 100 large batches were measured, want about %d", total, want)
+	}
+	if batch(3); batch(3) != 6 {
+		t.Error("a small batch was sampled")
+	}
+}
