@@ -140,7 +140,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	deaf := child(t, childConfig{Platform: w.cfg, Deaf: true})
 	eventually(t, "the processes share the partitions", func() bool {
 		s, ok := n.ProcessorStatus()
-		return ok && s.Partitions == 3
+		return ok && s.Partitions == 4
 	})
 	b.progress(t, 50)
 	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{DeadLetter: new("1d")} })
