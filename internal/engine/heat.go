@@ -13,7 +13,11 @@ const minHotCount = 5
 
 // heat learns which instances are written most often, from the transactions that start in the engine. Functions start
 // in any partition, so those are a sample that includes the instances of other engines.
-type heat struct{ writes hotkeys.Sketch }
+type heat struct {
+	writes hotkeys.Sketch
+	// matters is set once a run has been suspended. Until then no transaction has needed an order, so nothing is counted.
+	matters bool
+}
 
 // count counts a call if it writes an instance that may exist.
 func (h *heat) count(s *rkcyv1.Step) {

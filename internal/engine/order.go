@@ -32,6 +32,10 @@ func (r *run) learn(out function.Outcome) (discard bool) {
 	if r.resumed || len(v.GetHints()) > 0 || !protocol.IsIsolated(v.GetTxn()) {
 		return false
 	}
+	heat.matters = heat.matters || out.State == function.Suspended
+	if !heat.matters {
+		return false
+	}
 	if r.unit.GetFunction() == "" {
 		heat.count(r.unit)
 		return false

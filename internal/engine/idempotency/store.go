@@ -36,6 +36,12 @@ type Store struct {
 	// running.
 	pending     *bloom.Filter
 	filterBytes int64
+	// last is the result of Timestamp for the key that NeedsLookup has seen last. A request asks several times.
+	last struct {
+		key   string
+		ms    int64
+		dated bool
+	}
 }
 
 type storedBlock struct {
@@ -139,7 +145,11 @@ func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err err
 
 // NeedsLookup reports whether the database may have a record of key that is not in memory.
 func (s *Store) NeedsLookup(key string) bool {
-	ms, dated := Timestamp(key)
+	if key != s.last.key {
+		s.last.key = key
+		s.last.ms, s.last.dated = Timestamp(key)
+	}
+	ms, dated := s.last.ms, s.last.dated
 	belowHorizon := dated && ms <= s.evicted.GetHorizonMs()
 	if dated && !belowHorizon && (ms < s.evicted.GetFutureMinMs() || ms > s.evicted.GetFutureMaxMs()) {
 		return false
