@@ -3,6 +3,7 @@ package engine
 import (
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -88,5 +89,17 @@ func TestRepairRejectsInvalidSteps(t *testing.T) {
 	inBothLayouts(t, func(k *relationRig) {
 		k.repair(errcode.InvalidArgument, "parent", "p1", 0, nil, nil)
 		k.run(errcode.InvalidArgument, do("parent", "p1", protocol.CommandRepair, &person{}))
+	})
+}
+
+// The states in a repair come from its submitter. Invalid text in them must not become the key of an added step.
+func TestRepairRejectsInvalidText(t *testing.T) {
+	inBothLayouts(t, func(k *relationRig) {
+		k.run(0, create("parent", "p1", "anna", ""))
+		k.persist()
+		invalid := &rkcyv1.Instance{Version: 1, Value: codec.AppendTrusted(nil, &person{Key: "p1", Command: "\xff"})}
+		k.repair(errcode.InvalidArgument, "parent", "p1", 1, invalid, personAt(1, "p1", "bert", ""))
+		k.repair(errcode.InvalidArgument, "parent", "p1", 1, personAt(1, "p1", "anna", ""), invalid)
+		k.taken("anna=p1")
 	})
 }

@@ -42,6 +42,11 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 		return txn.Errorf(errcode.InvalidArgument, "the payload of %s has no state to write", protocol.CommandRepair)
 	}
 	in.Before = cmp.Or(in.GetBefore(), in.GetAfter())
+	for _, state := range [...]*rkcyv1.Instance{in.GetBefore(), in.GetAfter()} { // Concern.decode trusts its input
+		if err := decodePayload(state.GetValue(), "a state", protocol.CommandRepair, s.Definition.New()); err != nil {
+			return err
+		}
+	}
 	in.Before.Incarnation, in.After.Incarnation = base.GetIncarnation(), base.GetIncarnation() // a repair keeps the row
 	in.Before = s.Merge(in.GetBefore(), base)
 	before, failure := s.decode(in.GetBefore(), key)
