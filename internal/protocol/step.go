@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -67,7 +68,8 @@ func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
 	return err
 }
 
-// EncodeStep is like the function EncodeStep, but keeps the payload in a. It returns the message that it has encoded.
+// EncodeStep is like the function EncodeStep, but keeps the payload in a. It returns the payload as a message, of which
+// a clone is the same as the decoded payload.
 func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
 	out.Access, out.Precondition, out.AsCaller = s.Access, s.Precondition, s.AsCaller
@@ -129,6 +131,10 @@ func (a *Arena) encodePayload(m proto.Message) (encoded proto.Message, raw []byt
 	if err == nil && report.Unknown() {
 		m = txnlimit.WithoutUnknown(m)
 		raw, report, err = a.Encode(m)
+	}
+	if err == nil && a != nil && report.EmptyMessage() { // it may be nil in m, and would stay so in a clone
+		m = m.ProtoReflect().New().Interface()
+		err = codec.Unmarshal(raw, m)
 	}
 	if err != nil {
 		return nil, nil, err
