@@ -6,6 +6,7 @@ import (
 	_ "embed"
 	"math/rand/v2"
 	"strconv"
+	"sync/atomic"
 	"testing/fstest"
 	"time"
 
@@ -27,7 +28,7 @@ const walletTable = "CREATE TABLE wallet (realm integer, number integer, balance
 func bankApplication(block time.Duration) node.Application {
 	return node.Application{
 		Name:       appBank,
-		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{block})},
+		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{block, new(atomic.Int64)})},
 		Services:   []node.Service{bankv1.NewBank(bank{})},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + bankTables + walletTable)}},
 	}
@@ -54,12 +55,19 @@ func (account) Add(_ concern.Context, a *bankv1.Account, in *bankv1.Amount) (*ba
 	return a, addTo(&a.Balance, in)
 }
 
-// wallet blocks for the given time in each withdrawal.
-type wallet struct{ block time.Duration }
+// wallet blocks for the given time per withdrawal.
+type wallet struct {
+	block time.Duration
+	// owed is the time that remains to be slept. On shared cores a sleep ends late, which would not happen on a
+	// machine of its own, so the excess is deducted from the next ones.
+	owed *atomic.Int64
+}
 
 func (h wallet) Add(_ concern.Context, w *bankv1.Wallet, in *bankv1.Amount) (*bankv1.Wallet, error) {
-	if in.GetValue() < 0 {
-		time.Sleep(h.block)
+	if h.block > 0 && in.GetValue() < 0 {
+		began := time.Now()
+		time.Sleep(time.Duration(h.owed.Add(int64(h.block))))
+		h.owed.Add(-int64(time.Since(began)))
 	}
 	w.Payments++
 	return w, addTo(&w.Balance, in)
