@@ -37,6 +37,9 @@ const (
 	// laneWindow is the number of a partition's records that its owner may have at a time. With more than one, the
 	// owner runs new requests while it commits earlier ones.
 	laneWindow = 8
+	// laneBytes limits the requests that wait in a partition's send queue. The limits on calls do not, because a request
+	// stays when its caller stops waiting. Each request counts receiptBytes more than its size.
+	laneBytes, receiptBytes = 64 << 20, 1 << 10
 )
 
 // Aggregator appends records like a Producer, but sends nothing for a partition while one of its records is on the
@@ -62,6 +65,7 @@ type Aggregator struct {
 // lane is the send queue of one partition.
 type lane struct {
 	waiting []*batch
+	bytes   int // of the waiting batches
 	// offered and logging are the numbers of batches that are with the owner and on the way to the log.
 	offered, logging int
 	// requests is the number of requests in the last batch sent.
@@ -83,14 +87,18 @@ type batch struct {
 	records  record.Builder
 	record   record.Record // set by take
 	receipts []Receipt
+	bytes    int // counted against laneBytes
 }
 
 // add assigns r a sequence number and adds a copy of it to the last batch, or to a new one if that is full.
 func (l *lane) add(r *record.Record, receipt Receipt) {
+	size := len(r.Key) + len(r.Value) + receiptBytes
+	l.bytes += size
 	r.Sequence = l.sequence + 1
 	if n := len(l.waiting); n > 0 && l.waiting[n-1].records.Add(r) {
 		l.sequence++
-		l.waiting[n-1].receipts = append(l.waiting[n-1].receipts, receipt)
+		b := l.waiting[n-1]
+		b.receipts, b.bytes = append(b.receipts, receipt), b.bytes+size
 		return
 	}
 	if now := time.Now(); now.After(l.expires) {
@@ -99,7 +107,7 @@ func (l *lane) add(r *record.Record, receipt Receipt) {
 	l.sequence++
 	r.Writer, r.Sequence = l.writer, l.sequence
 	r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value) // a Builder copies all records but its first
-	b := &batch{lane: l, records: record.Builder{Buffer: l.buffer}, receipts: make([]Receipt, 1, 1+l.requests)}
+	b := &batch{lane: l, records: record.Builder{Buffer: l.buffer}, receipts: make([]Receipt, 1, 1+l.requests), bytes: size}
 	b.records.Add(r)
 	b.receipts[0] = receipt
 	l.waiting, l.buffer = append(l.waiting, b), nil
@@ -109,7 +117,7 @@ func (l *lane) add(r *record.Record, receipt Receipt) {
 // for each batch.
 func (l *lane) take() *batch {
 	b := l.waiting[0]
-	l.waiting, l.requests = slices.Delete(l.waiting, 0, 1), len(b.receipts)
+	l.waiting, l.requests, l.bytes = slices.Delete(l.waiting, 0, 1), len(b.receipts), l.bytes-b.bytes
 	b.record, l.buffer = b.records.Record(), b.records.Buffer
 	if l.requests > 1 {
 		l.buffer, b.record.Value = b.record.Value, bytes.Clone(b.record.Value)
@@ -160,16 +168,22 @@ func (p *Aggregator) Add(ctx context.Context, topic string, partition int32, key
 	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
 	tp := record.TopicPartition{Topic: topic, Partition: partition}
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	l := p.lanes[tp]
 	if l == nil {
 		l = &lane{}
 		p.lanes[tp] = l
 	}
+	if l.bytes >= laneBytes {
+		p.mu.Unlock()
+		receipt.Sent(txn.Errorf(errcode.ResourceExhausted,
+			"%d MiB of requests are waiting to be sent to %s[%d], the limit; nothing was submitted, try again later", laneBytes>>20, topic, partition))
+		return
+	}
 	if len(l.waiting) == 0 {
 		p.queued = append(p.queued, l)
 	}
 	l.add(&r, receipt)
+	p.mu.Unlock()
 }
 
 // Flush sends the queued records of all partitions that have room, and offers them to their owners together. The

@@ -181,3 +181,38 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 		}
 	}
 }
+
+// Callers that stop waiting leave their records behind, so the limits on calls do not bound a send queue.
+func TestAggregatorBoundsQueueOfStuckPartition(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t, 2)
+	var results []func()
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(records []record.Record, done func(int, error)) {
+		for i := range records {
+			results = append(results, func() { done(i, nil) })
+		}
+	}))
+	defer aggregator.Close()
+	value := make([]byte, 100<<10)
+	add := func(partition int32) (rejected error) {
+		aggregator.Add(t.Context(), b.topic, partition, nil, value, receiptFunc(func(err error) { rejected = err }))
+		aggregator.Flush()
+		return rejected
+	}
+	drain := func() {
+		for ; len(results) > 0; results = results[1:] {
+			results[0]()
+		}
+	}
+	defer drain()
+	var err error
+	for n := 0; err == nil && n < 1000; n++ {
+		err = add(0)
+	}
+	if txn.CodeOf(err) != errcode.ResourceExhausted || txn.AsError(err).Details[errdetail.Outcome] != "" {
+		t.Fatalf("after 100 MB: %v", err)
+	}
+	noError(t, add(1))
+	drain()
+	noError(t, add(0))
+}
