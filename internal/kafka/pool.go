@@ -2,7 +2,12 @@ package kafka
 
 import (
 	"context"
+	"net"
+	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
@@ -20,6 +25,8 @@ type Pool struct {
 	// feed serves Reader.Follow, and feeds is the number of its users.
 	feed  *feed
 	feeds int
+	// brokers is the comma-separated list of the brokers that a feed has seen, or nil.
+	brokers atomic.Pointer[string]
 }
 
 // SharedAdmin returns the Admin of cfg.Pool, or a new one if there is no Pool. The caller closes it in either case.
@@ -46,12 +53,15 @@ func (c Config) knownBrokers() string {
 	if c.Pool == nil {
 		return c.Bootstrap
 	}
-	a, err := SharedAdmin(c)
-	if err != nil {
-		return c.Bootstrap
+	known := c.Bootstrap
+	if a, err := SharedAdmin(c); err == nil {
+		known = a.knownBrokers(context.Background())
+		a.Close()
 	}
-	defer a.Close()
-	return a.knownBrokers(context.Background())
+	if seen := c.Pool.brokers.Load(); seen != nil { // the admin may be new, or wait for a frozen broker
+		known += "," + *seen
+	}
+	return known
 }
 
 // releaseAdmin reports whether the caller was the last user of the Admin.
@@ -129,6 +139,8 @@ type feed struct {
 	c    *consumer
 	stop context.CancelFunc
 	wg   sync.WaitGroup
+	// askAt is the earliest time at which noteBrokers asks again.
+	askAt time.Time
 
 	// mu guards partitions. It is held from taking a message to passing it on, so that no message crosses a change of
 	// its partition's position.
@@ -208,6 +220,7 @@ func (f *feed) run(ctx context.Context) {
 		f.mu.Lock()
 		switch e := f.c.Poll(0).(type) {
 		case *kafka.Message:
+			f.noteBrokers()
 			f.deliver(e)
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) { // the event does not name the partition
@@ -217,6 +230,23 @@ func (f *feed) run(ctx context.Context) {
 		}
 		f.mu.Unlock()
 	}
+}
+
+// noteBrokers sets Pool.brokers, unless it is set. It is called when the client is known to be connected.
+func (f *feed) noteBrokers() {
+	if f.cfg.Pool.brokers.Load() != nil || time.Now().Before(f.askAt) {
+		return
+	}
+	f.askAt = time.Now().Add(time.Minute)
+	meta, err := f.c.GetMetadata(nil, false, 2000)
+	if err != nil || len(meta.Brokers) == 0 {
+		return
+	}
+	var addrs []string
+	for _, b := range meta.Brokers {
+		addrs = append(addrs, net.JoinHostPort(b.Host, strconv.Itoa(b.Port)))
+	}
+	f.cfg.Pool.brokers.Store(new(strings.Join(addrs, ",")))
 }
 
 func (f *feed) deliver(m *kafka.Message) {

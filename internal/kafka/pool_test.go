@@ -2,6 +2,8 @@ package kafka_test
 
 import (
 	"context"
+	"io"
+	"net"
 	"slices"
 	"sync"
 	"testing"
@@ -142,4 +144,46 @@ func TestRecordOrCancellationEndsLongPoll(t *testing.T) {
 		}
 	}
 	must[[]record.Record](t)(f.Poll(within(t, 50*time.Millisecond), 1, time.Hour))
+}
+
+// forward returns another address of a broker, and a function that makes it refuse new connections.
+func forward(t *testing.T, broker string) (addr string, refuse func()) {
+	t.Helper()
+	listener := must[net.Listener](t)((&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0"))
+	go func() {
+		for in, err := listener.Accept(); err == nil; in, err = listener.Accept() {
+			out, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", broker)
+			if err != nil {
+				_ = in.Close()
+				continue
+			}
+			go func() { _, _ = io.Copy(out, in); _ = out.Close() }()
+			go func() { _, _ = io.Copy(in, out); _ = in.Close() }()
+		}
+	}()
+	refuse = func() { _ = listener.Close() }
+	t.Cleanup(refuse)
+	return listener.Addr().String(), refuse
+}
+
+// A follower that falls behind, and an edge's producer, open their clients late.
+func TestLateClientsOutliveBootstrapBroker(t *testing.T) {
+	t.Parallel()
+	b, ctx := newPooledFixture(t), within(t, 30*time.Second)
+	var refuse func()
+	b.pooled.Bootstrap, refuse = forward(t, b.cfg.Bootstrap)
+	blocked, other := b.follow(t, 0, 0), b.follow(t, 1, 0)
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.pooled, func(_ []record.Record, done func(int, error)) { done(0, kafka.ErrNotTaken) }))
+	defer aggregator.Close()
+	values := numbered(1000)
+	var records []record.Record
+	for _, v := range values {
+		records = append(records, b.record(0, v))
+	}
+	b.write(ctx, t, append(records, b.record(1, "x"))...)
+	wantFollowed(ctx, t, other, "x")
+	refuse()
+	noError(t, aggregator.Send(ctx, b.topic, 1, nil, []byte("y")))
+	wantFollowed(ctx, t, other, "y")
+	wantFollowed(ctx, t, blocked, values...)
 }

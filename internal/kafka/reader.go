@@ -243,6 +243,9 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is not an error
 		}
+		if r.follower == nil {
+			r.cfg.Bootstrap = r.cfg.knownBrokers()
+		}
 	}
 	c, err := r.openFollower()
 	if err != nil {
