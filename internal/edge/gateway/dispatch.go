@@ -196,6 +196,7 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 	r.mu.Lock()
 	r.ended = true
 	r.mu.Unlock()
+	r.Body = nil // a send queue may keep r, but must not keep its whole frame
 	if r.Status = st; st != nil {
 		r.Response = nil
 	}

@@ -144,7 +144,7 @@ const streamWorkers = 512
 
 // receiveWindow is gRPC's flow-control window for one stream. A fixed window saves the pings with which gRPC would
 // estimate one, at nearly every request under a light load.
-const receiveWindow = 1 << 20
+const receiveWindow = 256 << 10
 
 // maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
 // calls. It bounds the resources that a connection can hold before the limits on requests and
@@ -162,11 +162,9 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		// Long-lived goroutines avoid growing a new stack for each request. When all are busy, gRPC
 		// starts a new goroutine.
 		grpc.NumStreamWorkers(streamWorkers),
-		grpc.StaticStreamWindowSize(receiveWindow), grpc.StaticConnWindowSize(4*receiveWindow),
+		grpc.StaticStreamWindowSize(receiveWindow), grpc.StaticConnWindowSize(16*receiveWindow),
 		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		// With dynamic windows, gRPC would measure the connection with a ping for nearly every frame.
-		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(4<<20),
 		// Time limit for a new connection's handshake. A graceful shutdown waits for handshakes, so a client that
 		// never completes one delays the shutdown by this long.
 		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),

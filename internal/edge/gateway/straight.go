@@ -213,7 +213,9 @@ func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *statu
 func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
 	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
 	if !r.client.caller.EndUser && r.conn.codec == frame.Proto && !hashed {
-		r.Response = result.Value
+		if r.Response = result.Value; r.Response == nil {
+			r.Response = []byte{} // a frame must still have a body
+		}
 		return r.setTag(result.Version, nil)
 	}
 	out := r.method.output.New().Interface()

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"weak"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -354,4 +355,29 @@ func TestStraightPathAllocations(t *testing.T) {
 	if n := testing.AllocsPerRun(runs, call); n > 0 || reasonOf(b.next().Status) != errreason.Overloaded {
 		t.Errorf("%v allocations per rejection", n)
 	}
+}
+
+// In a frame, a response without a body means the end of a watch.
+func TestEmptyResponseHasBody(t *testing.T) {
+	b := newBench(t)
+	b.response = &rkcyv1.Response{}
+	b.start(&RequestCtx{Method: tradeMethod})
+	if r := b.next(); r.Status != nil || r.Response == nil {
+		t.Errorf("got %v, %#v", r.Status, r.Response)
+	}
+}
+
+// A send queue refers to a call until its record is sent, even if the call has given back its permit.
+func TestAbandonedCallReleasesItsFrame(t *testing.T) {
+	b := newBench(t)
+	data := make([]byte, 1<<20)
+	body := data[:copy(data, encode(t, tradeRequest()))]
+	r, kept := &RequestCtx{Method: tradeMethod, Body: body}, weak.Make(&data[0])
+	b.start(r)
+	r.Cancel()
+	b.next()
+	if runtime.GC(); kept.Value() != nil {
+		t.Error("the frame is still in memory")
+	}
+	runtime.KeepAlive(r)
 }
