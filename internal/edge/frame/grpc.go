@@ -11,6 +11,10 @@ import (
 // client's frames.
 const MaxBytesKey = "rkcy-max-frame-bytes"
 
+// SameCredentialsKey is the response header with which an edge asks the client to use a gRPC stream only for calls that
+// have the credentials with which it was opened.
+const SameCredentialsKey = "rkcy-same-credentials"
+
 // Raw is a frame in protobuf.
 type Raw []byte
 

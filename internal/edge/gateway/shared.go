@@ -53,6 +53,7 @@ func respond(r *RequestCtx) {
 		header = slices.DeleteFunc(slices.Clone(header), func(f Field) bool { return returnedHeaders[f.Name] == "" })
 	}
 	call, _ := r.Tag.(*mux.Call)
+	r.Tag = nil // it refers to the frame; see finish
 	call.Respond(&frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header})
 }
 
@@ -76,6 +77,9 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 		delete(conn.header, name)
 	}
 	conn.ctx = metadata.NewIncomingContext(ctx, conn.header) // the authenticator gets this context
+	if s.mayVouchForOpener(conn.header) {
+		_ = stream.SetHeader(metadata.Pairs(frame.SameCredentialsKey, "true")) // fails only if the stream has ended
+	}
 	own, st := s.enter(s.streams, opener.account, s.limit.callers.hold)
 	if st != nil {
 		return st.Err()
@@ -88,4 +92,21 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 	default:
 		return newStatus(codes.Unavailable, "", nil, "the stream has failed: %s", err).Err()
 	}
+}
+
+// mayVouchForOpener reports whether the headers of a stream suggest a proxy that has checked the opener's credentials,
+// or has derived a header from them. The calls of another user must then pass that proxy by themselves.
+func (s callService) mayVouchForOpener(header metadata.MD) bool {
+	for name := range header {
+		switch name {
+		case ":authority", "content-type", "user-agent", "grpc-accept-encoding":
+		case forwardedFor, "x-forwarded-proto", "x-forwarded-port", "x-forwarded-host", "x-real-ip", "x-request-id":
+			if s.identity.Authenticator == nil {
+				return true
+			}
+		default:
+			return true
+		}
+	}
+	return false
 }

@@ -25,14 +25,15 @@ func (c *Client) sharedOn(conn *grpc.ClientConn, header []frame.Field) *shared {
 	if s := c.streams[conn]; s != nil {
 		return s
 	}
-	credentials := metadata.MD{}
+	credentials, opener := metadata.MD{}, []frame.Field(nil)
 	for _, f := range header {
 		if frame.IsCredential(f.Name) {
 			credentials.Append(f.Name, f.Value)
+			opener = append(opener, f)
 		}
 	}
 	usable, retire := context.WithTimeout(c.life, c.cfg.Rebalance)
-	s := &shared{retire: retire, wake: make(chan struct{}, 1)}
+	s := &shared{opener: opener, retire: retire, wake: make(chan struct{}, 1)}
 	c.streams[conn] = s
 	c.calls.Go(func() {
 		defer retire()
@@ -51,7 +52,8 @@ func (c *Client) runShared(usable context.Context, conn *grpc.ClientConn, s *sha
 	opened := context.AfterFunc(usable, end) // a proxy that buffers requests never responds
 	stream, maxFrame, err := openShared(ctx, conn)
 	if opened() && err == nil {
-		s.start(maxFrame, end)
+		header, _ := stream.Header() // it has already arrived
+		s.start(maxFrame, len(header.Get(frame.SameCredentialsKey)) > 0, end)
 		work.Go(func() { s.write(ctx, stream) })
 		work.Go(func() {
 			defer s.retire()

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -29,6 +30,8 @@ const (
 //
 // It is opening, open, retired or broken, and takes calls only while it is open.
 type shared struct {
+	// opener has the credentials with which the stream is opened.
+	opener []frame.Field
 	// retire ends the open state. The stream closes after its last call.
 	retire context.CancelFunc
 	end    context.CancelFunc // closes the stream; set by start
@@ -36,6 +39,7 @@ type shared struct {
 
 	mu       sync.Mutex
 	open     bool
+	private  bool // it takes only calls with the opener's credentials
 	maxFrame int
 	lastID   uint64
 	waiting  map[uint64]*waiter
@@ -65,7 +69,7 @@ func newWaiter() *waiter {
 func (s *shared) send(r *frame.Request, w *waiter) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.open || s.large[r.Method] || len(s.frames) >= queuedFrames {
+	if !s.open || s.large[r.Method] || len(s.frames) >= queuedFrames || s.private && !s.isOpener(r.Header) {
 		return 0
 	}
 	s.lastID++
@@ -78,6 +82,19 @@ func (s *shared) send(r *frame.Request, w *waiter) uint64 {
 	s.waiting[s.lastID] = w
 	s.queue(w.item)
 	return s.lastID
+}
+
+// isOpener reports whether header has exactly the opener's credentials.
+func (s *shared) isOpener(header []frame.Field) bool {
+	n := 0
+	for _, f := range header {
+		if slices.Contains(s.opener, f) {
+			n++
+		} else if frame.IsCredential(f.Name) {
+			return false
+		}
+	}
+	return n == len(s.opener)
 }
 
 // queue appends an item to the last unsent frame, or to a new one. s.mu must be held.
@@ -142,10 +159,10 @@ func (s *shared) avoid(method string) {
 }
 
 // start opens the stream for calls.
-func (s *shared) start(maxFrame int, end context.CancelFunc) {
+func (s *shared) start(maxFrame int, private bool, end context.CancelFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open, s.maxFrame, s.end = true, min(maxFrame, frameBytes), end
+	s.open, s.private, s.maxFrame, s.end = true, private, min(maxFrame, frameBytes), end
 	s.waiting, s.large = map[uint64]*waiter{}, map[string]bool{}
 }
 

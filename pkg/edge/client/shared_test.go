@@ -297,3 +297,30 @@ func TestAllocationsOfSharedCall(t *testing.T) {
 		t.Errorf("%.1f allocations per call", n)
 	}
 }
+
+// A proxy that derives a header from the credentials sees only those with which the stream was opened.
+func TestCallsDoNotInheritAnotherUsersProxyHeaders(t *testing.T) {
+	e := serveEcho(t, edge.Config{}, func(ctx context.Context, p *rpgv1.Player) error {
+		p.Username = strings.Join(metadata.ValueFromIncomingContext(ctx, "x-user"), "")
+		return nil
+	})
+	c := connect(t, e.running)
+	identify := func(ctx context.Context) context.Context {
+		md, _ := metadata.FromOutgoingContext(ctx)
+		return metadata.AppendToOutgoingContext(ctx, "x-user", strings.Join(md["authorization"], ""))
+	}
+	c.Intercept(t, identify)
+	call := func(user string) {
+		t.Helper()
+		if p, err := create(metadata.AppendToOutgoingContext(t.Context(), "authorization", user), c, "p"); err != nil || p.GetUsername() != user {
+			t.Fatalf("the call of %s ran as %q: %v", user, p.GetUsername(), err)
+		}
+	}
+	call("ann")
+	c.AwaitStream(t)
+	call("bob")
+	call("ann")
+	if e.shared.Load() == 0 {
+		t.Error("the opener's call was not on the stream")
+	}
+}

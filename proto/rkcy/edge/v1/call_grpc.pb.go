@@ -30,7 +30,8 @@ const (
 type CallServiceClient interface {
 	// Runs the requests in the client's frames. Opening the stream needs credentials, but the requests do
 	// not inherit them: each carries its own. The edge accepts the stream with the response header
-	// rkcy-max-frame-bytes. If the stream ends, requests without a response may have taken effect.
+	// rkcy-max-frame-bytes. If it also sends rkcy-same-credentials, send only requests that have the
+	// credentials of the stream. If the stream ends, requests without a response may have taken effect.
 	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ClientFrame, ServerFrame], error)
 }
 
@@ -63,7 +64,8 @@ type CallService_StreamClient = grpc.BidiStreamingClient[ClientFrame, ServerFram
 type CallServiceServer interface {
 	// Runs the requests in the client's frames. Opening the stream needs credentials, but the requests do
 	// not inherit them: each carries its own. The edge accepts the stream with the response header
-	// rkcy-max-frame-bytes. If the stream ends, requests without a response may have taken effect.
+	// rkcy-max-frame-bytes. If it also sends rkcy-same-credentials, send only requests that have the
+	// credentials of the stream. If the stream ends, requests without a response may have taken effect.
 	Stream(grpc.BidiStreamingServer[ClientFrame, ServerFrame]) error
 	mustEmbedUnimplementedCallServiceServer()
 }
