@@ -1,6 +1,9 @@
 package engine
 
 import (
+	"slices"
+	"sync"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -47,13 +50,67 @@ type Effects struct {
 	// Messages go to process and dead-letter topics.
 	Messages []record.Record
 	// Responses go to the response topic. They must not be sent before the Messages of this and all
-	// earlier batches are delivered: a client's next request must not overtake a marker.
+	// earlier batches are delivered: a client's next request must not overtake a marker. They are not
+	// aggregated yet, because most are never sent.
 	Responses []record.Record
 	// Replies contains the same responses, for direct delivery to edges that are waiting on a
 	// Submission. Like Responses, they must not be sent before the Messages are delivered.
 	Replies []Reply
 
 	calls []*driver.Call
+	// values holds the keys and values of Changes.
+	values []byte
+	// uses counts the earlier batches that have had the same memory.
+	uses int
+}
+
+// Limits on the reuse of a batch's memory. It grows to fit the largest batch that has had it, so it is retired after
+// maxUses batches.
+const (
+	maxUses          = 128
+	maxReusedBytes   = 1 << 20
+	maxReusedRecords = 4096
+)
+
+// released holds empty *Effects.
+var released sync.Pool
+
+// Release lets a later batch reuse the memory of Changes, including their keys and values, and of the lists Responses
+// and Replies. Nothing may read those afterwards. Calling it is optional.
+func (e *Effects) Release() {
+	if n := cap(e.Changes) + cap(e.Responses); n > 0 && n <= maxReusedRecords && cap(e.values) <= maxReusedBytes && e.uses < maxUses {
+		released.Put(&Effects{
+			Changes: emptied(e.Changes), Responses: emptied(e.Responses), Replies: emptied(e.Replies),
+			values: e.values[:0], uses: e.uses + 1,
+		})
+	}
+	e.Changes, e.Responses, e.Replies, e.values = nil, nil, nil, nil
+}
+
+func emptied[T any](list []T) []T { return slices.Delete(list, 0, len(list)) }
+
+// successor returns empty effects for the next batch, which is probably as large as e.
+func (e *Effects) successor() Effects {
+	if free, ok := released.Get().(*Effects); ok {
+		return *free
+	}
+	return Effects{
+		Changes: emptyLike(e.Changes), Responses: emptyLike(e.Responses), Replies: emptyLike(e.Replies), values: emptyLike(e.values),
+	}
+}
+
+func emptyLike[T any](last []T) []T { return make([]T, 0, len(last)+len(last)/4) }
+
+// spare returns an empty buffer in which to serialize a change. The caller must pass the result to keep.
+func (e *Effects) spare() []byte { return e.values[len(e.values):] }
+
+// keep appends raw to e.values, where it usually already is, and returns that part.
+func (e *Effects) keep(raw []byte) []byte {
+	if len(raw) > cap(e.values)-len(e.values) {
+		e.values = slices.Grow(e.values, len(e.values)+len(raw)) // append would grow it in small steps
+	}
+	e.values = append(e.values, raw...)
+	return slices.Clip(e.values[len(e.values)-len(raw):])
 }
 
 // Reply is a serialized rkcyv1.Response for an edge.

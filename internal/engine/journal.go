@@ -134,6 +134,10 @@ func (t *Tail) Add(value []byte) error {
 	}
 	t.Changes = list(t.Changes, c.GetChanges())
 	t.Messages = list(t.Messages, c.GetMessages())
-	t.Responses = list(t.Responses, c.GetResponses())
+	responses := list(nil, c.GetResponses())
+	for i := range responses {
+		responses[i].Aggregatable = true
+	}
+	t.Responses = append(t.Responses, record.Aggregate(responses)...)
 	return nil
 }

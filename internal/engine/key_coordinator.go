@@ -159,7 +159,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 			"the partition has reached its limit: more than %d MiB of idempotency records are waiting for their transactions or for the database; try again later", limit>>20))
 		return nil
 	}
-	p.keys.running.Begin(runningRecord(v), digest)
+	p.keys.running.Begin(runningRecord(p.keys.running.Blank(), v), digest)
 	// Reserve room for the state record, which flush writes even if the batch is full.
 	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + fieldOverhead + statelog.RecordOverhead
 	*v = rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
@@ -169,16 +169,17 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	return v
 }
 
-// runningRecord returns the idempotency record of the unfinished transaction of v.
-func runningRecord(v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
+// runningRecord makes rec the idempotency record of the unfinished transaction of v, and returns it.
+func runningRecord(rec *rkcyv1.IdempotencyRecord, v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
 	key := v.GetTxn().GetIdempotency()
-	return &rkcyv1.IdempotencyRecord{
+	*rec = rkcyv1.IdempotencyRecord{
 		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(), Accepted: protocol.IsAccepted(v),
 		Saga: !protocol.IsIsolated(v.GetTxn()), Redrive: key.GetRedrive().GetNumber(),
 	}
+	return rec
 }
 
-// isAwaited returns idempotency.IsAwaited(runningRecord(v)), without building the record.
+// isAwaited returns idempotency.IsAwaited for the runningRecord of v, without building it.
 func isAwaited(v *rkcyv1.Visit) bool {
 	return !protocol.IsAccepted(v) && protocol.IsIsolated(v.GetTxn())
 }

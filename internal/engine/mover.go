@@ -366,7 +366,7 @@ func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, cutNumber uint64) error {
 		// then remain valid for these keys.
 		moved := builders[i].Finish(block.GetTimeMs())
 		moved.History = block.GetHistory()
-		r := blockRecord(m.move.To.Storage, i, m.numbers[i], cutNumber, moved)
+		r := blockRecord(nil, m.move.To.Storage, i, m.numbers[i], cutNumber, moved)
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)
 		if err := m.grow(int64(len(r.Value))); err != nil {

@@ -99,7 +99,9 @@ func (o *output) finishBlock(p *partition) {
 		p.keys.awaited, p.keys.lastKeyless = p.awaitedChanges(), p.changes+1
 	}
 	p.changes++
-	o.effects.Changes = append(o.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.cutNumber, block))
+	r := blockRecord(o.effects.spare(), p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.cutNumber, block)
+	r.Value = o.effects.keep(r.Value)
+	o.effects.Changes = append(o.effects.Changes, r)
 	o.reports.wanted = o.cutNumber + 1
 	if idempotency.Count(block) > 0 && !o.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
@@ -115,10 +117,10 @@ func (p *partition) awaitedChanges() uint64 {
 	return p.changes
 }
 
-// blockRecord returns the storage record for a block of outcome records.
-func blockRecord(topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) record.Record {
+// blockRecord returns the storage record for a block of outcome records. buffer is empty, and may be nil.
+func blockRecord(buffer []byte, topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) record.Record {
 	return record.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(),
-		Value: serialized(codec.Append(nil, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
+		Value: serialized(codec.Append(buffer, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
 	}
 }

@@ -30,9 +30,10 @@ type output struct {
 	// reserved is the number of bytes set aside for queued local visits, which must be sent through
 	// the log if the batch fills up.
 	reserved int
-	// buffer is unused memory for the keys and values of records.
+	// buffer is unused memory for the values of messages and responses.
 	buffer  []byte
 	details details
+	scratch rkcyv1.Response // see driver.Partition.Scratch
 	// replied is the last response that was sent, with the part of its encoding that its outcome record shares.
 	replied struct {
 		response *rkcyv1.Response
@@ -65,17 +66,16 @@ func (o *output) canStart() bool { return !o.isFull() && !o.env.halted }
 // finish returns the effects of the batch and begins the next one.
 func (o *output) finish() Effects {
 	done := o.effects
-	o.effects = Effects{Changes: emptyLike(done.Changes), Responses: done.Responses[:0], Replies: emptyLike(done.Replies)}
-	responses := slices.Clone(record.Aggregate(done.Responses))
-	clear(done.Responses)
-	done.Messages, done.Responses = record.Aggregate(done.Messages), responses
+	if len(done.Changes)+len(done.Responses) == 0 { // keep the memory for the next batch
+		done, o.effects.Messages, o.effects.calls = Effects{Messages: done.Messages, calls: done.calls}, nil, nil
+	} else {
+		o.effects = done.successor()
+	}
+	done.Messages = record.Aggregate(done.Messages)
 	o.outbound.assign(o.env, done.Messages)
 	o.number, o.bytes = o.number+1, 0
 	return done
 }
-
-// emptyLike returns an empty list for the next batch, which is probably as large as the last one.
-func emptyLike[T any](last []T) []T { return make([]T, 0, min(len(last)+len(last)/4, 1024)) }
 
 // newRecord returns a record of the batch, and counts its size.
 func (o *output) newRecord(topic string, partition int32, key, value []byte) record.Record {
@@ -168,8 +168,9 @@ func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	p.timers.Wake(change.GetKey())
 	p.touched = true
 	o.env.stats.Changes++
-	key := o.use(append(o.spare(), change.GetKey()...), nil)
-	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, key, o.use(codec.AppendTrusted(o.spare(), change), nil))
+	n := len(change.GetKey())
+	both := o.effects.keep(codec.AppendTrusted(append(o.effects.spare(), change.GetKey()...), change))
+	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, both[:n:n], both[n:])
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)
 }
@@ -181,8 +182,8 @@ func (o *output) updateLock(p *partition, l *locktable.Lock) {
 	o.bytes += reserve
 }
 
-// bufferBytes is the size of the buffers into which changes, messages and responses are serialized. They can
-// share a buffer because they have similar lifetimes.
+// bufferBytes is the size of the buffers into which messages and responses are serialized. Edges and other workers
+// may read those at any later time, so the buffers are never reused.
 const bufferBytes = 16 << 10
 
 // spare returns an empty buffer to append to. The caller must pass the filled buffer to o.use.

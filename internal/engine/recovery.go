@@ -60,7 +60,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	for _, s := range r.Pending {
 		if outcome := proto.CloneOf(s.GetOutcome()); outcome != nil {
 			outcome.CutNumber, outcome.Commits = 0, nil // they belong to the old log
-			rec := runningRecord(s.GetVisit())
+			rec := runningRecord(&rkcyv1.IdempotencyRecord{}, s.GetVisit())
 			p := begin(rec)
 			p.saveDeferred(&rkcyv1.Deferred{Sequence: p.nextSequence(), Value: marshal(outcomeRecord(rec.GetKey(), outcome))})
 			continue
@@ -70,7 +70,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 			return nil, fmt.Errorf("pending transaction %x: %w", s.GetVisit().GetTxn().GetId(), err)
 		}
 		if key := v.GetTxn().GetIdempotency(); key != nil {
-			rec := runningRecord(v)
+			rec := runningRecord(&rkcyv1.IdempotencyRecord{}, v)
 			if s.GetStuck() {
 				rec.Outcome = protocol.Stuck(v, txn.Errorf(errcode.Unavailable, "the cause was lost in a recovery"))
 			}

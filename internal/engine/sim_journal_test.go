@@ -139,7 +139,7 @@ func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	for _, r := range b.Messages {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, relay: cl.sim.relays.send(r)})
 	}
-	for _, r := range b.Responses {
+	for _, r := range record.Aggregate(slices.Clone(b.Responses)) {
 		w.out.items = append(w.out.items, simItem{Record: r, response: true, last: last})
 	}
 	if b.Report != nil && cl.sim.bugs.earlyReports {

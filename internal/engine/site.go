@@ -27,6 +27,8 @@ func (s *site) Env() driver.Env {
 	}
 }
 
+func (s *site) Scratch() *rkcyv1.Response { return &s.out.scratch }
+
 func (s *site) Model() seam.Model { return s.p.concern.Model }
 
 func (s *site) Peek(key string) *rkcyv1.Instance { return s.p.instances.Peek(key) }

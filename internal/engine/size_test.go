@@ -271,8 +271,8 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 		"change":                      limits.instance() + limits.extras() + 4*txnlimit.MaxKeyBytes,
 		"dead letter":                 limits.message() + 3*maxReasonBytes,
 		"undo of the largest input":   limits.message() + proto.Size(failure.ToProto()),
-		"block of outcome records":    len(blockRecord("", 0, 1, 1, shared).Value),
-		"block of a large outcome":    len(blockRecord("", 0, 1, 1, block.Finish(0)).Value),
+		"block of outcome records":    len(blockRecord(nil, "", 0, 1, 1, shared).Value),
+		"block of a large outcome":    len(blockRecord(nil, "", 0, 1, 1, block.Finish(0)).Value),
 		"sequence numbers of an edge": 2 * maxRanges * binary.MaxVarintLen64,
 		"aggregated record":           2 * record.MaxAggregateBytes,
 	} {

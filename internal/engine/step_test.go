@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -119,6 +120,33 @@ func TestStepLoadsEachMissingInstanceOnce(t *testing.T) {
 	}
 	if b := s.commit(); b.Inputs != 4 || len(b.Changes) != 5 || len(b.Replies) != 4 {
 		t.Errorf("%d inputs, %d storage records and %d replies, want 4 of each and a block of outcomes", b.Inputs, len(b.Changes), len(b.Replies))
+	}
+}
+
+// Edges read their replies at any time, and a batch can be flushed long after an earlier one was released.
+func TestReleaseLeavesRepliesAndOtherBatchesIntact(t *testing.T) {
+	s := newStepper(t, 0)
+	var kept, copies [][]byte
+	for i := range 20 {
+		s.step(s.request("Append", "a"), s.request("Append", "b"))
+		b := s.commit()
+		if len(b.Changes) != 3 || len(b.Responses) != 2 || len(b.Replies) != 2 {
+			t.Fatalf("batch %d has %d storage records, %d responses and %d replies", i, len(b.Changes), len(b.Responses), len(b.Replies))
+		}
+		kept = append(kept, b.Replies[0].Value)
+		if i%3 == 0 {
+			kept = append(kept, b.Changes[0].Key, b.Changes[1].Value, b.Changes[2].Value)
+		} else {
+			b.Release()
+			b.Release() // must not hand the memory to two batches
+		}
+		for _, value := range kept[len(copies):] {
+			copies = append(copies, bytes.Clone(value))
+		}
+		s.commit().Release() // an empty batch
+	}
+	if !slices.EqualFunc(kept, copies, bytes.Equal) {
+		t.Error("a later batch has overwritten memory that was not released")
 	}
 }
 

@@ -64,6 +64,8 @@ type committer struct {
 	journal *journal.Journal
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
+	// flushBuffer is reused to aggregate changes. It belongs to flushLoop.
+	flushBuffer []byte
 	// fast is the producer for records that a caller waits for: journal records, messages and responses. bulk is
 	// the producer for flushed effects. Both belong to the worker's member struct.
 	fast, bulk *kafka.Producer
@@ -253,7 +255,7 @@ func (c *committer) respond(s *committedBatch) error {
 	switch complete, certain := completeSubmissions(b); {
 	case !complete:
 		setTimestamps(b.Responses)
-		s.responses = c.fast.Deliver(c.ctx, b.Responses)
+		s.responses = c.fast.Deliver(c.ctx, record.Aggregate(b.Responses))
 	case !certain:
 		setTimestamps(b.Responses)
 		s.copyResponses = true
@@ -360,9 +362,11 @@ func (c *committer) flushLoop() {
 			return
 		}
 		batches[len(batches)-1].last = last
+		pause := flushPause(batches, len(last))
 		var bytes int64
 		for _, s := range batches {
 			bytes += s.bytes
+			s.batch.Release() // the brokers have acknowledged its records, and its submissions are finished
 		}
 		c.capacity.Release(bytes)
 		limit = flushLimit(limit, bytes, time.Since(began))
@@ -378,7 +382,7 @@ func (c *committer) flushLoop() {
 		signal(c.wake)
 
 		credit := min(max(began.Sub(next), 0), maxFlushCredit)
-		next = began.Add(flushPause(batches, len(last)) - credit)
+		next = began.Add(pause - credit)
 	}
 }
 
@@ -387,15 +391,19 @@ func (c *committer) flushLoop() {
 func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]int64, error) {
 	changes := make([][]record.Record, 0, len(batches))
 	var copies []record.Record
+	size := 0 // exceeds that of the aggregated changes
 	for _, s := range batches {
-		changes = append(changes, s.batch.Changes)
+		changes, size = append(changes, s.batch.Changes), size+int(s.bytes)
 		if s.copyResponses {
-			copies = append(copies, s.batch.Responses...)
+			copies = append(copies, record.Aggregate(s.batch.Responses)...)
 		}
+	}
+	if cap(c.flushBuffer) < size || cap(c.flushBuffer) > max(16*size, minFlushBytes) {
+		c.flushBuffer = make([]byte, 0, size+size/2)
 	}
 	// Send the records grouped by partition, so that each gets one burst. A consumer refetches
 	// all its partitions for as long as records keep trickling in.
-	last, err := c.bulk.Deliver(c.ctx, record.AggregateChanges(changes...), copies).Wait(c.ctx)
+	last, err := c.bulk.Deliver(c.ctx, record.AggregateChangesIn(c.flushBuffer, changes...), copies).Wait(c.ctx)
 	if err != nil {
 		return nil, err
 	}

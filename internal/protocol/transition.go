@@ -58,9 +58,10 @@ func IsParticipant(v *rkcyv1.Visit, topic string, partition int32) bool {
 	})
 }
 
-// Success returns the response of a transaction that has committed with the given result.
-func Success(v *rkcyv1.Visit, result *rkcyv1.StepResult) *rkcyv1.Response {
-	return response(v, &rkcyv1.Response{Value: result.GetValue(), Version: result.GetVersion()})
+// Success makes r the response of a transaction that has committed with the given result, and returns it.
+func Success(r *rkcyv1.Response, v *rkcyv1.Visit, result *rkcyv1.StepResult) *rkcyv1.Response {
+	*r = rkcyv1.Response{Value: result.GetValue(), Version: result.GetVersion()}
+	return response(v, r)
 }
 
 // Failure returns the response of a transaction that has failed, and has nothing to compensate.

@@ -29,7 +29,7 @@ func TestResponses(t *testing.T) {
 	v := goodVisit()
 	v.Attempt, v.Txn.ReplyTo.Edge = 3, 9
 	want := &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 9, Attempts: 3, Function: "f", Value: []byte("v"), Version: 4}
-	if got := Success(v, &rkcyv1.StepResult{Value: []byte("v"), Version: 4}); !proto.Equal(got, want) {
+	if got := Success(&rkcyv1.Response{}, v, &rkcyv1.StepResult{Value: []byte("v"), Version: 4}); !proto.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	want.Value, want.Version, want.Error = nil, 0, txn.Errorf(errcode.NotFound, "no").With(errdetail.Function, "f").ToProto()

@@ -245,25 +245,27 @@ func Aggregate(records []Record) []Record {
 
 // AggregateChanges groups records of storage topics by partition and aggregates them. Each inner
 // record keeps its sequence number and time.
-func AggregateChanges(lists ...[]Record) (out []Record) {
+func AggregateChanges(lists ...[]Record) []Record { return AggregateChangesIn(nil, lists...) }
+
+// AggregateChangesIn is like AggregateChanges, but the aggregated values use the spare capacity of buffer.
+func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
 	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
-		first, taken, size := rest[0], load{}, 0
+		first, taken, start := rest[0], load{}, len(buffer)
 		for _, r := range rest[:min(len(rest), maxAggregateChanges)] {
 			if r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
 				break
 			}
-			size += sizeBytes(fieldRecords, sizeInner(r))
 		}
 		if taken.records < 2 {
 			out, rest = append(out, *first), rest[1:]
 			continue
 		}
+		for _, r := range rest[:taken.records] {
+			buffer = appendInner(buffer, r)
+		}
 		// Give the aggregate the timestamp of its last change, so that a search by time misses no
 		// change.
-		aggregate := Record{Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey), Value: make([]byte, 0, size), CreateTimeMs: rest[taken.records-1].CreateTimeMs}
-		for _, r := range rest[:taken.records] {
-			aggregate.Value = appendInner(aggregate.Value, r)
-		}
+		aggregate := Record{Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey), Value: slices.Clip(buffer[start:]), CreateTimeMs: rest[taken.records-1].CreateTimeMs}
 		out, rest = append(out, aggregate), rest[taken.records:]
 	}
 	return out

@@ -40,9 +40,9 @@ import (
 
 // The limits for one trade. They include the storage worker and the history.
 const (
-	maxAllocations = 100
-	maxHeapBytes   = 16 << 10
-	maxKafkaBytes  = 800
+	maxAllocations = 80
+	maxHeapBytes   = 10 << 10
+	maxKafkaBytes  = 650
 )
 
 const (

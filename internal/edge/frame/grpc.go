@@ -1,8 +1,6 @@
 package frame
 
 import (
-	"bytes"
-
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 )
@@ -18,13 +16,17 @@ const SameCredentialsKey = "rkcy-same-credentials"
 // Raw is a frame in protobuf.
 type Raw []byte
 
+// buffers holds the copies of frames, which gRPC returns once it has sent them. Its own pool would take 1 MiB for a
+// frame of just over 32 KiB.
+var buffers = mem.NewTieredBufferPool(4<<10, 16<<10, 64<<10)
+
 // GRPCCodec lets a gRPC stream send and receive a *Raw. It passes other messages to the codec that it wraps.
 type GRPCCodec struct{ encoding.CodecV2 }
 
 // Marshal implements encoding.CodecV2. It copies a frame, so the sender can reuse its buffer.
 func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if raw, ok := v.(*Raw); ok {
-		return mem.BufferSlice{mem.SliceBuffer(bytes.Clone(*raw))}, nil
+		return mem.BufferSlice{mem.Copy(*raw, buffers)}, nil
 	}
 	return c.CodecV2.Marshal(v)
 }

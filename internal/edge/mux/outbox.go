@@ -3,6 +3,7 @@ package mux
 import (
 	"context"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -14,14 +15,16 @@ const (
 	frameBytes = 32 << 10
 	// pauseBytes is the size of the unsent responses at which the reader pauses.
 	pauseBytes = 256 << 10
+	// maxSpareFrames limits the buffers that a connection keeps for reuse.
+	maxSpareFrames = 3
 )
 
 // outbox holds the unsent frames of a connection.
 type outbox struct {
 	frames    []outgoing
 	bytes     int
-	partBytes int    // the share of bytes that belongs to watches
-	spare     []byte // the buffer of a frame that has been written
+	partBytes int      // the share of bytes that belongs to watches
+	spare     [][]byte // the buffers of frames that have been written
 }
 
 type outgoing struct {
@@ -37,7 +40,12 @@ func (c *Conn) respond(id string, r *frame.Response) {
 	}
 	o := &c.outbox
 	if n := len(o.frames); n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].watch != nil || len(o.frames[n-1].data) >= frameBytes {
-		o.frames, o.spare = append(o.frames, outgoing{data: o.spare}), nil
+		var f outgoing
+		if last := len(o.spare) - 1; last >= 0 {
+			f.data = o.spare[last]
+			o.spare = slices.Delete(o.spare, last, last+1)
+		}
+		o.frames = append(o.frames, f)
 	}
 	last := &o.frames[len(o.frames)-1]
 	data, err := c.cfg.Codec.AppendResponse(last.data, id, r)
@@ -209,8 +217,8 @@ func (c *Conn) next(written []byte) ([]byte, error) {
 	if c.draining && len(c.pending) == 0 && len(o.frames) == 0 {
 		c.close(ErrDrained)
 	}
-	if cap(written) > cap(o.spare) && cap(written) <= 2*frameBytes {
-		o.spare = written[:0]
+	if written != nil && len(o.spare) < maxSpareFrames && cap(written) <= 2*frameBytes {
+		o.spare = append(o.spare, written[:0])
 	}
 	if len(o.frames) == 0 {
 		return nil, c.end

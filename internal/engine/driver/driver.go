@@ -73,6 +73,8 @@ type Sequencer interface {
 type Partition interface {
 	// Env returns the engine's time and settings.
 	Env() Env
+	// Scratch returns memory for the response of a Next whose action is End. The engine encodes that at once.
+	Scratch() *rkcyv1.Response
 	Model() seam.Model
 	// Peek returns a committed instance, or nil if it is not in memory.
 	Peek(key string) *rkcyv1.Instance

@@ -15,8 +15,8 @@ type Isolated struct{}
 func (Isolated) Begin(_ Partition, v *rkcyv1.Visit) Next { return Next{Do: Run, Visit: v} }
 
 // Committed implements Driver.
-func (Isolated) Committed(_ Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult, _ []SentMarker) Next {
-	return Next{Do: End, Visit: v, Response: protocol.Success(v, result)}
+func (Isolated) Committed(p Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult, _ []SentMarker) Next {
+	return Next{Do: End, Visit: v, Response: protocol.Success(p.Scratch(), v, result)}
 }
 
 // Failed implements Driver.

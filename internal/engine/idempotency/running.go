@@ -15,6 +15,9 @@ import (
 // runningOverhead is the memory that a running record needs besides its key, in bytes.
 const runningOverhead = 400
 
+// maxFreeRecords limits Running.free.
+const maxFreeRecords = 256
+
 // Running holds the idempotency records of the unfinished transactions that a partition
 // coordinates, and writes them to the state log. Records must not be modified once they are added.
 type Running struct {
@@ -27,6 +30,8 @@ type Running struct {
 	// fresh lists the records that the batch being built has added. Most transactions end in
 	// the same batch, so their records are never written.
 	fresh []*runningRecord
+	// free lists the records that ended in the batch that added them. The state log has never seen them.
+	free []*runningRecord
 }
 
 type runningRecord struct {
@@ -35,6 +40,8 @@ type runningRecord struct {
 	digest Digest
 	// saved is set once the record is in the state log.
 	saved bool
+	// first is the memory that Blank returns.
+	first rkcyv1.IdempotencyRecord
 }
 
 // NewRunning returns an empty set.
@@ -97,9 +104,20 @@ func (r *Running) Of(key string, txnID []byte) *rkcyv1.IdempotencyRecord {
 	return nil
 }
 
+// Blank returns memory for the record of the next call of Begin.
+func (r *Running) Blank() *rkcyv1.IdempotencyRecord { return &r.next().first }
+
+func (r *Running) next() *runningRecord {
+	if len(r.free) == 0 {
+		r.free = append(r.free, &runningRecord{})
+	}
+	return r.free[len(r.free)-1]
+}
+
 // Begin adds the record of a new key, whose digest is d.
 func (r *Running) Begin(rec *rkcyv1.IdempotencyRecord, d Digest) {
-	one := &runningRecord{record: rec, digest: d}
+	one := r.next()
+	r.free, one.record, one.digest = r.free[:len(r.free)-1], rec, d
 	r.add(one)
 	r.fresh = append(r.fresh, one)
 }
@@ -143,8 +161,13 @@ func (r *Running) End(key string) Digest {
 // state log, unless their transactions have already ended.
 func (r *Running) SaveFresh() {
 	for _, one := range r.fresh {
-		if one.record != nil && !one.saved {
+		switch {
+		case one.saved:
+		case one.record != nil:
 			r.save(one)
+		case len(r.free) < maxFreeRecords:
+			*one = runningRecord{}
+			r.free = append(r.free, one)
 		}
 	}
 	clear(r.fresh)

@@ -133,7 +133,7 @@ func TestOnlyTheSubmitterSeesATransaction(t *testing.T) {
 	if submitted.GetWire() < 2 {
 		t.Errorf("protocol version %d lets an older processor ignore the caller", submitted.GetWire())
 	}
-	response := protocol.Success(&rkcyv1.Visit{Txn: submitted}, nil)
+	response := protocol.Success(&rkcyv1.Response{}, &rkcyv1.Visit{Txn: submitted}, nil)
 	for c, want := range map[txn.Caller]bool{
 		alice: true, {}: true, user("bob", "north"): false, user("alice", "south"): false, user("alicen", "orth"): false, {EndUser: true}: false,
 	} {

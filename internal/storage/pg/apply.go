@@ -159,13 +159,16 @@ func transactionTimeout(ctx context.Context) string {
 // lastChanges returns the last change of each instance, sorted by the given order of Concerns and
 // then by key. All writers thus lock rows in the same order.
 func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []batchChange, err error) {
-	of, total := map[string][]batchChange{}, 0
+	of, counts, total := map[string][]batchChange{}, map[string]int{}, 0
+	for _, b := range batches {
+		counts[b.Partition.Concern] += len(b.Changes)
+	}
 	for _, b := range batches {
 		name := b.Partition.Concern
 		if t.tables[name] == nil {
 			return nil, fmt.Errorf("postgres: %w: no mapping for the Concern %q; run the storage workers of a program that has this Concern", storage.ErrPermanent, name)
 		}
-		changes := slices.Grow(of[name], len(b.Changes))
+		changes := slices.Grow(of[name], counts[name]-len(of[name]))
 		for _, c := range b.Changes {
 			if c.GetKey() != "" {
 				changes = append(changes, batchChange{partition: b.Partition, change: c})

@@ -228,15 +228,29 @@ func send(ctx context.Context, conn *pgx.Conn, work *pgx.Batch) error {
 			}
 		}
 	}
-	conn.PgConn().Frontend().Send(room{size: size})
+	data := conn.PgConn().CustomData()
+	buffer, _ := data[bufferKey].([]byte)
+	if cap(buffer) < size {
+		if buffer = make([]byte, 0, size+size/4); size <= maxKeptBytes {
+			data[bufferKey] = buffer
+		}
+	}
+	conn.PgConn().Frontend().Send(room{buffer: buffer})
 	return conn.SendBatch(ctx, work).Close()
 }
 
-// room is a message that has no bytes, but grows the buffer to which it is appended.
+// A connection keeps its send buffer under bufferKey in its custom data, unless a request exceeds maxKeptBytes. No
+// other connection uses that buffer, and the driver writes it synchronously.
+const (
+	bufferKey    = "rkcy.send"
+	maxKeptBytes = 2 << 20
+)
+
+// room is a message that has no bytes, but replaces the buffer to which it is appended with a larger one.
 type room struct {
 	pgproto3.FrontendMessage
-	size int
+	buffer []byte
 }
 
 // Encode implements pgproto3.Message.
-func (r room) Encode(b []byte) ([]byte, error) { return slices.Grow(b, r.size), nil }
+func (r room) Encode(b []byte) ([]byte, error) { return append(r.buffer, b...), nil }

@@ -60,13 +60,17 @@ func Unpack(records []byte) (entries []byte, err error) {
 
 // Rows packs blocks into rows. Of a block that was written with the history off, it keeps only the entries with a key.
 func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
-	b := builders.Get().(*rowBuilder) //nolint:forcetypeassert // the pool holds no other type
-	var entries []byte
+	var b *rowBuilder
+	select {
+	case b = <-builders:
+	default:
+		b = &rowBuilder{entries: make([]byte, 0, 2*rowBytes)}
+	}
 	for i, block := range blocks {
-		if entries, err = idempotency.Decompress(entries, block); err != nil {
+		if b.block, err = idempotency.Decompress(b.block, block); err != nil {
 			return nil, err
 		}
-		err = idempotency.Each(entries, func(e idempotency.Entry) error {
+		err = idempotency.Each(b.block, func(e idempotency.Entry) error {
 			if !block.GetHistory() && len(e.Key) == 0 {
 				return nil
 			}
@@ -82,20 +86,24 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 		}
 	}
 	b.reset()
-	builders.Put(b)
+	select {
+	case builders <- b:
+	default:
+	}
 	return rows, nil
 }
 
 // rowBuilder collects the entries of a row. The zero value is ready to use.
 type rowBuilder struct {
 	Row
-	entries, compressed []byte
+	block, entries, compressed []byte
 	// recent holds some of the row's terms, by their low bits. Most terms repeat, and this keeps them from being sorted.
 	recent [1024]int64
 }
 
-// builders saves allocating a builder's buffers, which are larger than most updates.
-var builders = sync.Pool{New: func() any { return &rowBuilder{} }}
+// builders saves allocating a builder's buffers, which are larger than most updates. Under load, collections are
+// more frequent than updates, and would empty a sync.Pool.
+var builders = make(chan *rowBuilder, 2)
 
 func (b *rowBuilder) addTerm(t int64) {
 	if seen := &b.recent[t&int64(len(b.recent)-1)]; *seen != t || t == 0 {
