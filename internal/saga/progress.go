@@ -35,7 +35,9 @@ func trackOwnVersions(v *rkcyv1.Visit) {
 }
 
 // hasUndo reports whether a failure of v's transaction would have to run compensations.
-func hasUndo(v *rkcyv1.Visit) bool { return slices.ContainsFunc(v.GetSaga().GetSteps(), protocol.NeedsUndo) }
+func hasUndo(v *rkcyv1.Visit) bool {
+	return slices.ContainsFunc(v.GetSaga().GetSteps(), protocol.NeedsUndo)
+}
 
 // setResult sets the result of the current step of a saga, without ending the step.
 func setResult(v *rkcyv1.Visit, result *rkcyv1.StepResult) {
