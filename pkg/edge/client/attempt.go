@@ -14,15 +14,21 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 )
 
-// attempt sends a request once: on the shared stream if that suits it, and otherwise as a plain gRPC call.
+// attempt sends a request on the shared stream if that suits it, and otherwise as a plain gRPC call.
 func (c *Client) attempt(ctx context.Context, conn *grpc.ClientConn, r *request) error {
 	r.header = nil
 	s, err := c.attemptShared(ctx, conn, r)
 	sent := s != nil
 	if !sent {
 		sent, err = c.attemptPlain(ctx, conn, r)
+	} else if lacksCredentials(err) { // a proxy may add or exchange them, which it cannot do inside a frame
+		r.plain = true
+		if sent, err = c.attemptPlain(ctx, conn, r); wasAuthenticated(err) {
+			s.bypass()
+		}
 	}
 	if err == nil {
 		return nil
@@ -35,6 +41,17 @@ func (c *Client) attempt(ctx context.Context, conn *grpc.ClientConn, r *request)
 		r.inDoubt = staysInDoubt(r.inDoubt, st)
 	}
 	return st.Err()
+}
+
+// lacksCredentials reports whether a call was rejected as unauthenticated, without effect.
+func lacksCredentials(err error) bool {
+	return status.Code(err) == codes.Unauthenticated && !outcome.LeavesDoubt(status.Convert(err))
+}
+
+// wasAuthenticated reports whether the result of a call shows that an edge has accepted its credentials.
+func wasAuthenticated(err error) bool {
+	st := status.Convert(err)
+	return err == nil || outcome.Info(st) != nil && st.Code() != codes.Unauthenticated && !blamesEdge(st)
 }
 
 // attemptShared returns the stream on which it has sent the request, or nil if it has not sent it.

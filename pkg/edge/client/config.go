@@ -45,6 +45,9 @@ type Config struct {
 	// choose another edge. A client that has failed over then also returns to its first edge, if that is ready.
 	// Default 1 min.
 	Rebalance time.Duration
+	// DisableStream makes every call a plain gRPC call, for a proxy that must see each one. The client then stays with
+	// an edge until that fails, whatever Rebalance is.
+	DisableStream bool
 }
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.

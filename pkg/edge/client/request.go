@@ -98,7 +98,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	repeatable := !r.writes || r.key != ""
 	// A request that is not repeatable would fail for good if another call broke the stream. The edge serves its clock
 	// and its health only as plain calls.
-	r.plain = r.plain || !repeatable || r.method == edgev1.ClockService_GetTime_FullMethodName || strings.HasPrefix(r.method, "/grpc.")
+	r.plain = r.plain || c.cfg.DisableStream || !repeatable ||
+		r.method == edgev1.ClockService_GetTime_FullMethodName || strings.HasPrefix(r.method, "/grpc.")
 	return c.withRetries(ctx, r.deadline, repeatable, func(conn *grpc.ClientConn) (_ bool, err error) {
 		// Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom
 		// the request would take effect a second time.

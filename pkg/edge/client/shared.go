@@ -40,6 +40,7 @@ type shared struct {
 	mu       sync.Mutex
 	open     bool
 	private  bool // it takes only calls with the opener's credentials
+	bypassed bool // it takes no calls, because they are authenticated only as plain calls
 	maxFrame int
 	lastID   uint64
 	waiting  map[uint64]*waiter
@@ -69,7 +70,7 @@ func newWaiter() *waiter {
 func (s *shared) send(r *frame.Request, w *waiter) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.open || s.large[r.Method] || len(s.frames) >= queuedFrames || s.private && !s.isOpener(r.Header) {
+	if !s.open || s.bypassed || s.large[r.Method] || len(s.frames) >= queuedFrames || s.private && !s.isOpener(r.Header) {
 		return 0
 	}
 	s.lastID++
@@ -156,6 +157,13 @@ func (s *shared) avoid(method string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.large[method] = true
+}
+
+// bypass makes all further calls bypass the stream. Unlike a retired stream, it is not replaced before its time.
+func (s *shared) bypass() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.bypassed = true
 }
 
 // start opens the stream for calls.

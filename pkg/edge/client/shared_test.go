@@ -24,8 +24,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -322,5 +325,49 @@ func TestCallsDoNotInheritAnotherUsersProxyHeaders(t *testing.T) {
 	call("ann")
 	if e.shared.Load() == 0 {
 		t.Error("the opener's call was not on the stream")
+	}
+}
+
+// oneKey is an authenticator that accepts only the API key "good".
+type oneKey struct{}
+
+func (oneKey) Now() time.Time { return time.Now() }
+
+func (oneKey) Authenticate(_ context.Context, c auth.Credentials) (auth.Principal, error) {
+	if !slices.Equal(c.APIKey, []string{"good"}) {
+		return auth.Principal{}, txn.Errorf(errcode.Unauthenticated, "unknown key")
+	}
+	return auth.Principal{Name: "backend", Role: auth.Submitter}, nil
+}
+
+func TestCallsWorkBehindProxyThatAddsCredentials(t *testing.T) {
+	var runs atomic.Int64
+	e := serveEcho(t, edge.Config{Authenticator: oneKey{}}, func(context.Context, *rpgv1.Player) error { runs.Add(1); return nil })
+	c := connect(t, e.running)
+	var key atomic.Value
+	key.Store("good")
+	c.Intercept(t, func(ctx context.Context) context.Context {
+		return metadata.AppendToOutgoingContext(ctx, "x-api-key", key.Load().(string))
+	})
+	c.AwaitStream(t)
+	for i, step := range []struct {
+		key          string
+		want         codes.Code
+		shared, runs int64
+	}{{"bad", codes.Unauthenticated, 1, 0}, {"good", codes.OK, 2, 1}, {"good", codes.OK, 2, 2}} {
+		key.Store(step.key)
+		_, err := create(client.WithIdempotencyKey(t.Context(), strconv.Itoa(i)), c, "p")
+		if status.Code(err) != step.want || e.shared.Load() != step.shared || runs.Load() != step.runs {
+			t.Errorf("step %d: %v; %d calls were on the stream, and %d have run", i, err, e.shared.Load(), runs.Load())
+		}
+	}
+}
+
+func TestDisableStream(t *testing.T) {
+	e := serveEcho(t, edge.Config{}, nil)
+	c := connectWith(t, client.Config{DisableStream: true}, e.running)
+	c.AwaitStream(t) // opens one regardless
+	if _, err := create(t.Context(), c, "p"); err != nil || e.shared.Load() != 0 {
+		t.Errorf("%v; %d calls were on the stream", err, e.shared.Load())
 	}
 }
