@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
@@ -258,5 +259,30 @@ func TestStreamDrain(t *testing.T) {
 	}
 	if <-s.done; s.result != nil {
 		t.Errorf("Run: %v", s.result)
+	}
+}
+
+// touchyLog panics on a line that names an unknown method, which the reader of a stream logs.
+type touchyLog struct{}
+
+func (touchyLog) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "nobody.v1") {
+		panic("on purpose")
+	}
+	return len(line), nil
+}
+
+func TestPanicInReaderEndsOnlyItsStream(t *testing.T) {
+	cfg := edge.Config{AccessLog: "all", Logger: slog.New(slog.NewTextHandler(touchyLog{}, nil))}
+	s := start(t, cfg, &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { return &rpgv1.Player{}, nil }})
+	broken, other, f := s.share(), s.share(), reads(t, 2)
+	f.Requests[0].Method = "nobody.v1.Service/Do"
+	broken.send(f)
+	if _, err := broken.Recv(); status.Code(err) != codes.Unavailable {
+		t.Errorf("got %v, want Unavailable", err)
+	}
+	other.send(reads(t, 1))
+	if got := other.responses(1)["0"]; codeIn(got) != codes.OK {
+		t.Errorf("on another stream: %v", got)
 	}
 }

@@ -127,7 +127,7 @@ func (s *connectServer) serve(c *connectCall, r *http.Request) {
 	s.web.bounded(c, r, func(in received) {
 		switch m := c.method; {
 		case m == nil:
-			fail(c, s.web.methods.unknown(r.URL.Path))
+			fail(c, s.web.methods.unknown(r.URL.Path, true))
 		case m.internal:
 			fail(c, m.internalError())
 		case m.info.IsClientStream:

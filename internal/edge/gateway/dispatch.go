@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"runtime/debug"
@@ -42,10 +43,12 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 	now := time.Now()
 	var previous *client
 	var queued *txnclient.Client // has transactions to flush
+	hint := true                 // only the first invalid call of a frame can get one
 	for _, r := range d.Requests {
 		r.conn, r.start = d.Conn, now
 		if st := c.resolve(r); st != nil {
-			c.finish(r, st)
+			c.finish(r, c.chargeInvalid(r, previous, st, hint))
+			previous, hint = cmp.Or(r.client, previous), false
 			continue
 		}
 		c.observer.begin(r)
@@ -63,6 +66,25 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 		}()
 	}
 	flush(queued)
+}
+
+// chargeInvalid counts a call that has failed with st in resolve against the rate of its client, or else of its
+// connection's client, and returns its final status. Only a call that was counted can get a spelling hint.
+func (c *calls) chargeInvalid(r *RequestCtx, previous *client, st *status.Status, hint bool) *status.Status {
+	r.client = c.identity.recognize(r, previous)
+	who := cmp.Or(r.client, r.conn.client)
+	if who == nil {
+		return st
+	}
+	own, limited := c.limit.callers.enter(c.limit.pool, who.account)
+	if limited != nil {
+		return limited
+	}
+	r.permit = own
+	if hint && r.method == nil {
+		_, st = c.methods.find(r.Method, true)
+	}
+	return st
 }
 
 // launch admits an authenticated call of a frame and starts its method. The last argument and the result are the
@@ -92,7 +114,7 @@ func flush(client *txnclient.Client) {
 // resolve validates the request of a call in a frame, finds its method and sets its deadline.
 func (c *calls) resolve(r *RequestCtx) (st *status.Status) {
 	if r.method = c.methods[r.Method]; r.method == nil || r.method.unary == nil {
-		if r.method, st = c.methods.find(r.Method); st != nil {
+		if r.method, st = c.methods.find(r.Method, false); st != nil {
 			return st
 		}
 	}

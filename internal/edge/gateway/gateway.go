@@ -172,7 +172,7 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		grpc.ChainStreamInterceptor(outer),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			name, _ := grpc.MethodFromServerStream(stream)
-			return methods.unknown(name).Err()
+			return methods.unknown(name, true).Err()
 		}),
 	)
 	if cfg.TLS != nil {

@@ -188,12 +188,13 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 }
 
 // find returns the unary method that an envelope names, or an error status if the method is unknown or is a stream.
-func (t methodTable) find(name string) (*method, *status.Status) {
+// For hint, see unknown.
+func (t methodTable) find(name string, hint bool) (*method, *status.Status) {
 	name = "/" + strings.TrimPrefix(name, "/")
 	m := t[name]
 	switch {
 	case m == nil:
-		return nil, t.unknown(name)
+		return nil, t.unknown(name, hint)
 	case m.unary == nil && m.internal:
 		return nil, m.internalError()
 	case m.unary == nil:
@@ -202,8 +203,9 @@ func (t methodTable) find(name string) (*method, *status.Status) {
 	return m, nil
 }
 
-// unknown returns the error for a method that is not registered.
-func (t methodTable) unknown(name string) *status.Status {
+// unknown returns the error for a method that is not registered. If hint is true, it searches for a similar name,
+// which is expensive.
+func (t methodTable) unknown(name string, hint bool) *status.Status {
 	name = strings.TrimPrefix(name, "/")
 	const longest = 200 // longer names are not plausible typos
 	switch {
@@ -211,6 +213,8 @@ func (t methodTable) unknown(name string) *status.Status {
 		return newStatus(codes.InvalidArgument, "", nil, "the method name is missing")
 	case len(name) > longest:
 		return newStatus(codes.Unimplemented, "", nil, "unknown method (the name is %d bytes long)", len(name))
+	case !hint:
+		return newStatus(codes.Unimplemented, "", nil, "%q is not a method of this edge", name)
 	}
 	var names []string
 	for _, n := range slices.Sorted(maps.Keys(t)) {

@@ -84,7 +84,13 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 	if st != nil {
 		return st.Err()
 	}
-	switch err := mux.ServeStream(s.muxConfig(conn, nil), stream, s.cfg.MaxRequestBytes, func() { s.leave(s.streams, own) }); {
+	done := func(panicked any) {
+		if panicked != nil {
+			_ = s.errorMapper.panicked(ctx, edgev1.CallService_Stream_FullMethodName, panicked)
+		}
+		s.leave(s.streams, own)
+	}
+	switch err := mux.ServeStream(s.muxConfig(conn, nil), stream, s.cfg.MaxRequestBytes, done); {
 	case errors.Is(err, mux.ErrDrained), errors.Is(err, mux.ErrIdle):
 		return nil
 	case errors.Is(err, mux.ErrSlowReader):

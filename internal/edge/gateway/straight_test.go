@@ -30,6 +30,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -380,4 +381,27 @@ func TestAbandonedCallReleasesItsFrame(t *testing.T) {
 		t.Error("the frame is still in memory")
 	}
 	runtime.KeepAlive(r)
+}
+
+func TestInvalidCallsAreCharged(t *testing.T) {
+	b := newBench(t)
+	b.limit.callers.now = func() time.Time { return time.Unix(1e9, 0) }
+	b.limit.callers.limit([]*platformv1.CallerLimit{{Caller: new(anyCaller), Rate: new(int32(3))}})
+	typo := func() *RequestCtx { return &RequestCtx{Method: tradeMethod + "s"} }
+	b.start(typo(), typo(), &RequestCtx{Method: tradeMethod, Timeout: -1})
+	b.start(typo())
+	for i, want := range []codes.Code{codes.Unimplemented, codes.Unimplemented, codes.InvalidArgument, codes.ResourceExhausted} {
+		if st := b.next().Status; st.Code() != want || strings.Contains(st.Message(), "did you mean") != (i == 0) {
+			t.Errorf("call %d: got %v, want %v, with a hint only for the first", i, st, want)
+		}
+	}
+	if n := b.limit.pool.taken; n != 0 {
+		t.Errorf("%d permits are still taken", n)
+	}
+
+	b = newBench(t, func(cfg *Config) { cfg.Authenticator = devtoken.New() })
+	b.start(typo())
+	if st := b.next().Status; st.Code() != codes.Unimplemented || strings.Contains(st.Message(), "did you mean") {
+		t.Errorf("without credentials: %v", st)
+	}
 }

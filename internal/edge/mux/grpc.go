@@ -14,15 +14,15 @@ import (
 
 // ServeStream serves a call of CallService.Stream on a server whose codec is a frame.GRPCCodec, and returns the reason
 // why it has ended. The handler must then return, because nothing else interrupts gRPC's reads and writes. The
-// connection's goroutines end after that, and call done.
-func ServeStream(cfg Config, stream grpc.ServerStream, maxFrameBytes int, done func()) error {
+// connection's goroutines end after that, and call done. A panic in the reader ends only the stream, and is passed to done.
+func ServeStream(cfg Config, stream grpc.ServerStream, maxFrameBytes int, done func(panicked any)) error {
 	if err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, strconv.Itoa(maxFrameBytes))); err != nil {
-		done()
+		done(nil)
 		return err
 	}
 	ended, end := context.WithCancelCause(stream.Context())
 	go func() {
-		defer done()
+		defer func() { done(recover()) }()
 		New(cfg, &grpcTransport{stream: stream, end: end}).Serve(stream.Context())
 	}()
 	<-ended.Done()

@@ -72,7 +72,7 @@ func (s *services) Stream(stream edgev1.CallService_StreamServer) error {
 				}()
 			}
 		},
-	}, stream, defaults.RequestBytes, func() {})
+	}, stream, defaults.RequestBytes, func(any) {})
 }
 
 func (s *services) run(ctx context.Context, r *frame.Request) *frame.Response {
