@@ -389,3 +389,25 @@ func TestSagaStepIsRetriedAfterOutageAtIndex(t *testing.T) {
 	k.taken("anna=" + parent.GetKey())
 	k.free()
 }
+
+// A stored value that is not valid UTF-8, as after a field's type has changed from bytes, never becomes a step's key.
+func TestAddedStepWithInvalidKeyIsRefused(t *testing.T) {
+	inBothLayouts(t, func(k *relationRig) {
+		all, corrupt := relationDefinitions(), false
+		all[0].Unique[0].Value = func(m proto.Message) string {
+			if corrupt && nameOf(m) == "anna" {
+				return "\xff"
+			}
+			return nameOf(m)
+		}
+		k.define(all[0])
+		k.run(0, create("parent", "p1", "anna", ""))
+		corrupt = true
+		k.run(errcode.DataLoss, rename("parent", "p1", "bert"))
+		k.run(errcode.DataLoss, remove("parent", "p1"), create("child", "c1", "carl", ""))
+		corrupt = false
+		k.taken("anna=p1")
+		k.run(0, rename("parent", "p1", "bert"))
+		k.free()
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -41,7 +42,10 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) 
 	r.effect, e.returnedBy = seam.Effect{}, nil
 	out := &r.effect
 	r.started(v)
-	if abort = r.execute(e.part, c); abort != nil {
+	if abort = r.execute(e.part, c); abort == nil {
+		abort = checkAdded(s, out)
+	}
+	if abort != nil {
 		r.finished(e.part, c, v, s, abort)
 		return nil, abort
 	}
@@ -60,6 +64,21 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) 
 		e.deferred, e.stale = out.Deferred, out.Defers
 	}
 	return out.Steps, nil
+}
+
+// checkAdded returns an error if the command of s has added a step with an invalid key, which no visit could carry.
+// Such a key comes from stored state, which is decoded without validation.
+func checkAdded(s *rkcyv1.Step, out *seam.Effect) *txn.Error {
+	for _, steps := range [...][]*rkcyv1.Step{out.Steps, out.Deferred} {
+		for _, added := range steps {
+			if err := txnlimit.CheckKey(added.GetKey()); err != nil {
+				return txn.Errorf(errcode.DataLoss,
+					"the stored %s %q has the value %.64q, which cannot be a key of %s: %w; if the field's type has changed, restore it and correct the value first",
+					s.GetConcern(), s.GetKey(), added.GetKey(), added.GetConcern(), err)
+			}
+		}
+	}
+	return nil
 }
 
 // execute passes r.call across the seam. A panic becomes an error and a dead letter.
