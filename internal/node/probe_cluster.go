@@ -7,6 +7,9 @@ func (n Probe) Advertise(partitions map[string][]int32) { n.peers.Cluster().Own(
 // DirectReads returns the number of reads that did not need the log.
 func (n Probe) DirectReads() uint64 { return n.reads.RemoteReads() }
 
+// TunnelSubmits returns the number of calls in which other nodes have submitted records to this one.
+func (n Probe) TunnelSubmits() uint64 { return n.processors.tunnelSubmits.Load() }
+
 // CloseTunnel closes the node's tunnel without telling the other nodes.
 func (n Probe) CloseTunnel() { n.peers.CloseTunnel() }
 

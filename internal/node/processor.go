@@ -43,6 +43,8 @@ type processorRole struct {
 	current atomic.Pointer[processor.Processor]
 	pauses  atomic.Pointer[processor.PauseSet]
 	configs atomic.Pointer[concern.ConfigSet]
+	// tunnelSubmits counts the Submit calls from other nodes.
+	tunnelSubmits atomic.Uint64
 }
 
 // ProcessorStatus returns the status of the node's processor. ok is false while there is none.

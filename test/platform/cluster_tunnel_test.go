@@ -1,8 +1,11 @@
 package platform
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -65,6 +69,29 @@ func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequ
 	return gold, out, nil
 }
 
+// readInOneFrame calls ReadCharacter for each ID, in one frame of a new stream, and waits for the responses.
+func readInOneFrame(ctx context.Context, conn *grpc.ClientConn, ids []string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	f := &edgev1.ClientFrame{}
+	for i, id := range ids {
+		body, _ := proto.Marshal(&rpgv1.ReadCharacterRequest{Id: id}) // cannot fail
+		f.Requests = append(f.Requests, &edgev1.Envelope{RequestId: strconv.Itoa(i), Method: rpgv1.RpgService_ReadCharacter_FullMethodName, Body: body})
+	}
+	stream, err := edgev1.NewCallServiceClient(conn).Stream(ctx)
+	if err == nil {
+		err = stream.Send(f)
+	}
+	for left := len(ids); left > 0 && err == nil; {
+		var got *edgev1.ServerFrame
+		got, err = stream.Recv()
+		for _, r := range got.GetResponses() {
+			left, err = left-1, cmp.Or(err, status.ErrorProto(r.GetError()))
+		}
+	}
+	return err
+}
+
 // An edge without a processor reads from the owner's cache and sees the session's writes. If the
 // advertised owner is stale or unreachable, it gets the correct value through the log.
 func TestRemoteReadsFallBackToLog(t *testing.T) {
@@ -81,6 +108,15 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 		_, out, err := goldOf(ctx, reads, in)
 		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() || out.GetResults()[0].GetThroughLog() {
 			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
+		}
+		return ""
+	})
+	// The calls of a frame reach the owner in one tunnel call, whatever their partitions.
+	becomes(t, func(ctx context.Context) string {
+		before := owner.Probe().TunnelSubmits()
+		err := readInOneFrame(ctx, dialEdge(t, edge), slices.Repeat([]string{"c1", "c2"}, 50))
+		if calls := owner.Probe().TunnelSubmits() - before; err != nil || calls != 1 {
+			return fmt.Sprintf("a frame took %d tunnel calls: %v", calls, err)
 		}
 		return ""
 	})
