@@ -128,7 +128,7 @@ func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool,
 }
 
 // take passes the records that a feed has read to the topics of their instances. It publishes only an instance's last
-// change in the batch. An aggregated record can hold several, and a client that resumed after the offset of the first
+// change at each offset. An aggregated record can hold several, and a client that resumed after the offset of the first
 // would miss the others.
 func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
 	h.mu.Lock()
@@ -142,9 +142,13 @@ func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
 				changed = append(changed, t)
 			}
 		}
-	}
-	for _, t := range changed {
-		h.schedule(t)
+		if i+1 < len(batch) && batch[i+1].Offset == batch[i].Offset {
+			continue
+		}
+		for _, t := range changed {
+			h.schedule(t)
+		}
+		changed = changed[:0]
 	}
 }
 

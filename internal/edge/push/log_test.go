@@ -143,7 +143,9 @@ func (l *fakeLog) take(from, until txnlog.Offsets) (out []record.Record, more <-
 			all = all[:end]
 		}
 		if offset = max(offset, l.first[p]); offset < int64(len(all)) {
-			out = append(out, all[offset:]...)
+			for _, r := range all[offset:] {
+				out = r.SplitTo(out)
+			}
 			from[p] = int64(len(all))
 		}
 	}

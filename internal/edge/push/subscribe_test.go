@@ -225,8 +225,8 @@ func TestSubscribeIgnoresDuplicateChanges(t *testing.T) {
 	w.want("GAP 0 missed 2", "CHANGED 4")
 }
 
-// Changes that are read together may share an offset, so only the last has a position from which a client can resume.
-func TestSubscribePublishesLastChangeOfBatch(t *testing.T) {
+// Changes may share an offset, and then only the last has a position from which a client can resume.
+func TestSubscribePublishesLastChangeOfOffset(t *testing.T) {
 	log, other, now := newLog(), newLog(), &state{version: 1}
 	s := newService(t, log, func(c *push.Config) { c.Current, c.MessagesPerSecond = now.read, 1 })
 	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
@@ -234,7 +234,7 @@ func TestSubscribePublishesLastChangeOfBatch(t *testing.T) {
 	other.change(t, "k", 2)
 	other.change(t, "k", 3)
 	log.mu.Lock()
-	log.records[changes] = other.records[changes]
+	log.records[changes] = record.AggregateChanges(other.records[changes])
 	log.mu.Unlock()
 	log.change(t, "another", 1) // wakes the feed
 	if got := w.next(); got.GetVersion() != 3 && got.GetKind() != edgev1.InstanceEvent_GAP || got.GetMissed() != 1 {
