@@ -83,6 +83,9 @@ func (s *sim) payment(ctx concern.Call, key string) *simPayment {
 		p = &simPayment{by: ctx.TxnID(), step: ctx.Concern() + "/" + ctx.Key(), declined: !s.table && s.rng.IntN(6) == 0}
 		s.provider.payments[key] = p
 	}
+	if p.declined { // it had no effect, so if its saga was then cancelled, a retry of the request runs with the same keys
+		p.by = ctx.TxnID()
+	}
 	if p.by != ctx.TxnID() || p.step != ctx.Concern()+"/"+ctx.Key() {
 		s.fail("%v has the idempotency key %s of %v", ctx.TxnID(), key, p.by)
 	}
