@@ -46,7 +46,8 @@ const (
 )
 
 const (
-	characters = 1000
+	// characters is small, so that the rows written per trade, and their cost, hardly depend on the machine's speed.
+	characters = 200
 	callers    = 512
 	trades     = 20_000
 )
