@@ -2,7 +2,6 @@ package engine
 
 import (
 	"slices"
-	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -72,27 +71,35 @@ const (
 	maxReusedRecords = 4096
 )
 
-// released holds empty *Effects.
-var released sync.Pool
-
-// Release lets a later batch reuse the memory of Changes, including their keys and values, and of the lists Responses
-// and Replies. Nothing may read those afterwards. Calling it is optional.
-func (e *Effects) Release() {
+// Release returns the memory of Changes, including their keys and values, and of the lists Responses and Replies, for
+// Engine.Reuse. Nothing may read those afterwards. The result is nil if the memory is not worth keeping.
+func (e *Effects) Release() (memory *Effects) {
 	if n := cap(e.Changes) + cap(e.Responses); n > 0 && n <= maxReusedRecords && cap(e.values) <= maxReusedBytes && e.uses < maxUses {
-		released.Put(&Effects{
+		memory = &Effects{
 			Changes: emptied(e.Changes), Responses: emptied(e.Responses), Replies: emptied(e.Replies),
 			values: e.values[:0], uses: e.uses + 1,
-		})
+		}
 	}
 	e.Changes, e.Responses, e.Replies, e.values = nil, nil, nil, nil
+	return memory
+}
+
+// maxReleased is the number of released batches whose memory an engine keeps. Batches are released a flush at a time.
+const maxReleased = 16
+
+// Reuse lets a later batch use the result of Effects.Release, which may be nil. Calling it is optional.
+func (e *Engine) Reuse(memory *Effects) {
+	if memory != nil && len(e.out.released) < maxReleased {
+		e.out.released = append(e.out.released, memory)
+	}
 }
 
 func emptied[T any](list []T) []T { return slices.Delete(list, 0, len(list)) }
 
 // successor returns empty effects for the next batch, which is probably as large as e.
-func (e *Effects) successor() Effects {
-	if free, ok := released.Get().(*Effects); ok {
-		return *free
+func (o *output) successor(e *Effects) Effects {
+	if len(o.released) > 0 {
+		return *shift(&o.released)
 	}
 	return Effects{
 		Changes: emptyLike(e.Changes), Responses: emptyLike(e.Responses), Replies: emptyLike(e.Replies), values: emptyLike(e.values),

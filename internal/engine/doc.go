@@ -26,7 +26,7 @@
 //	calls := e.Committed()
 //	// Start the calls. Send b.Messages, then b.Responses; send b.Changes and b.StateRecords.
 //	checkpoints := e.Delivered(b, last, position)
-//	b.Release()
+//	e.Reuse(b.Release())
 //	// Write the checkpoints, and report the result to CheckpointWritten or CheckpointFailed.
 //
 // Step may run again as soon as Ready has returned, so one batch is built while the previous one

@@ -25,6 +25,8 @@ type output struct {
 	// number counts the finished batches, and so identifies the one being built.
 	number  uint64
 	effects Effects
+	// released holds the memory of earlier batches; see Engine.Reuse.
+	released []*Effects
 	// bytes is an upper bound for the size of the batch, including its state records.
 	bytes int
 	// reserved is the number of bytes set aside for queued local visits, which must be sent through
@@ -69,7 +71,7 @@ func (o *output) finish() Effects {
 	if len(done.Changes)+len(done.Responses) == 0 { // keep the memory for the next batch
 		done, o.effects.Messages, o.effects.calls = Effects{Messages: done.Messages, calls: done.calls}, nil, nil
 	} else {
-		o.effects = done.successor()
+		o.effects = o.successor(&done)
 	}
 	done.Messages = record.Aggregate(done.Messages)
 	o.outbound.assign(o.env, done.Messages)

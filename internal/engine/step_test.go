@@ -137,13 +137,13 @@ func TestReleaseLeavesRepliesAndOtherBatchesIntact(t *testing.T) {
 		if i%3 == 0 {
 			kept = append(kept, b.Changes[0].Key, b.Changes[1].Value, b.Changes[2].Value)
 		} else {
-			b.Release()
-			b.Release() // must not hand the memory to two batches
+			s.Reuse(b.Release())
+			s.Reuse(b.Release()) // must not hand the memory to two batches
 		}
 		for _, value := range kept[len(copies):] {
 			copies = append(copies, bytes.Clone(value))
 		}
-		s.commit().Release() // an empty batch
+		s.Reuse(s.commit().Release()) // an empty batch
 	}
 	if !slices.EqualFunc(kept, copies, bytes.Equal) {
 		t.Error("a later batch has overwritten memory that was not released")

@@ -262,7 +262,7 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 		journal, inputs[i], ended = batch.Marshal(journal[:0]), inputs[i][:0], ended+len(batch.Replies)
 		e.Committed()
 		send(batch.Messages)
-		batch.Release()
+		e.Reuse(batch.Release())
 	}
 	for _, e := range engines {
 		total = total.Add(e.Status().Stats)

@@ -61,6 +61,9 @@ const catchUpInterval = 5 * time.Second
 // stages and invariants. The first failed send stops it permanently. The next owner of its
 // partitions, usually the same worker, sends the effects again from the journal.
 type committer struct {
+	// released passes the memory of delivered batches back to the worker.
+	released chan *engine.Effects
+
 	journal *journal.Journal
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
@@ -136,6 +139,7 @@ func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kaf
 	c := &committer{
 		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
+		released:     make(chan *engine.Effects, 16),
 		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),
 		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
@@ -366,7 +370,10 @@ func (c *committer) flushLoop() {
 		var bytes int64
 		for _, s := range batches {
 			bytes += s.bytes
-			s.batch.Release() // the brokers have acknowledged its records, and its submissions are finished
+			select {
+			case c.released <- s.batch.Release(): // the brokers have acknowledged its records, and its submissions are finished
+			default:
+			}
 		}
 		c.capacity.Release(bytes)
 		limit = flushLimit(limit, bytes, time.Since(began))

@@ -331,6 +331,9 @@ func (w *worker) startCommit(checkpoint bool) {
 	c := w.pipeline.committer.Load() // nil until a partition is taken over
 	caughtUp := c != nil && c.caughtUp.Swap(false)
 	checkpoint = w.checkpointer.begin(checkpoint, caughtUp || w.engine.Dirty() || checkpoint && w.engine.CheckpointDue())
+	for c != nil && len(c.released) > 0 {
+		w.engine.Reuse(<-c.released)
+	}
 	b, err := w.engine.Ready(checkpoint)
 	if err != nil {
 		w.stopPartition(err)
