@@ -67,7 +67,7 @@ type Effects struct {
 // maxUses batches.
 const (
 	maxUses          = 128
-	maxReusedBytes   = 1 << 20
+	maxReusedBytes   = 4 << 20
 	maxReusedRecords = 4096
 )
 
@@ -85,7 +85,7 @@ func (e *Effects) Release() (memory *Effects) {
 }
 
 // maxReleased is the number of released batches whose memory an engine keeps. Batches are released a flush at a time.
-const maxReleased = 16
+const maxReleased = 8
 
 // Reuse lets a later batch use the result of Effects.Release, which may be nil. Calling it is optional.
 func (e *Engine) Reuse(memory *Effects) {
@@ -114,7 +114,7 @@ func (e *Effects) spare() []byte { return e.values[len(e.values):] }
 // keep appends raw to e.values, where it usually already is, and returns that part.
 func (e *Effects) keep(raw []byte) []byte {
 	if len(raw) > cap(e.values)-len(e.values) {
-		e.values = slices.Grow(e.values, len(e.values)+len(raw)) // append would grow it in small steps
+		e.values = make([]byte, 0, 2*cap(e.values)+len(raw)) // earlier changes keep the old buffer, so nothing is copied
 	}
 	e.values = append(e.values, raw...)
 	return slices.Clip(e.values[len(e.values)-len(raw):])

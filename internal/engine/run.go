@@ -21,7 +21,7 @@ const (
 	// maxLinearEntries is the largest number of entries that a run searches linearly. Above it, the run uses a map.
 	maxLinearEntries = 8
 	// pooledEntries is the number of entries, and of steps, for which a run reuses the memory of earlier runs.
-	pooledEntries = 256
+	pooledEntries = 512
 	// strictCalls is the number of calls that Config.StrictReplay defers. Later calls run immediately, because
 	// replaying the function at every call takes quadratic time.
 	strictCalls = 256

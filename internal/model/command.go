@@ -34,9 +34,10 @@ type Command struct {
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
 	own concern.Command
-	// editsList is set instead of run if the command maintains an index.
-	editsList bool
-	run       runFunc
+	// raw is set instead of run if the command works on the stored bytes. An error with errcode.DataLoss aborts the
+	// transaction.
+	raw func(*seam.Call, *seam.Effect) error
+	run runFunc
 }
 
 // runFunc executes a command, and returns the new instance and the result. A nil instance means that the instance does

@@ -40,8 +40,10 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 		err = p.denial
 	case c.Name == txn.CommandRead && w.Current.GetVersion() > 0 && !s.Definition.Mapping.InsertOnly && (!p.restricted || p.level == access.Full):
 		out.Result = w.Current.GetValue() // the stored bytes need no decoding
-	case c.editsList:
-		err = s.editList(c, call, out)
+	case c.raw != nil:
+		if err = c.raw(call, out); err != nil && txn.CodeOf(err) == errcode.DataLoss {
+			return txn.AsError(err)
+		}
 	case isRepair(v, step):
 		err = s.repair(call, out)
 	default:

@@ -88,10 +88,10 @@ func (s *Concern) indexStep(x concern.Index, key, command, value string, order [
 func (s *Concern) indexCommands(read *Command) map[string]*Command {
 	return map[string]*Command{
 		txn.CommandRead:        read,
-		protocol.CommandInsert: {Name: protocol.CommandInsert, editsList: true},
-		protocol.CommandRemove: {Name: protocol.CommandRemove, editsList: true},
+		protocol.CommandInsert: {Name: protocol.CommandInsert, raw: s.editList},
+		protocol.CommandRemove: {Name: protocol.CommandRemove, raw: s.editList},
 		commandRestrict:        {Name: commandRestrict, readOnly: true, run: s.restrict},
-		concern.CommandScan:    {Name: concern.CommandScan, readOnly: true, run: scanIndex},
+		concern.CommandScan:    {Name: concern.CommandScan, readOnly: true, raw: s.scanList},
 		protocol.CommandRepair: {Name: protocol.CommandRepair, run: misplacedRepair},
 	}
 }
@@ -99,25 +99,34 @@ func (s *Concern) indexCommands(read *Command) map[string]*Command {
 // Field numbers of rkcyv1.IndexList.
 const listValue, listEntries = 1, 2
 
-// editList inserts an entry into a list, or removes it. Lists are long, so it copies the stored bytes once instead of
-// decoding and encoding them.
-func (s *Concern) editList(c *Command, call *seam.Call, out *seam.Effect) error {
-	in, w, key := &rkcyv1.IndexEntry{}, call.Instance, call.Step.GetKey()
-	if err := decodePayload(call.Step.GetPayload(), "payload", c.Name, in); err != nil {
-		return err
+// openList decodes the payload of a call into in, and returns the entries of its list. Lists are long, so the result
+// aliases the stored bytes.
+func (s *Concern) openList(call *seam.Call, in proto.Message) (entries []byte, _ error) {
+	if err := decodePayload(call.Step.GetPayload(), "payload", call.Step.GetCommand(), in); err != nil {
+		return nil, err
 	}
-	var old, entry []byte
-	for raw := w.Current.GetValue(); len(raw) > 0; {
+	for raw := call.Instance.Current.GetValue(); len(raw) > 0; {
 		number, kind, n := protowire.ConsumeField(raw)
 		if n < 0 {
-			return txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, protowire.ParseError(n))
+			return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, call.Step.GetKey(), protowire.ParseError(n))
 		}
 		if number == listEntries && kind == protowire.BytesType {
-			old, _ = protowire.ConsumeBytes(raw[1:])
+			entries, _ = protowire.ConsumeBytes(raw[1:])
 		}
 		raw = raw[n:]
 	}
-	if c.Name == protocol.CommandInsert {
+	return entries, nil
+}
+
+// editList inserts an entry into a list, or removes it.
+func (s *Concern) editList(call *seam.Call, out *seam.Effect) error {
+	in, w, key := &rkcyv1.IndexEntry{}, call.Instance, call.Step.GetKey()
+	old, err := s.openList(call, in)
+	if err != nil {
+		return err
+	}
+	var entry []byte
+	if call.Step.GetCommand() == protocol.CommandInsert {
 		entry = indexlist.Append(make([]byte, 0, 64), in.GetOrder(), in.GetKey())
 	}
 	before, after := indexlist.Cut(old, in.GetOrder(), in.GetKey())
@@ -144,11 +153,16 @@ func (s *Concern) checkList(key string, entries []byte, limit int) error {
 	return nil
 }
 
-func scanIndex(_ concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
+// scanList returns the keys of a list.
+func (s *Concern) scanList(call *seam.Call, out *seam.Effect) error {
 	in := &rkcyv1.IndexScan{}
-	if err := decodePayload(arg.raw, "payload", concern.CommandScan, in); err != nil {
-		return nil, nil, err
+	entries, err := s.openList(call, in)
+	if err != nil {
+		return err
 	}
-	list, _ := instance.(*rkcyv1.IndexList)
-	return instance, &rkcyv1.IndexKeys{Keys: indexlist.Keys(list.GetEntries(), int(in.GetLimit()), in.GetDescending())}, nil
+	keys := &rkcyv1.IndexKeys{Keys: indexlist.Keys(entries, int(in.GetLimit()), in.GetDescending())}
+	if out.Result, _, err = call.Arena.Encode(keys); err != nil {
+		return txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", concern.CommandScan, err)
+	}
+	return nil
 }

@@ -139,7 +139,7 @@ func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kaf
 	c := &committer{
 		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
-		released:     make(chan *engine.Effects, 16),
+		released:     make(chan *engine.Effects, 8),
 		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),
 		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
