@@ -11,7 +11,7 @@ const MaxBytesKey = "rkcy-max-frame-bytes"
 
 // SameCredentialsKey is the response header with which an edge asks the client to use a gRPC stream only for calls that
 // have the credentials with which it was opened.
-const SameCredentialsKey = "rkcy-same-credentials"
+const SameCredentialsKey = "rkcy-same-credentials" //nolint:gosec // the name of a header
 
 // Raw is a frame in protobuf.
 type Raw []byte
