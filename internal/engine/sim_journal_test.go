@@ -158,6 +158,13 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 		if n > 0 {
 			i = cl.sim.rng.IntN(min(len(o.items), 8))
 		}
+		if n > 0 && cl.sim.bugs.earlyResponses { // hold the messages back, or a client's next request would rarely overtake them
+			if at := slices.IndexFunc(o.items, func(it simItem) bool { return it.response }); at >= 0 {
+				i = at
+			} else if cl.sim.rng.IntN(4) > 0 {
+				return
+			}
+		}
 		for j := 0; j < i; j++ {
 			first, it := &o.items[j], &o.items[i]
 			same := first.Topic == it.Topic && first.Partition == it.Partition
