@@ -23,7 +23,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
+	"github.com/rocketcycle/rocketcycle/internal/edge/mux/muxtest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -107,9 +107,9 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 		return err
 	}
 	// The service gets the same stream, codec and flow control as an edge. The client asks for the time once.
-	server := grpc.NewServer(mux.ServerOption(), grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(4<<20))
+	server := grpc.NewServer(muxtest.ServerOption(), grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(4<<20))
 	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
-	streamed, s := mux.Register(server), &pgxService{pool: pool}
+	streamed, s := muxtest.Register(server), &pgxService{pool: pool}
 	rpgv1.RegisterRpgServiceServer(streamed, s)
 	bankv1.RegisterBankServer(streamed, s)
 	done := make(chan error, 1)

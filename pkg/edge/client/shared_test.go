@@ -22,7 +22,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
+	"github.com/rocketcycle/rocketcycle/internal/edge/mux/muxtest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -265,8 +265,8 @@ func connectBare(t testing.TB) *client.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := grpc.NewServer(mux.ServerOption())
-	rpgv1.RegisterRpgServiceServer(mux.Register(server), &echo{})
+	server := grpc.NewServer(muxtest.ServerOption())
+	rpgv1.RegisterRpgServiceServer(muxtest.Register(server), &echo{})
 	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)

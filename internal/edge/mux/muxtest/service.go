@@ -1,4 +1,5 @@
-package mux
+// Package muxtest gives a plain gRPC service the call stream of an edge, for benchmarks and tests.
+package muxtest
 
 import (
 	"context"
@@ -15,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -24,8 +26,7 @@ func ServerOption() grpc.ServerOption {
 }
 
 // Register adds CallService to a plain gRPC server. The unary methods of the services that are added to the result are
-// served both directly and on the stream, where each call has a goroutine, and no interceptors or limits apply. It lets
-// benchmarks give another service the same transport as an edge.
+// served both directly and on the stream, where each call has a goroutine, and no interceptors or limits apply.
 func Register(server *grpc.Server) grpc.ServiceRegistrar {
 	s := &services{server: server, methods: map[string]method{}}
 	edgev1.RegisterCallServiceServer(server, s)
@@ -54,18 +55,18 @@ func (s *services) RegisterService(desc *grpc.ServiceDesc, impl any) {
 // Stream implements edgev1.CallServiceServer.
 func (s *services) Stream(stream edgev1.CallService_StreamServer) error {
 	base := context.WithoutCancel(stream.Context()) // the connection cancels its calls
-	return ServeStream(Config{
+	return mux.ServeStream(mux.Config{
 		Status: withInfo, Stopping: withInfo(codes.Unavailable, "the stream has ended"),
 		MaxCalls: 1 << 16, Full: withInfo(codes.ResourceExhausted, "the stream has too many calls"),
 		OutboxBytes: 8 << 20, WriteTimeout: time.Minute, IdleTimeout: time.Hour,
-		Dispatch: func(calls []*Call) {
+		Dispatch: func(calls []*mux.Call) {
 			for _, call := range calls {
 				timeout := call.Timeout
 				if timeout == 0 {
 					timeout = frame.MaxTimeout
 				}
 				ctx, cancel := context.WithTimeout(base, timeout)
-				call.Work = CancelFunc(cancel)
+				call.Work = mux.CancelFunc(cancel)
 				go func() {
 					defer cancel()
 					call.Respond(s.run(ctx, &call.Request))
