@@ -2,6 +2,7 @@ package codec
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -81,28 +82,44 @@ func (w *Writer) tag(field protowire.Number, wire protowire.Type) []byte {
 	return binary.AppendUvarint(w.Bytes, protowire.EncodeTag(field, wire))
 }
 
-// Fields calls each for every field of an encoded message, with the field's number and its value as it is encoded,
-// without the tag or a length prefix.
-func Fields(message []byte, each func(number protowire.Number, value []byte) error) error {
-	for len(message) > 0 {
-		number, wire, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return protowire.ParseError(n)
-		}
-		message = message[n:]
-		var value []byte
-		if wire == protowire.BytesType {
-			value, n = protowire.ConsumeBytes(message)
-		} else if n = protowire.ConsumeFieldValue(number, wire, message); n >= 0 {
-			value = message[:n]
-		}
-		if n < 0 {
-			return protowire.ParseError(n)
-		}
-		if err := each(number, value); err != nil {
-			return err
-		}
-		message = message[n:]
+// Reader iterates over the fields of an encoded message, without copying them.
+type Reader struct {
+	// Rest is the part of the message that has not been read.
+	Rest []byte
+	// Err is set if the message is malformed.
+	Err error
+
+	// Field is the number of the current field.
+	Field protowire.Number
+	// Data is its value if it is length-delimited, and nil otherwise.
+	Data []byte
+	// Number is its value if it is a varint, and 0 otherwise.
+	Number uint64
+}
+
+// Next advances to the next field. It returns false at the end, and at an error.
+func (r *Reader) Next() bool {
+	if len(r.Rest) == 0 {
+		return false
 	}
-	return nil
+	field, wire, n := protowire.ConsumeTag(r.Rest)
+	r.Field, r.Data, r.Number = field, nil, 0
+	if n > 0 {
+		r.Rest = r.Rest[n:]
+		switch wire {
+		case protowire.BytesType:
+			r.Data, n = protowire.ConsumeBytes(r.Rest)
+			r.Data = slices.Clip(r.Data) // an append must not overwrite the next field
+		case protowire.VarintType:
+			r.Number, n = protowire.ConsumeVarint(r.Rest)
+		default:
+			n = protowire.ConsumeFieldValue(field, wire, r.Rest)
+		}
+	}
+	if n < 0 {
+		r.Rest, r.Err = nil, protowire.ParseError(n)
+		return false
+	}
+	r.Rest = r.Rest[n:]
+	return true
 }

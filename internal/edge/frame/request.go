@@ -9,6 +9,8 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 )
 
 const (
@@ -57,21 +59,27 @@ type Request struct {
 
 // AppendRequest appends a request to a ClientFrame in protobuf. Its timeout must be positive. It ignores Accepted.
 func AppendRequest(b []byte, r *Request) []byte {
-	var scratch [24]byte
-	timeout := appendVarint(scratch[:0], durationSeconds, uint64(r.Timeout/time.Second)) //nolint:gosec // it is positive
-	timeout = appendVarint(timeout, durationNanos, uint64(r.Timeout%time.Second))        //nolint:gosec // it is positive
-	b = appendPrefix(b, frameRequests, sizeOf(len(r.Method))+sizeOf(len(r.ID))+sizeOf(len(r.Key))+sizeOfHeader(r.Header)+
-		sizeOf(len(timeout))+sizeOf(len(r.Body)))
-	b = appendField(b, envelopeMethod, r.Method)
-	b = appendField(b, envelopeID, r.ID)
-	b = appendField(b, envelopeKey, r.Key)
-	b = appendHeader(b, envelopeHeaders, r.Header)
-	b = appendField(b, envelopeTimeout, timeout)
-	return appendField(b, envelopeBody, r.Body)
+	w := codec.Writer{Bytes: b}
+	envelope := w.Begin(frameRequests)
+	w.Text(envelopeMethod, r.Method)
+	w.Text(envelopeID, r.ID)
+	w.Text(envelopeKey, r.Key)
+	writeHeader(&w, envelopeHeaders, r.Header)
+	timeout := w.Begin(envelopeTimeout)
+	w.Number(durationSeconds, uint64(r.Timeout/time.Second)) //nolint:gosec // it is positive
+	w.Number(durationNanos, uint64(r.Timeout%time.Second))   //nolint:gosec // it is positive
+	w.End(timeout)
+	w.Data(envelopeBody, r.Body)
+	w.End(envelope)
+	return w.Bytes
 }
 
 // AppendCancel appends a cancellation to a ClientFrame in protobuf.
-func AppendCancel(b []byte, id string) []byte { return appendField(b, frameCancels, id) }
+func AppendCancel(b []byte, id string) []byte {
+	w := codec.Writer{Bytes: b}
+	w.Text(frameCancels, id)
+	return w.Bytes
+}
 
 // Decoder decodes the frames of one client. It reuses the method name and the headers of the previous request if they
 // repeat. No string that it returns is part of a frame, so keeping one does not keep the frame in memory.
@@ -99,19 +107,19 @@ func (d *Decoder) Split(requests [][]byte, data []byte) (_ [][]byte, cancels []s
 }
 
 func splitProto(requests [][]byte, data []byte) (_ [][]byte, cancels []string, err error) {
-	f := fields{rest: data}
-	for len(requests)+len(cancels) <= MaxItems && f.next() {
-		switch f.tag {
+	f := codec.Reader{Rest: data}
+	for len(requests)+len(cancels) <= MaxItems && f.Next() {
+		switch f.Field {
 		case frameRequests:
-			requests = append(requests, f.bytes)
+			requests = append(requests, f.Data)
 		case frameCancels:
-			if !utf8.Valid(f.bytes) {
+			if !utf8.Valid(f.Data) {
 				return nil, nil, errText
 			}
-			cancels = append(cancels, string(f.bytes))
+			cancels = append(cancels, string(f.Data))
 		}
 	}
-	return requests, cancels, f.err
+	return requests, cancels, f.Err
 }
 
 // Request decodes an envelope that Split has returned. On an error, the result has the request's ID, if that is known.
@@ -121,23 +129,23 @@ func (d *Decoder) Request(data []byte) (r Request, err error) {
 	}
 	var scratch [maxHeaders]Field
 	header := scratch[:0]
-	f := fields{rest: data}
-	for err == nil && f.next() {
-		switch f.tag {
+	f := codec.Reader{Rest: data}
+	for err == nil && f.Next() {
+		switch f.Field {
 		case envelopeMethod:
-			r.Method, err = text(f.bytes, d.method)
+			r.Method, err = text(f.Data, d.method)
 		case envelopeID:
-			r.ID, err = text(f.bytes, "")
+			r.ID, err = text(f.Data, "")
 		case envelopeKey:
-			r.Key, err = text(f.bytes, "")
+			r.Key, err = text(f.Data, "")
 		case envelopeHeaders:
-			header, err = d.addHeader(header, f.bytes)
+			header, err = d.addHeader(header, f.Data)
 		case envelopeTimeout:
-			r.Timeout, err = timeoutOf(f.bytes)
+			r.Timeout, err = timeoutOf(f.Data)
 		case envelopeBody:
-			r.Body = f.bytes
+			r.Body = f.Data
 		case envelopeAccepted:
-			r.Accepted = f.varint != 0
+			r.Accepted = f.Number != 0
 		}
 	}
 	if !slices.Equal(header, d.header) {
@@ -148,7 +156,7 @@ func (d *Decoder) Request(data []byte) (r Request, err error) {
 	if err != nil {
 		return r, err
 	}
-	return r, f.err
+	return r, f.Err
 }
 
 func (d *Decoder) addHeader(header []Field, data []byte) ([]Field, error) {
@@ -178,16 +186,16 @@ func text(data []byte, likely string) (string, error) {
 
 func timeoutOf(data []byte) (time.Duration, error) {
 	var d durationpb.Duration
-	f := fields{rest: data}
-	for f.next() {
-		switch f.tag {
+	f := codec.Reader{Rest: data}
+	for f.Next() {
+		switch f.Field {
 		case durationSeconds:
-			d.Seconds = int64(f.varint) //nolint:gosec // this is how protobuf encodes signed numbers
+			d.Seconds = int64(f.Number) //nolint:gosec // this is how protobuf encodes signed numbers
 		case durationNanos:
-			d.Nanos = int32(f.varint) //nolint:gosec // this is how protobuf encodes signed numbers
+			d.Nanos = int32(f.Number) //nolint:gosec // this is how protobuf encodes signed numbers
 		}
 	}
-	if timeout := d.AsDuration(); f.err == nil && timeout > 0 {
+	if timeout := d.AsDuration(); f.Err == nil && timeout > 0 {
 		return timeout, nil
 	}
 	return 0, errTimeout

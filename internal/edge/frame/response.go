@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -29,32 +30,30 @@ type Response struct {
 }
 
 // AppendResponse appends a response to a ServerFrame. JSON frames cannot be extended, so b must be empty for them.
-func (c Codec) AppendResponse(b []byte, id string, r *Response) (_ []byte, err error) {
+func (c Codec) AppendResponse(b []byte, id string, r *Response) ([]byte, error) {
 	header := joined(r.Header)
 	if c == JSON {
 		return toJSON(&edgev1.ServerFrame{Responses: []*edgev1.Response{r.message(id, header)}})
 	}
-	tag, outcome := byte(responseBody), r.Body
+	w := codec.Writer{Bytes: b}
+	response := w.Begin(frameResponses)
+	w.Text(responseID, id)
 	switch {
 	case r.Status != nil:
-		tag = responseError
-		outcome, err = proto.Marshal(r.Status.Proto())
+		w.Message(responseError, r.Status.Proto())
 	case r.Pending != nil:
-		tag = responsePending
-		outcome, err = proto.Marshal(r.Pending)
+		w.Message(responsePending, r.Pending)
+	case len(r.Body) > 0:
+		w.Data(responseBody, r.Body)
+	case r.Body != nil:
+		w.End(w.Begin(responseBody)) // an empty body differs from none
 	}
-	if err != nil {
-		return b, err
+	writeHeader(&w, responseHeaders, header)
+	w.End(response)
+	if w.Err != nil {
+		return b, w.Err
 	}
-	size := sizeOf(len(id)) + sizeOfHeader(header)
-	if outcome != nil {
-		size += sizeOf(len(outcome))
-	}
-	b = appendField(appendPrefix(b, frameResponses, size), responseID, id)
-	if outcome != nil {
-		b = appendField(b, tag, outcome)
-	}
-	return appendHeader(b, responseHeaders, header), nil
+	return w.Bytes, nil
 }
 
 func (r *Response) message(id string, header []Field) *edgev1.Response {
@@ -104,35 +103,35 @@ type Encoded []byte
 
 // Responses calls f for each response in a ServerFrame in protobuf.
 func Responses(data []byte, f func(id []byte, r Encoded)) error {
-	all := fields{rest: data}
-	for all.next() {
-		if all.tag != frameResponses {
+	all := codec.Reader{Rest: data}
+	for all.Next() {
+		if all.Field != frameResponses {
 			continue
 		}
 		var id []byte
-		one := fields{rest: all.bytes}
-		for one.next() {
-			if one.tag == responseID {
-				id = one.bytes
+		one := codec.Reader{Rest: all.Data}
+		for one.Next() {
+			if one.Field == responseID {
+				id = one.Data
 			}
 		}
-		if one.err != nil {
-			return one.err
+		if one.Err != nil {
+			return one.Err
 		}
-		f(id, all.bytes)
+		f(id, all.Data)
 	}
-	return all.err
+	return all.Err
 }
 
 // Outcome returns the body of the response, or its status as an error. A pending response has an empty body.
 func (e Encoded) Outcome() (body []byte, err error) {
-	for f := (fields{rest: e}); f.next(); {
-		switch f.tag {
+	for f := (codec.Reader{Rest: e}); f.Next(); {
+		switch f.Field {
 		case responseBody:
-			body = f.bytes
+			body = f.Data
 		case responseError:
 			st := &spb.Status{}
-			if proto.Unmarshal(f.bytes, st) != nil || st.GetCode() == 0 {
+			if proto.Unmarshal(f.Data, st) != nil || st.GetCode() == 0 {
 				return nil, errMalformed
 			}
 			return nil, status.ErrorProto(st)
@@ -143,11 +142,11 @@ func (e Encoded) Outcome() (body []byte, err error) {
 
 // Header returns the value of one header, or "".
 func (e Encoded) Header(name string) string {
-	for f := (fields{rest: e}); f.next(); {
-		if f.tag != responseHeaders {
+	for f := (codec.Reader{Rest: e}); f.Next(); {
+		if f.Field != responseHeaders {
 			continue
 		}
-		if n, value, _ := entry(f.bytes); string(n) == name {
+		if n, value, _ := entry(f.Data); string(n) == name {
 			return string(value)
 		}
 	}
@@ -157,11 +156,11 @@ func (e Encoded) Header(name string) string {
 // Metadata returns all headers. It splits the values of binary headers, and of the header named list.
 func (e Encoded) Metadata(list string) metadata.MD {
 	md := metadata.MD{}
-	for f := (fields{rest: e}); f.next(); {
-		if f.tag != responseHeaders {
+	for f := (codec.Reader{Rest: e}); f.Next(); {
+		if f.Field != responseHeaders {
 			continue
 		}
-		rawName, value, _ := entry(f.bytes)
+		rawName, value, _ := entry(f.Data)
 		switch name := string(rawName); {
 		case strings.HasSuffix(name, binarySuffix):
 			for one := range strings.SplitSeq(string(value), ", ") {

@@ -50,17 +50,17 @@ func Each(entries []byte, fn func(Entry) error) error {
 		}
 		entries = entries[n:]
 		e := Entry{Raw: raw}
-		err := codec.Fields(raw, func(number protowire.Number, value []byte) error {
-			switch number {
+		r := codec.Reader{Rest: raw}
+		for r.Next() {
+			switch r.Field {
 			case fieldKey:
-				e.Key = value
+				e.Key = r.Data
 			case fieldOutcome:
-				e.Outcome = value
+				e.Outcome = r.Data
 			}
-			return nil
-		})
-		if err != nil {
-			return fmt.Errorf("corrupt outcome record: %w", err)
+		}
+		if r.Err != nil {
+			return fmt.Errorf("corrupt outcome record: %w", r.Err)
 		}
 		if err := fn(e); err != nil {
 			return err

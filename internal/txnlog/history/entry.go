@@ -8,7 +8,6 @@ import (
 	"unicode"
 
 	"github.com/cespare/xxhash/v2"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -88,24 +87,24 @@ func idTerm(id txn.ID) int64 {
 func read(response []byte, add func(int64)) (entry, error) {
 	e, failed := entry{rank: txnlog.RankCommitted}, false
 	var id, original, transaction, calls []byte
-	err := codec.Fields(response, func(number protowire.Number, value []byte) error {
-		switch number {
+	r := codec.Reader{Rest: response}
+	for r.Next() {
+		switch r.Field {
 		case responseID:
-			id = value
+			id = r.Data
 		case responseError:
 			failed = true
 		case responseOriginal:
-			original = value
+			original = r.Data
 		case responseTxn:
-			transaction = value
+			transaction = r.Data
 		case responseCalls:
-			calls = value
+			calls = r.Data
 		case responseEnded:
-			ms, _ := protowire.ConsumeVarint(value)
-			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // the field was encoded from an int64, so it fits
+			e.ended = time.UnixMilli(int64(r.Number)) //nolint:gosec // the field was encoded from an int64, so it fits
 		}
-		return nil
-	})
+	}
+	err := r.Err
 	if err == nil {
 		e.id, err = protocol.IDFromBytes(id)
 	}
@@ -125,23 +124,27 @@ func read(response []byte, add func(int64)) (entry, error) {
 	if failed {
 		err = e.readError(response, add)
 	}
-	return e, errors.Join(err, readTransaction(transaction, add),
-		codec.Fields(calls, func(_ protowire.Number, value []byte) error { return step(value, add) }))
+	r = codec.Reader{Rest: calls}
+	for err == nil && r.Next() {
+		err = step(r.Data, add)
+	}
+	return e, errors.Join(err, r.Err, readTransaction(transaction, add))
 }
 
 // readTransaction adds the terms of a serialized transaction.
-func readTransaction(transaction []byte, add func(int64)) error {
-	return codec.Fields(transaction, func(number protowire.Number, value []byte) error {
-		switch number {
+func readTransaction(transaction []byte, add func(int64)) (err error) {
+	r := codec.Reader{Rest: transaction}
+	for err == nil && r.Next() {
+		switch r.Field {
 		case txnCall:
-			return step(value, add)
+			err = step(r.Data, add)
 		case txnRequest:
-			add(term(termRequest, bytes.ToLower(value)))
+			add(term(termRequest, bytes.ToLower(r.Data)))
 		case txnCaller:
-			add(term(termCaller, value))
+			add(term(termCaller, r.Data))
 		}
-		return nil
-	})
+	}
+	return errors.Join(err, r.Err)
 }
 
 // readError sets the rank of a response that has an error, and adds the error's terms.
@@ -159,26 +162,26 @@ func (e *entry) readError(response []byte, add func(int64)) error {
 }
 
 // step adds the terms of a serialized step, and of the calls within it.
-func step(value []byte, add func(int64)) error {
+func step(value []byte, add func(int64)) (err error) {
 	var concern, key, command []byte
-	err := codec.Fields(value, func(number protowire.Number, value []byte) error {
-		switch number {
+	r := codec.Reader{Rest: value}
+	for err == nil && r.Next() {
+		switch r.Field {
 		case stepConcern:
-			concern = value
+			concern = r.Data
 		case stepKey:
-			key = value
+			key = r.Data
 		case stepCommand:
-			command = value
+			command = r.Data
 		case stepFunction:
-			add(term(termFunction, value))
+			add(term(termFunction, r.Data))
 		case stepCalls:
-			return step(value, add)
+			err = step(r.Data, add)
 		}
-		return nil
-	})
+	}
 	if len(command) > 0 {
 		add(term(termInstance, concern, key))
 		add(term(termCommand, concern, command))
 	}
-	return err
+	return errors.Join(err, r.Err)
 }
