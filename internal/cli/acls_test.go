@@ -167,9 +167,7 @@ func (g *guardedKafka) refused(user string, roles node.Roles) {
 	eventually(g.t, user+" is told", func() error {
 		select {
 		case <-n.Ready():
-			// A processor becomes ready despite the denials, because its workers keep retrying. So does an edge, which
-			// is ready before its first fetch of responses has been answered.
-			if roles.Processor || roles.Edge {
+			if roles.Processor { // a processor becomes ready despite the denials, because its workers keep retrying
 				break
 			}
 			return errors.New("it is ready")

@@ -253,6 +253,26 @@ func (a *Admin) describeTopics(ctx context.Context, topics []string) (kafka.Desc
 	})
 }
 
+// CheckRead returns an error if the brokers say that this client may not read a topic. Unlike a fetch, it does not wait
+// for a record.
+func (a *Admin) CheckRead(ctx context.Context, topic string) error {
+	result, err := askController(ctx, a, func(ctx context.Context) (kafka.DescribeTopicsResult, error) {
+		return a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames([]string{topic}),
+			kafka.SetAdminRequestTimeout(timeout(ctx)), kafka.SetAdminOptionIncludeAuthorizedOperations(true))
+	})
+	if err != nil {
+		return fmt.Errorf("kafka: describe %s: %w", topic, denied(err))
+	}
+	for _, d := range result.TopicDescriptions {
+		// Brokers that don't report operations don't list Describe either.
+		may := d.AuthorizedOperations
+		if slices.Contains(may, kafka.ACLOperationDescribe) && !slices.Contains(may, kafka.ACLOperationRead) {
+			return denied(kafka.NewError(kafka.ErrTopicAuthorizationFailed, "kafka: not authorized to read "+topic, false))
+		}
+	}
+	return nil
+}
+
 // idText formats a topic id, and returns "" for the zero id.
 func idText(id kafka.UUID) string {
 	if id.GetMostSignificantBits() == 0 && id.GetLeastSignificantBits() == 0 {

@@ -89,6 +89,9 @@ func (s *Session) Run(ctx context.Context) error {
 			return err
 		}
 		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{s.responses})
+		if err == nil {
+			err = admin.CheckRead(ctx, s.cfg.ResponseTopic) // Follow would find out only after the session is ready
+		}
 		admin.Close()
 		if err != nil {
 			return err
