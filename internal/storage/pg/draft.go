@@ -186,6 +186,19 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 			fmt.Fprintf(up, "CREATE INDEX ON %s USING %s;\n", table, indexOf(c))
 		}
 	}
+	for _, c := range w.columns {
+		i := slices.IndexFunc(have, func(f found) bool { return f.name == c.Name })
+		if c.Type != pgtype.TimestampTZ || have[i].typ != pgtype.JSONB {
+			continue
+		}
+		have[i].typ = c.Type
+		// Keep 26 characters, that is microseconds. Fit truncates, but a cast would round.
+		fmt.Fprintf(up, `%[1]sconverting column %[3]s locks and rewrites table %[2]s, and programs that expect jsonb can no longer use it. Stop them, drop any index on the column, and delete this line
+ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>> '{}', 'Z'), 26) || 'Z')::timestamptz;
+`, byHand, table, pgtype.Quote(c.Name))
+		fmt.Fprintf(down, `ALTER TABLE %[1]s ALTER COLUMN %[2]s TYPE jsonb USING to_jsonb((to_json(%[2]s AT TIME ZONE 'UTC') #>> '{}') || 'Z');
+`, table, pgtype.Quote(c.Name))
+	}
 	for _, name := range slices.Sorted(maps.Keys(filled)) {
 		up.WriteString(filled[name] + "\n")
 		fmt.Fprintf(down, "ALTER TABLE %s ALTER COLUMN %s DROP DEFAULT;\n", table, pgtype.Quote(name))

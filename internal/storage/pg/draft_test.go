@@ -3,17 +3,22 @@ package pg_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/fstest"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -236,5 +241,48 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	got := before.New()
 	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseBefore(`{"id":"h1","name":"Anna"}`)) {
 		t.Errorf("an older program reads %v, %v\n%s", got, err, text)
+	}
+}
+
+// The draft converts a jsonb column to the same times that Fit leaves in memory.
+func TestDraftConvertsTimestampFromJSON(t *testing.T) {
+	m, parse := hero(t, "string id = 1; google.protobuf.Timestamp born = 2;")
+	times := []string{
+		"null", `"0001-01-01T00:00:00Z"`, `"1969-12-31T23:59:59.999999999Z"`, `"2026-03-29T01:30:00.120Z"`,
+		`"9999-12-31T23:59:59.999999999Z"`,
+	}
+	first := "-- +goose Up\n" + strings.Replace(pg.Schema(m), pgtype.TimestampTZ, pgtype.JSONB, 1)
+	for i, at := range times {
+		first += fmt.Sprintf("INSERT INTO hero VALUES ('%d', nullif('%s', 'null')::jsonb, 1, now());\n", i, at)
+	}
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte(first)}}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatal(err)
+	}
+	target := openOne(t, dsn, m)
+	text, err := target.Draft(t.Context())
+	byHand := regexp.MustCompile("-- To be done by hand.*")
+	if err != nil || len(byHand.FindAllString(text, -1)) != 1 {
+		t.Fatalf("%v; want one line to delete in\n%s", err, text)
+	}
+	up, down, _ := strings.Cut(byHand.ReplaceAllString(text, ""), "-- +goose Down")
+	migrations["00002_born.sql"] = &fstest.MapFile{Data: []byte(up)}
+	migrations["00003_back.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up" + down)}
+	migrations["00004_again.sql"] = &fstest.MapFile{Data: []byte(up)}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatalf("%v\n%s", err, text)
+	}
+	if err := target.CheckSchema(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for i, at := range times {
+		id := strconv.Itoa(i)
+		got, want := m.New(), parse(fmt.Sprintf(`{"id":%q,"born":%s}`, id, at))
+		found, err := target.Load(t.Context(), "hero", []string{id})
+		err = errors.Join(err, proto.Unmarshal(found[id].GetValue(), got), pgtype.Fit(want)(time.Time{}, want))
+		if err != nil || !proto.Equal(got, want) {
+			t.Errorf("%s became %v, %v; want %v", at, got, err, want)
+		}
 	}
 }

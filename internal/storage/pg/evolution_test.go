@@ -29,9 +29,9 @@ func hero(t *testing.T, fields string) (m storage.Mapping, parse func(json strin
 
 func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(json string) proto.Message) {
 	t.Helper()
-	compiler := protocompile.Compiler{Resolver: &protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(map[string]string{
-		"hero.proto": `syntax = "proto3"; message Hero { ` + fields + ` } message Place { ` + place + ` }`,
-	})}}
+	compiler := protocompile.Compiler{Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(map[string]string{
+		"hero.proto": `syntax = "proto3"; import "google/protobuf/timestamp.proto"; message Hero { ` + fields + ` } message Place { ` + place + ` }`,
+	})})}
 	files, err := compiler.Compile(context.Background(), "hero.proto")
 	if err != nil {
 		t.Fatal(err)
@@ -42,7 +42,11 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 	for i := range desc.Fields().Len() {
 		fd := desc.Fields().Get(i)
 		numbers = append(numbers, fd.Number())
-		m.Columns = append(m.Columns, storage.Column{Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd)})
+		c := storage.Column{Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd)}
+		if pgtype.Textual(fd) {
+			c.Type, c.Text = pgtype.Described(fd)[0].GetType(), true
+		}
+		m.Columns = append(m.Columns, c)
 	}
 	codec := pgtype.NewCodec(m.New, numbers...)
 	m.Encode, m.Decode = codec.Encode, codec.Decode

@@ -57,6 +57,9 @@ func roundTrip(t *testing.T, newMessage func() proto.Message, m proto.Message) [
 			pgtype.Text: "string", pgtype.Boolean: "bool", pgtype.Integer: "int32", pgtype.Bigint: "int64",
 			pgtype.Real: "float32", pgtype.Double: "float64", pgtype.Bytea: "[]uint8", pgtype.JSONB: "[]uint8",
 		}[pgtype.Type(fd)]
+		if pgtype.Textual(fd) {
+			continue
+		}
 		if got := fmt.Sprintf("%T", value); got != want {
 			t.Errorf("column %s is a %s, want %s", fd.Name(), got, want)
 		}
@@ -199,8 +202,8 @@ func TestWireForm(t *testing.T) {
 		"unknown Any":           {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/y", Value: []byte{1}}}, true},
 		"Any":                   {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/google.protobuf.StringValue", Value: []byte{10, 1, 'a'}}}, false},
 		"Any of a newer type":   {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/google.protobuf.StringValue", Value: []byte{16, 1}}}, true},
-		"Timestamp":             {&nested.Tree{Planted: &timestamppb.Timestamp{Seconds: 1}}, false},
-		"Timestamp past 9999":   {&nested.Tree{Planted: &timestamppb.Timestamp{Seconds: math.MaxInt64}}, true},
+		"Timestamp":             {&nested.Tree{Parent: &nested.Tree{Planted: &timestamppb.Timestamp{Seconds: 1}}}, false},
+		"Timestamp past 9999":   {&nested.Tree{Parent: &nested.Tree{Planted: &timestamppb.Timestamp{Seconds: math.MaxInt64}}}, true},
 		"Value NaN":             {&nested.Tree{Value: structpb.NewNumberValue(math.NaN())}, true},
 		"Value -0":              {&nested.Tree{Value: structpb.NewNumberValue(math.Copysign(0, -1))}, true},
 		"Value -0.5":            {&nested.Tree{Value: structpb.NewNumberValue(-0.5)}, false},
@@ -238,11 +241,11 @@ func TestJSONText(t *testing.T) {
 		`{"1":{"name":"a \\\"b"},"2":{}}`: {&nested.Tree{ByNumber: map[int32]*nested.Tree_Leaf{2: {}, 1: {Name: `a \"b`}}}, 5},
 		`{"by_number":{"1":{}},"by_bool":{"true":"AA=="}}`: {&nested.Tree{Parent: &nested.Tree{
 			ByNumber: map[int32]*nested.Tree_Leaf{1: {}}, ByBool: map[bool][]byte{true: {0}}}}, 17},
-		`["a"]`:                  {&awkward.Place{Tags: []string{"a"}}, 2},
-		`{"region":"a"}`:         {&awkward.Place{Address: &awkward.Place_Address{Region: "a"}}, 4},
-		`{"@wire":"IgMKAWE="}`:   {&awkward.Place{Address: &awkward.Place_Address{State: "a"}}, 4},
-		`"1970-01-01T00:00:01Z"`: {&nested.Tree{Planted: &timestamppb.Timestamp{Seconds: 1}}, 11},
-		`null`:                   {&nested.Tree{Value: structpb.NewNullValue()}, 15},
+		`["a"]`:                              {&awkward.Place{Tags: []string{"a"}}, 2},
+		`{"region":"a"}`:                     {&awkward.Place{Address: &awkward.Place_Address{Region: "a"}}, 4},
+		`{"@wire":"IgMKAWE="}`:               {&awkward.Place{Address: &awkward.Place_Address{State: "a"}}, 4},
+		`{"planted":"1970-01-01T00:00:01Z"}`: {&nested.Tree{Parent: &nested.Tree{Planted: &timestamppb.Timestamp{Seconds: 1}}}, 17},
+		`null`:                               {&nested.Tree{Value: structpb.NewNullValue()}, 15},
 	} {
 		newMessage := func() proto.Message { return c.m.ProtoReflect().New().Interface() }
 		row, err := pgtype.NewCodec(newMessage, c.number).Encode(c.m)

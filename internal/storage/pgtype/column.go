@@ -27,7 +27,7 @@ const (
 	TimestampTZ = "timestamp with time zone"
 )
 
-// Type returns the default column type for a field. It ignores column options; see Described.
+// Type returns the column type of a field for which Described returns no columns, and the type of a nested field.
 func Type(fd protoreflect.FieldDescriptor) string {
 	if fd.IsList() || fd.IsMap() {
 		return JSONB

@@ -21,24 +21,37 @@ import (
 )
 
 // Described returns the columns declared by a field's (rkcy.v1.field).column option, with default
-// names and types filled in. It returns nil if the field uses the default mapping.
+// names and types filled in. A stored google.protobuf.Timestamp without the option has one column of
+// type TimestampTZ. For any other field without the option, Described returns nil.
 func Described(fd protoreflect.FieldDescriptor) []*rkcyv1.Column {
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+	declared := options.GetColumn()
+	if len(declared) == 0 && isTimestamp(fd) && !options.GetTransient() {
+		declared = []*rkcyv1.Column{{}}
+	}
 	var out []*rkcyv1.Column
-	for _, c := range options.GetColumn() {
+	for _, c := range declared {
 		c = proto.CloneOf(c)
 		if c.GetName() == "" {
 			c.Name = string(fd.Name())
 		}
 		if c.GetType() == "" {
-			c.Type = Type(fd)
+			c.Type = defaultType(fd)
 		}
 		out = append(out, c)
 	}
 	return out
 }
 
-// described is a field with a column option.
+// defaultType returns the type of a column whose option names none.
+func defaultType(fd protoreflect.FieldDescriptor) string {
+	if isTimestamp(fd) {
+		return TimestampTZ
+	}
+	return Type(fd)
+}
+
+// described is a field for which Described returns columns.
 type described struct {
 	fd      protoreflect.FieldDescriptor
 	columns []*rkcyv1.Column
@@ -60,7 +73,7 @@ func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 	return fd.Kind() == protoreflect.MessageKind && !fd.IsList() && !fd.IsMap() && fd.Message().FullName() == "google.protobuf.Timestamp"
 }
 
-// describe parses and validates a field's column option. It returns nil if there is none.
+// describe parses and validates a field's column option. It returns nil if Described does.
 func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd), nullable: Nullable(fd)}
 	if d.columns == nil {
@@ -96,14 +109,23 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 			}
 			d.forms = append(d.forms, f)
 			if d.isTime {
-				d.layout, d.unit = layouts[typ[1]+typ[4]], max(time.Duration(math.Pow10(9-digitsOf(typ[2]))), time.Microsecond)
+				d.layout, d.unit = layouts[typ[1]+typ[4]], precisionOf(c.GetType())
 			}
 		case c.GetType() == Type(fd), c.GetType() == Smallint && Type(fd) == Integer && fd.Kind() != protoreflect.EnumKind:
 		default:
-			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string", c.GetType(), Type(fd))
+			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string", c.GetType(), defaultType(fd))
 		}
 	}
 	return d, nil
+}
+
+// precisionOf returns the unit to which a column of a timestamp type truncates times, or 0 for any other type.
+func precisionOf(typ string) time.Duration {
+	parts := typeParts.FindStringSubmatch(typ)
+	if parts == nil || !strings.HasPrefix(typ, "timestamp") {
+		return 0
+	}
+	return max(time.Duration(math.Pow10(9-digitsOf(parts[2]))), time.Microsecond)
 }
 
 // zoneOf returns the location that a column's time_zone option names.

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -44,6 +45,7 @@ type IndexField struct {
 
 	descending bool
 	domain     domain
+	precision  time.Duration // of a timestamp column
 }
 
 // NewSecondaryIndex parses and validates the ith index option of a message.
@@ -153,7 +155,7 @@ func indexFields(desc protoreflect.MessageDescriptor) (out []IndexField) {
 		for part, c := range columns {
 			f := IndexField{
 				Name: string(fd.Name()), Field: fd, Column: c, Part: part, Parts: len(columns),
-				Nullable: Nullable(fd) && !c.GetNotNull(), domain: domainOf(fd, c),
+				Nullable: Nullable(fd) && !c.GetNotNull(), domain: domainOf(fd, c), precision: precisionOf(c.GetType()),
 			}
 			if f.Parts > 1 {
 				f.Name = c.GetName()

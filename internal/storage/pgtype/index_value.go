@@ -87,7 +87,8 @@ func (f IndexField) canonical(v any) any {
 		return f.canonical(v.ProtoReflect())
 	case protoreflect.Message:
 		fields := v.Descriptor().Fields()
-		return time.Unix(v.Get(fields.ByName("seconds")).Int(), v.Get(fields.ByName("nanos")).Int()).UTC()
+		t := time.Unix(v.Get(fields.ByName("seconds")).Int(), v.Get(fields.ByName("nanos")).Int())
+		return t.UTC().Truncate(f.precision) // as Fit does, so that a lookup finds the time that was written
 	}
 	return v
 }

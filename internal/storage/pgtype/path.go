@@ -138,7 +138,7 @@ func (p Path) Whole() bool { return !strings.Contains(p.Name, ".") }
 func (p Path) Ordered() error {
 	switch {
 	case p.Type == JSONB && isTimestamp(p.Field):
-		return fmt.Errorf("%s is stored as JSON, so its values cannot be compared; give it a column of type timestamp with time zone", p.Name)
+		return fmt.Errorf("%s is stored as JSON, so its values cannot be compared; make it a top-level field, with a column of type timestamp with time zone", p.Name)
 	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == "json" || p.Type == Bytea:
 		return fmt.Errorf("values of %s have no order, so they cannot be sorted or compared", p.Name)
 	}

@@ -35,6 +35,8 @@ func (c *collector) fields(concern *concernModel) {
 		col := columnModel{field: f, key: options.GetKey(), index: options.GetSqlIndex() && !options.GetKey()}
 		if len(options.GetColumn()) == 0 {
 			c.column(f)
+		}
+		if pgtype.Described(f.Desc) == nil {
 			concern.columns = append(concern.columns, col)
 			continue
 		}

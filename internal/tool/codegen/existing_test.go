@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -170,6 +171,18 @@ func TestColumnsRejectValuesThatDoNotFit(t *testing.T) {
 	concerntest.Run(t, orders, existing.OrderCreate(key)).Rejected(errcode.InvalidArgument, "column id of type bigint: a key must be in PostgreSQL's output format: 1")
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: seatKey})).Becomes(&existing.Seat{Id: seatKey})
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Rejected(errcode.InvalidArgument, "the key has 2 parts; want 5 parts")
+}
+
+// A Timestamp without a column option holds only what its timestamptz column can.
+func TestTimestampFitsDefaultColumn(t *testing.T) {
+	trees := concerntest.Of(nested.NewTree(nil))
+	tree := func(seconds int64, nanos int32) *nested.Tree {
+		return &nested.Tree{Id: "a", Planted: &timestamppb.Timestamp{Seconds: seconds, Nanos: nanos}}
+	}
+	concerntest.Run(t, trees, nested.TreeCreate(tree(-1, 999_999_999))).Becomes(tree(-1, 999_999_000))
+	for _, bad := range []*nested.Tree{tree(1<<40, 0), tree(-1<<40, 0), tree(0, -1), tree(0, 1e9)} {
+		concerntest.Run(t, trees, nested.TreeCreate(bad)).Rejected(errcode.InvalidArgument, "column planted")
+	}
 }
 
 // Foreign keys and multi-column UNIQUE constraints are enforced.

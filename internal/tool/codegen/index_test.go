@@ -81,7 +81,7 @@ func TestSortKeysPreserveOrder(t *testing.T) {
 	texts := []string{"é", "b", "ab", "a b", "a", ""}
 	tags := []string{"", "\x00", "\x00\x00", "\x00\xff", "\x01", "\xff"}
 	sizes := []uint64{0, 9, 10, 256, math.MaxUint64}
-	times := []time.Time{time.Unix(-5, 0), time.Unix(-5, 1), time.Unix(0, 0), time.Unix(0, 999_999_999), time.Unix(1, 0)}
+	times := []time.Time{time.Unix(-5, 0), time.Unix(-5, 1000), time.Unix(0, 0), time.Unix(0, 999_999_999), time.Unix(1, 0)}
 	for name, c := range map[string]struct {
 		index     int
 		ascending []proto.Message
@@ -134,7 +134,7 @@ func TestLookupsSelectTheListOfTheirInstances(t *testing.T) {
 			t.Errorf("the instance is listed under %q, and the lookup reads %q; want %q", value, tx.key, want)
 		}
 	}
-	due := timestamppb.New(time.Unix(60, 5e8))
+	due := timestamppb.New(time.Unix(60, 5e8+999)) // more precise than the column
 	indexed.Tickets(tx).ByKinds("t", indexed.Ticket_STATE_OPEN, due, true, []byte{1}, 7).All()
 	check(&indexed.Ticket{Type: "t", State: 1, Due: due, Urgent: true, Tag: []byte{1}, Size: 7}, 1, "t/1/1970-01-01T00:01:00.5Z/true/01/7")
 	indexed.Tickets(tx).ByKinds("", 0, nil, false, nil, 0).All()

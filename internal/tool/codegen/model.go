@@ -69,7 +69,7 @@ type columnModel struct {
 	field *protogen.Field
 	key   bool
 	index bool
-	// described is the field's column option, or nil if the field uses the default column mapping.
+	// described is the column as pgtype.Described returns it, or nil if it returns none.
 	described *rkcyv1.Column
 }
 

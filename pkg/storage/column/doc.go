@@ -17,7 +17,8 @@
 //	float, double                       real, double precision
 //	bytes                               bytea
 //	enum                                integer, so that values can be renamed
-//	message, repeated, map              jsonb, see below
+//	google.protobuf.Timestamp           timestamp with time zone, transferred as text
+//	other message, repeated, map        jsonb, see below
 //
 // A field with explicit presence (an optional field, a oneof member or a message) has a nullable
 // column, in which NULL means "not set". All other columns are NOT NULL and store zero values as
@@ -34,5 +35,6 @@
 // a field does not.
 //
 // The option (rkcy.v1.field).column maps a field to a column of another type, whose values are
-// transferred as text. Fit converts these values to PostgreSQL's output format before commit.
+// transferred as text. Fit converts these values to PostgreSQL's output format before commit. It also
+// truncates a Timestamp field to microseconds, and rejects one outside the years 1 to 9999.
 package column

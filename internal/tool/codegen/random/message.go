@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
@@ -27,6 +28,7 @@ func text(r *rand.Rand) string {
 
 // Message sets about half of the fields of m, favoring extreme values. Strings inside messages,
 // lists and maps may contain NUL. Top-level strings, which map to text columns, do not.
+// Likewise, a top-level Timestamp fits its column.
 func Message(r *rand.Rand, m proto.Message) { fill(r, m.ProtoReflect(), 0) }
 
 func fill(r *rand.Rand, m protoreflect.Message, depth int) {
@@ -60,6 +62,10 @@ func fill(r *rand.Rand, m protoreflect.Message, depth int) {
 		case fd.Message() != nil:
 			if any, ok := m.Mutable(fd).Message().Interface().(*anypb.Any); ok {
 				packed(r, any)
+			} else if stamp, ok := m.Mutable(fd).Message().Interface().(*timestamppb.Timestamp); ok && depth == 0 {
+				const first, last = -62135596800, 253402300799 // the years 1 and 9999
+				stamp.Seconds = []int64{first, -1, 0, last, first + r.Int64N(last-first)}[r.IntN(5)]
+				stamp.Nanos = 1000 * []int32{0, 1, 999_999, r.Int32N(1e6)}[r.IntN(4)]
 			} else {
 				fill(r, m.Mutable(fd).Message(), depth+1)
 			}

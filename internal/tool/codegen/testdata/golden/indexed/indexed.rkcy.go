@@ -305,6 +305,7 @@ func NewTicket(h TicketHandler) concern.Definition {
 			{Name: "ticket_by_owner", Value: index_ticket_by_owner.Value, Order: index_ticket_by_owner.Order, Layout: index_ticket_by_owner.Layout()},
 			{Name: "ticket_by_team", Retired: true},
 		},
+		Fit: column.Fit(new(Ticket)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Ticket) error
@@ -341,7 +342,7 @@ func TicketMapping() storage.Mapping {
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "type", Type: column.Text, NotNull: true},
 			{Name: "state", Type: column.Integer, NotNull: true},
-			{Name: "due", Type: column.JSONB},
+			{Name: "due", Type: column.TimestampTZ, Text: true},
 			{Name: "score", Type: column.Double, NotNull: true},
 			{Name: "urgent", Type: column.Boolean, NotNull: true},
 			{Name: "tag", Type: column.Bytea, NotNull: true},

@@ -29,17 +29,17 @@ CREATE TABLE rkcy_shipment_unsent (
 
 -- Ticket: the instances of Concern ticket.
 CREATE TABLE ticket (
-    id           text             PRIMARY KEY,
-    type         text             NOT NULL,
-    state        integer          NOT NULL,
-    due          jsonb,
-    score        double precision NOT NULL,
-    urgent       boolean          NOT NULL,
-    tag          bytea            NOT NULL,
-    size         text             NOT NULL,
+    id           text                     PRIMARY KEY,
+    type         text                     NOT NULL,
+    state        integer                  NOT NULL,
+    due          timestamp with time zone,
+    score        double precision         NOT NULL,
+    urgent       boolean                  NOT NULL,
+    tag          bytea                    NOT NULL,
+    size         text                     NOT NULL,
     owner        text,
-    rkcy_version bigint           NOT NULL,
-    rkcy_time    timestamptz      NOT NULL
+    rkcy_version bigint                   NOT NULL,
+    rkcy_time    timestamptz              NOT NULL
 );
 
 -- The lists of index queue of Ticket.

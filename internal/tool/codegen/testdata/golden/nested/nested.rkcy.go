@@ -128,7 +128,7 @@ func TreeMapping() storage.Mapping {
 			{Name: "pear", Type: column.Bigint},
 			{Name: "plum", Type: column.JSONB},
 			{Name: "fig", Type: column.Bytea},
-			{Name: "planted", Type: column.JSONB},
+			{Name: "planted", Type: column.TimestampTZ, Text: true},
 			{Name: "age", Type: column.JSONB},
 			{Name: "tag", Type: column.JSONB},
 			{Name: "notes", Type: column.JSONB},

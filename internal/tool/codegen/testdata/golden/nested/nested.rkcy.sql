@@ -3,23 +3,23 @@
 
 -- Tree: the instances of Concern tree.
 CREATE TABLE tree (
-    id           text        PRIMARY KEY,
+    id           text                     PRIMARY KEY,
     leaf         jsonb,
-    leaves       jsonb       NOT NULL,
-    labels       jsonb       NOT NULL,
-    by_number    jsonb       NOT NULL,
-    by_bool      jsonb       NOT NULL,
+    leaves       jsonb                    NOT NULL,
+    labels       jsonb                    NOT NULL,
+    by_number    jsonb                    NOT NULL,
+    by_bool      jsonb                    NOT NULL,
     apple        text,
     pear         bigint,
     plum         jsonb,
     fig          bytea,
-    planted      jsonb,
+    planted      timestamp with time zone,
     age          jsonb,
     tag          jsonb,
     notes        jsonb,
     value        jsonb,
     owner        jsonb,
     parent       jsonb,
-    rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL
+    rkcy_version bigint                   NOT NULL,
+    rkcy_time    timestamptz              NOT NULL
 );
