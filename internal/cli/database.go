@@ -32,9 +32,16 @@ func newDatabase(app node.Application) *cobra.Command {
 }
 
 func newMigrate(app node.Application) *cobra.Command {
-	return targetCommand(app, "migrate", "Apply pending migrations to every storage target, and guard its tables against writes by other programs", false, func(ctx context.Context, t targetSession) error {
+	cmd := targetCommand(app, "migrate", "Apply pending migrations to every storage target, and guard its tables against writes by other programs", false, func(ctx context.Context, t targetSession) error {
 		return t.migrate(ctx, app)
 	})
+	// A migration may have to outwait a report, or build a large index. Warnings say what it waits for.
+	for name, value := range map[string]string{"timeout": time.Hour.String(), "log-level": "warn"} {
+		f := cmd.Flags().Lookup(name)
+		f.DefValue = value
+		_ = f.Value.Set(value) // the values are valid
+	}
+	return cmd
 }
 
 // migrate applies the pending migrations, checks the resulting schema and installs the write guards.

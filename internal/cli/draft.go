@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -37,6 +38,7 @@ func newDraft(app node.Application) *cobra.Command {
 		Long: `Compare the tables of the primary storage target with the program's Concerns, and
 generate a migration that adds whatever is missing. Review the draft before you use it.
 The database must have all of the program's migrations, so run "db migrate" first.
+New indexes of existing tables get a second migration, which builds them concurrently.
 
 Where you need to make a decision, such as whether a column is new or renamed, the draft
 contains the comment "-- To be done by hand". The "db migrate" and "run" commands reject a
@@ -73,40 +75,66 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 		return err
 	}
 	defer target.Close()
-	var text string
+	var drafts []draft
 	if err = checkApplied(ctx, app, primary.GetDsn()); err == nil {
-		text, err = target.Draft(ctx)
+		drafts, err = draftMigrations(ctx, target, name)
 	}
 	if err != nil {
 		return fmt.Errorf("storage target %s: %w", primary.GetName(), err)
 	}
-	if text == "" {
-		_, err := terminal.Fprintf(cmd.OutOrStdout(), "%s: the schema is up to date; if you changed a .proto file, generate the code and rebuild first\n", primary.GetName())
+	out := cmd.OutOrStdout()
+	if len(drafts) == 0 {
+		_, err := terminal.Fprintf(out, "%s: the schema is up to date; if you changed a .proto file, generate the code and rebuild first\n", primary.GetName())
 		return err
 	}
-	if dir == "" {
-		_, err := io.WriteString(cmd.OutOrStdout(), text)
-		return err
+	if dir != "" {
+		return saveDrafts(drafts, app.Migrations, dir, out)
 	}
-	number, err := nextMigration(app.Migrations, dir)
-	if err != nil {
-		return err
+	text := drafts[0].text
+	for _, d := range drafts[1:] {
+		text += "\n-- Save the rest as a second migration.\n" + d.text
 	}
-	path := filepath.Join(dir, fmt.Sprintf("%05d_%s.sql", number, name))
-	// Never overwrite a file: it may already have been reviewed.
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // source files are meant to be world-readable
-	if err != nil {
-		return usagef("%w", err)
-	}
-	if _, err := f.WriteString(text); err != nil {
-		_ = f.Close()
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return err
-	}
-	_, err = terminal.Fprintf(cmd.OutOrStdout(), "wrote %s; review it before you use it\n", path)
+	_, err = io.WriteString(out, text)
 	return err
+}
+
+// draft is a migration that has no number yet.
+type draft struct{ name, text string }
+
+// draftMigrations returns the migrations that a database needs, in order: at most one for tables and columns, and one
+// for indexes.
+func draftMigrations(ctx context.Context, target *pg.Target, name string) ([]draft, error) {
+	tables, err := target.Draft(ctx)
+	if err != nil {
+		return nil, err
+	}
+	indexes, err := target.DraftIndexes(ctx)
+	drafts := []draft{{name, tables}, {name + "_indexes", indexes}}
+	return slices.DeleteFunc(drafts, func(d draft) bool { return d.text == "" }), err
+}
+
+// saveDrafts writes drafts to dir, with the numbers that follow those of the known migrations.
+func saveDrafts(drafts []draft, known fs.FS, dir string, out io.Writer) error {
+	number, err := nextMigration(known, dir)
+	if err != nil {
+		return err
+	}
+	for i, d := range drafts {
+		path := filepath.Join(dir, fmt.Sprintf("%05d_%s.sql", number+i, d.name))
+		// Never overwrite a file: it may already have been reviewed.
+		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // source files are meant to be world-readable
+		if err != nil {
+			return usagef("%w", err)
+		}
+		_, err = f.WriteString(d.text)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return err
+		}
+		if _, err := terminal.Fprintf(out, "wrote %s; review it before you use it\n", path); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkApplied returns an error if the database lacks any of the application's migrations, because a draft would

@@ -35,6 +35,9 @@ func TestMigrationsFitMappings(t *testing.T) {
 		t.Error(err)
 	}
 	if text, err := target.Draft(t.Context()); err != nil || text != "" {
+		t.Errorf("a table or column is missing: %v, %s", err, text)
+	}
+	if text, err := target.DraftIndexes(t.Context()); err != nil || text != "" {
 		t.Errorf("an index is missing: %v, %s", err, text)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"strings"
@@ -21,8 +22,8 @@ import (
 // that contains such a line.
 const byHand = "-- To be done by hand: "
 
-// Draft returns a migration that adds the tables, columns and indexes that the mappings need and
-// the database lacks, or "" if nothing is missing. New columns default to the stored form of an
+// Draft returns a migration that adds the tables and columns that the mappings need and the database
+// lacks, or "" if none is missing. DraftIndexes adds indexes to existing tables. New columns default to the stored form of an
 // unset field, both for existing rows and for rows that an older program continues to write.
 //
 // Ambiguous changes are left to the user, as marked lines that Migrate rejects: possible renames,
@@ -64,12 +65,10 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 			}
 			w.draft(&up, &down, m.Concern, have[w.table], unique[w.table], empty)
 		}
-		indexes, err := t.missingIndexes(ctx, m, have[nameOf(m)])
-		if err != nil {
-			return "", schemaError(err)
-		}
-		for _, columns := range indexes {
-			up.WriteString(createIndex(nameOf(m), columns))
+		if len(have[nameOf(m)]) == 0 {
+			for _, columns := range m.Indexes {
+				up.WriteString(createIndex(nameOf(m), columns))
+			}
 		}
 	}
 	silent, err := t.unwatched(ctx)
@@ -84,6 +83,61 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 		return "", nil
 	}
 	return "-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
+}
+
+// readPartitioned lists those of the given tables that are partitioned.
+const readPartitioned = `SELECT t.name FROM unnest($1::text[]) AS t(name) JOIN pg_partitioned_table ON partrelid = to_regclass(t.name)`
+
+// DraftIndexes returns a migration that follows the result of Draft, and adds the missing indexes of the tables that
+// already exist. It returns "" if none is missing. The indexes are built concurrently, so the migration has no
+// transaction; it can be repeated after a failure.
+func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
+	have, _, err := t.inspect(ctx)
+	if err != nil {
+		return "", schemaError(err)
+	}
+	partitioned, err := queryNames(ctx, t.pool, readPartitioned, slices.Collect(maps.Keys(have)))
+	if err != nil {
+		return "", schemaError(err)
+	}
+	var up, down strings.Builder
+	add := func(m storage.Mapping, table, definition string) {
+		name := pgtype.Quote(fmt.Sprintf("%.40s_%08x_idx", m.Table, crc32.ChecksumIEEE([]byte(table+definition))))
+		how := "CONCURRENTLY "
+		if slices.Contains(partitioned, table) {
+			how = ""
+			up.WriteString("-- A partitioned table cannot be indexed concurrently, so writes wait for this statement.\n")
+		}
+		fmt.Fprintf(&up, "CREATE INDEX %sIF NOT EXISTS %s ON %s %s;\n", how, name, table, definition)
+		if m.Schema != "" {
+			name = pgtype.Quote(m.Schema) + "." + name
+		}
+		fmt.Fprintf(&down, "DROP INDEX %sIF EXISTS %s;\n", how, name)
+	}
+	for _, m := range t.cfg.Mappings {
+		for _, w := range wanted(m) {
+			for _, c := range w.columns {
+				exists := slices.ContainsFunc(have[w.table], func(f found) bool { return f.name == c.Name })
+				if c.Index && !exists && len(have[w.table]) > 0 {
+					add(m, w.table, "USING "+indexOf(c))
+				}
+			}
+		}
+		if len(have[nameOf(m)]) == 0 {
+			continue
+		}
+		indexes, err := t.missingIndexes(ctx, m)
+		if err != nil {
+			return "", schemaError(err)
+		}
+		for _, columns := range indexes {
+			add(m, nameOf(m), "("+columns+")")
+		}
+	}
+	if up.Len() == 0 {
+		return "", nil
+	}
+	return "-- +goose NO TRANSACTION\n-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
 }
 
 // emptyInstance returns an instance in which every column is empty. A composite key still needs its separators.
@@ -181,9 +235,6 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		default:
 			up.WriteString(add)
 			down.WriteString(drop)
-		}
-		if c.Index {
-			fmt.Fprintf(up, "CREATE INDEX ON %s USING %s;\n", table, indexOf(c))
 		}
 	}
 	for _, c := range w.columns {

@@ -87,7 +87,15 @@ func TestDraft(t *testing.T) {
 	if want, err := os.ReadFile(golden); err != nil || string(want) != text {
 		t.Errorf("%v; the draft is\n%s", err, text)
 	}
+	indexes, err := next.DraftIndexes(t.Context())
+	if want, _ := os.ReadFile(filepath.Join("testdata", "draft_indexes.sql")); err != nil || string(want) != indexes {
+		t.Errorf("%v; the draft is\n%s", err, indexes)
+	}
 	use("00002_more.sql", text)
+	use("00003_indexes.sql", indexes)
+	if indexes, err := next.DraftIndexes(t.Context()); err != nil || indexes != "" {
+		t.Errorf("no index is missing, but: %v, %s", err, indexes)
+	}
 	if err := next.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -284,5 +292,25 @@ func TestDraftConvertsTimestampFromJSON(t *testing.T) {
 		if err != nil || !proto.Equal(got, want) {
 			t.Errorf("%s became %v, %v; want %v", at, got, err, want)
 		}
+	}
+}
+
+// PostgreSQL rejects CREATE INDEX CONCURRENTLY on a partitioned table.
+func TestDraftIndexesPartitionedTable(t *testing.T) {
+	m, _ := hero(t, "string id = 1; int64 level = 2;")
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	first := "-- +goose Up\n" + strings.Replace(pg.Schema(m), ");", ") PARTITION BY HASH (id);", 1)
+	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte(first)}}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatal(err)
+	}
+	m.Indexes = []string{"level, id"}
+	text, err := openOne(t, dsn, m).DraftIndexes(t.Context())
+	if err != nil || text == "" {
+		t.Fatalf("the draft is %q, %v", text, err)
+	}
+	migrations["00002_indexes.sql"] = &fstest.MapFile{Data: []byte(text)}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatalf("%v\n%s", err, text)
 	}
 }

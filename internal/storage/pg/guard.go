@@ -165,7 +165,14 @@ func InstallGuards(ctx context.Context, t *Target) error {
 	}
 	// Use a transaction per table, because locking several could deadlock with a storage worker.
 	for _, table := range slices.Compact(slices.Sorted(slices.Values(append(missing, outdated...)))) {
-		if _, err := t.pool.Exec(ctx, fmt.Sprintf("SELECT pg_advisory_xact_lock(%d); %s; %s", int64(guardLock), createOwnGuard, create[table])); err != nil {
+		install := fmt.Sprintf("SELECT pg_advisory_xact_lock(%d); %s; %s", int64(guardLock), createOwnGuard, create[table])
+		err := reportBlockers(ctx, t.pool, t.cfg.Logger, func() error {
+			return retryLocks(ctx, func(limit string) error {
+				_, err := t.pool.Exec(ctx, limit+install)
+				return err
+			})
+		})
+		if err != nil {
 			return fmt.Errorf("postgres: install the write guard of table %s, which only its owner may do: %w", table, Describe(err))
 		}
 	}

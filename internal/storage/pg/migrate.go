@@ -1,7 +1,9 @@
 package pg
 
 import (
+	"cmp"
 	"context"
+	"database/sql"
 	"embed"
 	"errors"
 	"fmt"
@@ -44,32 +46,41 @@ var downSection = regexp.MustCompile(`(?im)^--\s*\+goose\s+down\b`)
 // even on error. It is idempotent and safe to run from several processes at once. If a pending
 // migration is an unfinished draft, or changes a session that a connection pooler shares, Migrate
 // fails without running any.
+//
+// A migration that cannot get a lock is retried until ctx is done, and logs the sessions that block it.
 func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
-	err = withProviders(ctx, dsn, migrations, logger, func(pool *pgxpool.Pool, providers []*goose.Provider) error {
+	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
+	err = withProviders(ctx, dsn, migrations, func(pool *pgxpool.Pool, m *migrator, providers []*goose.Provider) error {
 		return withMigrationLock(ctx, pool, func(ctx context.Context, pooled bool) error {
 			if err := checkPending(ctx, providers[1:], migrations, pooled); err != nil { // the first is the platform's
 				return err
 			}
-			applied, err = runPending(ctx, providers)
-			return err
+			return reportBlockers(ctx, pool, logger, func() (err error) {
+				applied, err = runPending(ctx, m, providers)
+				return err
+			})
 		})
 	})
 	return applied, err
 }
 
 // runPending runs the pending migrations, and returns the names of the applied ones, even on error.
-func runPending(ctx context.Context, providers []*goose.Provider) (applied []string, err error) {
+func runPending(ctx context.Context, m *migrator, providers []*goose.Provider) (applied []string, err error) {
 	for _, p := range providers {
-		results, err := p.Up(ctx)
-		if partial, ok := errors.AsType[*goose.PartialError](err); ok {
-			results = partial.Applied
-			if partial.Failed != nil && partial.Failed.Source != nil {
-				err = fmt.Errorf("migration %s: %w", partial.Failed.Source.Path, partial.Err)
+		err := retryLocks(ctx, func(limit string) error {
+			m.limit = limit
+			results, err := p.Up(ctx)
+			if partial, ok := errors.AsType[*goose.PartialError](err); ok {
+				results = partial.Applied
+				if partial.Failed != nil && partial.Failed.Source != nil {
+					err = fmt.Errorf("migration %s: %w", partial.Failed.Source.Path, partial.Err)
+				}
 			}
-		}
-		for _, r := range results {
-			applied = append(applied, r.Source.Path)
-		}
+			for _, r := range results {
+				applied = append(applied, r.Source.Path)
+			}
+			return err
+		})
 		if err != nil {
 			return applied, err
 		}
@@ -110,7 +121,7 @@ func checkPending(ctx context.Context, providers []*goose.Provider, migrations f
 
 // Pending returns the migrations that Migrate would run.
 func Pending(ctx context.Context, dsn string, migrations fs.FS) (pending []string, err error) {
-	err = withProviders(ctx, dsn, migrations, nil, func(pool *pgxpool.Pool, providers []*goose.Provider) error {
+	err = withProviders(ctx, dsn, migrations, func(pool *pgxpool.Pool, _ *migrator, providers []*goose.Provider) error {
 		tables := []string{platformVersions, applicationVersions}
 		for i, p := range providers {
 			// Check for the version table first. If it is missing, goose's Provider.Status would create it, and
@@ -157,11 +168,8 @@ func CheckMigrated(ctx context.Context, t *Target, migrations fs.FS) error {
 }
 
 func withProviders(
-	ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger, do func(*pgxpool.Pool, []*goose.Provider) error,
+	ctx context.Context, dsn string, migrations fs.FS, do func(*pgxpool.Pool, *migrator, []*goose.Provider) error,
 ) error {
-	if logger == nil {
-		logger = slog.New(slog.DiscardHandler)
-	}
 	cfg, err := ParseDSN(dsn)
 	if err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "postgres: migrations: %w", err)
@@ -172,7 +180,9 @@ func withProviders(
 		return fmt.Errorf("postgres: migrations: %w", err)
 	}
 	defer pool.Close()
-	db := stdlib.OpenDBFromPool(pool)
+	m := &migrator{Connector: stdlib.GetPoolConnector(pool)}
+	db := sql.OpenDB(m)
+	db.SetMaxIdleConns(0) // idle connections belong in the pool
 	defer func() { _ = db.Close() }()
 	if err := db.PingContext(ctx); err != nil {
 		return unavailable(fmt.Errorf("postgres: migrations: the database cannot be reached: %w", Describe(err)))
@@ -190,7 +200,7 @@ func withProviders(
 			continue
 		}
 		p, err := goose.NewProvider(goose.DialectPostgres, db, source.files,
-			goose.WithTableName(source.table), goose.WithDisableGlobalRegistry(true), goose.WithSlog(logger))
+			goose.WithTableName(source.table), goose.WithDisableGlobalRegistry(true))
 		if errors.Is(err, goose.ErrNoMigrations) {
 			continue
 		}
@@ -199,7 +209,7 @@ func withProviders(
 		}
 		providers = append(providers, p)
 	}
-	if err := do(pool, providers); err != nil {
+	if err := do(pool, m, providers); err != nil {
 		if isDisconnect(err) {
 			err = unavailable(err)
 		}

@@ -101,12 +101,9 @@ const readIndexes = `SELECT substring(pg_get_indexdef(indexrelid) from ' USING .
 
 // missingIndexes returns the indexes of a mapping that its table lacks. PostgreSQL normalizes index
 // expressions, so they are created on an empty temporary table for comparison and then rolled back.
-func (t *Target) missingIndexes(ctx context.Context, m storage.Mapping, have []found) (missing []string, err error) {
+func (t *Target) missingIndexes(ctx context.Context, m storage.Mapping) (missing []string, err error) {
 	if len(m.Indexes) == 0 {
 		return nil, nil
-	}
-	if len(have) == 0 { // the table is new
-		return m.Indexes, nil
 	}
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {

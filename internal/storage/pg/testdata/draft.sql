@@ -1,6 +1,5 @@
 -- +goose Up
 ALTER TABLE hero ADD COLUMN level bigint NOT NULL DEFAULT 0;
-CREATE INDEX ON hero USING btree (level);
 ALTER TABLE hero ADD COLUMN title text;
 ALTER TABLE hero ADD COLUMN skills jsonb NOT NULL DEFAULT '[]';
 ALTER TABLE hero ADD COLUMN home jsonb;
@@ -10,7 +9,6 @@ ALTER TABLE hero ADD COLUMN "user" jsonb NOT NULL DEFAULT '{}';
 ALTER TABLE hero ADD COLUMN ratio double precision NOT NULL DEFAULT 0;
 ALTER TABLE hero ADD COLUMN "end" integer NOT NULL DEFAULT 0;
 ALTER TABLE hero ADD COLUMN "some" bytea;
-CREATE INDEX ON hero (name, (COALESCE(title, '')) DESC, id DESC);
 
 -- +goose Down
 ALTER TABLE hero DROP COLUMN level;

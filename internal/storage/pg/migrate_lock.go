@@ -1,0 +1,194 @@
+package pg
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+)
+
+// While a schema change waits for a table lock, every later query of that table waits behind it. The change therefore
+// gives up after a short time, lets the others run, and tries again.
+const (
+	lockTimeout = 250 * time.Millisecond
+	// Every fifth attempt waits for longLockTimeout, because autovacuum yields only to a session that has waited for
+	// deadlock_timeout, which is 1s by default.
+	longLockTimeout = 1500 * time.Millisecond
+	// lockPause is the pause after an attempt, as a multiple of its timeout.
+	lockPause = 3
+
+	// readBlockers describes the sessions for which a schema change waits. It omits their statements, which may
+	// contain row values. Without pg_read_all_stats, the transactions of other users have no start time.
+	readBlockers = `SELECT DISTINCT format('session %s (%s)', b.pid, concat_ws(', ', 'user ' || b.usename,
+    'application ' || nullif(b.application_name, ''), nullif(b.backend_type, 'client backend'),
+    'in a transaction since ' || date_trunc('second', b.xact_start)))
+FROM pg_stat_activity w, unnest(pg_blocking_pids(w.pid)) AS blocker, pg_stat_activity b
+WHERE w.datname = current_database() AND w.application_name = $1 AND w.wait_event_type = 'Lock' AND b.pid = blocker
+ORDER BY 1`
+)
+
+// hasCode reports whether err is an error of the server with one of the given SQLSTATEs.
+func hasCode(err error, codes ...string) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && slices.Contains(codes, e.Code)
+}
+
+// isLockFailure reports whether a statement has failed with a lock timeout or a deadlock.
+func isLockFailure(err error) bool { return hasCode(err, "55P03", "40P01") }
+
+// retryLocks calls attempt until it no longer fails for want of a lock, or ctx is done. An attempt must be one
+// transaction that begins with the statement limit. The settings are local, so they also work behind a pooler.
+func retryLocks(ctx context.Context, attempt func(limit string) error) error {
+	for n := 1; ; n++ {
+		timeout := lockTimeout
+		if n%5 == 0 {
+			timeout = longLockTimeout
+		}
+		err := attempt(fmt.Sprintf("SET LOCAL lock_timeout = %d; SET LOCAL application_name = '%s'; ",
+			timeout.Milliseconds(), migrationClient))
+		if !isLockFailure(err) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(lockPause * timeout):
+		}
+	}
+}
+
+// reportBlockers calls change, and meanwhile logs the sessions for which it waits. If ctx ends during such a wait, the
+// error names them too.
+func reportBlockers(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, change func() error) error {
+	watching, stop := context.WithCancel(ctx)
+	var blockers string
+	var seen time.Time
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for {
+			select {
+			case <-watching.Done():
+				return
+			case <-time.After(lockTimeout / 3):
+			}
+			var now *string
+			err := pool.QueryRow(watching, "SELECT string_agg(s, ' and ') FROM ("+readBlockers+") AS b(s)", migrationClient).Scan(&now)
+			if err != nil || now == nil { // a failure only makes the report less helpful
+				continue
+			}
+			if *now != blockers {
+				logger.Warn("the migration is waiting for a lock", "blocked_by", *now)
+			}
+			blockers, seen = *now, time.Now()
+		}
+	})
+	err := change()
+	stop()
+	wg.Wait()
+	if err != nil && ctx.Err() != nil && time.Since(seen) < (lockPause+1)*longLockTimeout {
+		return fmt.Errorf("%w; it was blocked by %s; try again when that transaction has ended, or end it with "+
+			"pg_terminate_backend", err, blockers)
+	}
+	return err
+}
+
+// migrator is the connector through which goose runs migrations. It limits their waits for locks. Only one goroutine
+// may use it.
+type migrator struct {
+	driver.Connector
+	// limit is the first statement of each transaction; see retryLocks.
+	limit string
+}
+
+func (m *migrator) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := m.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &migratorConn{Conn: conn.(*stdlib.Conn), migrator: m}, nil //nolint:forcetypeassert // the connector is pgx's
+}
+
+type migratorConn struct {
+	*stdlib.Conn
+	migrator *migrator
+	// atomic is true in a transaction that goose has begun, and which is therefore a whole migration.
+	atomic bool
+}
+
+func (c *migratorConn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx, error) {
+	tx, err := c.Conn.BeginTx(ctx, options)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := c.Conn.ExecContext(ctx, c.migrator.limit, nil); err != nil {
+		return nil, errors.Join(err, tx.Rollback())
+	}
+	c.atomic = true
+	return tx, nil
+}
+
+// ExecContext runs a statement. A migration without a transaction cannot be repeated as a whole, so each of its
+// statements is retried here, and a lock failure is never passed on to the caller's retryLocks.
+func (c *migratorConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+	idle := c.Conn.Conn().PgConn().TxStatus() == 'I'
+	c.atomic = c.atomic && !idle
+	var result driver.Result
+	var err error
+	if statements := splitStatements(query); idle && len(args) == 0 && len(statements) == 1 {
+		result, err = c.execAlone(ctx, statements[0].text)
+	} else {
+		result, err = c.Conn.ExecContext(ctx, query, args)
+	}
+	if !c.atomic && isLockFailure(err) {
+		err = errors.New(err.Error())
+	}
+	return result, err
+}
+
+// concurrentIndex matches a statement that builds an index concurrently, with the names of the index and its table.
+var concurrentIndex = regexp.MustCompile(`(?i)^CREATE\s+(?:UNIQUE\s+)?INDEX\s+CONCURRENTLY\s+(?:IF\s+NOT\s+EXISTS\s+)?` +
+	`("[^"]*"|\S+)\s+ON\s+(?:ONLY\s+)?((?:"[^"]*"|[^\s("])+)`)
+
+// execAlone runs a statement outside a transaction block.
+func (c *migratorConn) execAlone(ctx context.Context, statement string) (result driver.Result, err error) {
+	if names := concurrentIndex.FindStringSubmatch(statement); names != nil {
+		// The build must outwait all older transactions, and delays no reader or writer, so it gets no timeout.
+		if err := dropInvalidIndex(ctx, c.Conn.Conn(), names[1], names[2]); err != nil {
+			return nil, err
+		}
+		return c.Conn.ExecContext(ctx, statement, nil)
+	}
+	err = retryLocks(ctx, func(limit string) (err error) {
+		result, err = c.Conn.ExecContext(ctx, limit+statement, nil) // one implicit transaction
+		return err
+	})
+	if hasCode(err, "25001", "2D000") { // it cannot run in a transaction, like VACUUM or a procedure that commits
+		return c.Conn.ExecContext(ctx, statement, nil)
+	}
+	return result, err
+}
+
+// dropInvalidIndex drops an index if a failed concurrent build has left it behind. The next build would otherwise fail
+// or, with IF NOT EXISTS, succeed and leave the index unusable.
+func dropInvalidIndex(ctx context.Context, conn *pgx.Conn, index, table string) error {
+	var name string
+	err := conn.QueryRow(ctx, `SELECT indexrelid::regclass::text FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+WHERE indrelid = to_regclass($2) AND NOT indisvalid AND c.relname = (parse_ident($1))[1]::name`, index, table).Scan(&name)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil
+	}
+	if err == nil {
+		_, err = conn.Exec(ctx, "DROP INDEX CONCURRENTLY "+name)
+	}
+	return err
+}

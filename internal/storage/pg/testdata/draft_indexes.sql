@@ -1,0 +1,8 @@
+-- +goose NO TRANSACTION
+-- +goose Up
+CREATE INDEX CONCURRENTLY IF NOT EXISTS hero_3de3d441_idx ON hero USING btree (level);
+CREATE INDEX CONCURRENTLY IF NOT EXISTS hero_db7898a5_idx ON hero (name, (COALESCE(title, '')) DESC, id DESC);
+
+-- +goose Down
+DROP INDEX CONCURRENTLY IF EXISTS hero_3de3d441_idx;
+DROP INDEX CONCURRENTLY IF EXISTS hero_db7898a5_idx;
