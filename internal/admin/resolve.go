@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -253,7 +254,7 @@ func (r *resolution) readStored(ctx context.Context, historyErr error) error {
 	running, where := r.id.Time(), map[uint32]txnlog.Location{}
 	r.stored.changes = map[uint32]*rkcyv1.Change{}
 	err := r.log.reader.Stored(ctx, r.id, func(in *record.Record, c *rkcyv1.Change) {
-		if c.GetPending() == nil {
+		if c.GetPending() == nil || bytes.Equal(c.GetTxnId(), r.id[:]) { // the latter has changed a scheduled call
 			r.stored.changes[c.GetAttempt()], where[c.GetAttempt()] = c, txnlog.LocationOf(in)
 			return
 		}

@@ -58,9 +58,9 @@ func (t Types) payload(s *rkcyv1.Step) proto.Message {
 		return nil
 	}
 	switch s.GetCommand() {
-	case txn.CommandCreate:
+	case txn.CommandCreate, txn.CommandEnsure:
 		return m.Instance()
-	case txn.CommandUpdate:
+	case txn.CommandUpdate, txn.CommandUpsert:
 		return &rkcyv1.UpdatePayload{}
 	case txn.CommandRead, txn.CommandDelete:
 		return &rkcyv1.Empty{}
@@ -81,7 +81,7 @@ func (t Types) result(s *rkcyv1.Step) proto.Message {
 		return nil
 	}
 	switch s.GetCommand() {
-	case txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete:
+	case txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete, txn.CommandUpsert, txn.CommandEnsure:
 		return m.Instance()
 	}
 	if own := m.Result[s.GetCommand()]; own != nil {

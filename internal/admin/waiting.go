@@ -119,6 +119,9 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 		if timer := suspended.GetDueMs() > 0 || suspended.GetStuck(); timer && !v.GetCheckIdempotency() && (!protocol.UsesInstance(v) || w.State == txnlog.StateSleeping) {
 			out.Key, out.Access = "", ""
 		}
+		if protocol.IsHolder(v) { // it is never due again once its call has started
+			out.DueMs = v.GetTxn().GetNotBeforeMs()
+		}
 		if w.State == txnlog.StateAwaiting { // the saga holds no lock
 			out.Access, out.DueMs = "", protocol.Unit(v).GetWait().GetUntilMs()
 		}

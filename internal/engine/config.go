@@ -131,6 +131,9 @@ func (c Config) withDefaults() Config {
 
 // driverOf returns the driver of a visit's transaction.
 func (c *Config) driverOf(v *rkcyv1.Visit) driver.Driver {
+	if v.GetTxn().GetScheduled() != nil {
+		return driver.Scheduled{}
+	}
 	if protocol.IsIsolated(v.GetTxn()) {
 		return driver.Isolated{}
 	}

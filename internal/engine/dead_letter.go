@@ -44,6 +44,9 @@ func (o *output) deadLetterRecord(p *partition, r *record.Record, disposition rk
 // whose function is not deterministic. The dead
 // letter includes the transaction if it is safe to redrive. The caller must then reject the visit.
 func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, reason string) {
+	if v.GetTxn().GetScheduled() != nil { // its driver writes the dead letter once the call is known not to be cancelled
+		return
+	}
 	_, key := protocol.Instance(v)
 	key = cmp.Or(s.GetKey(), key)
 	letter := &rkcyv1.DeadLetter{

@@ -38,8 +38,9 @@ func newKeyFilters(env *environment) *keyFilters {
 // done so. The filter is used only to create an instance and for the lists of indexes. Any other call asks the database,
 // so it also finds a row that was inserted by hand.
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
-	key := s.GetKey()
-	if s.GetCommand() != txn.CommandCreate && p.concern.Model.Traits().Source == "" || !p.instances.IsAbsent(key) {
+	key, command := s.GetKey(), s.GetCommand()
+	creates := command == txn.CommandCreate || command == txn.CommandUpsert || command == txn.CommandEnsure
+	if !creates && p.concern.Model.Traits().Source == "" || !p.instances.IsAbsent(key) {
 		return false
 	}
 	p.instances.Load(key, p.loads.deleted.Absent(key))

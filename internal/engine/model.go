@@ -41,7 +41,7 @@ func (c *Concern) CheckRevision(last Checkpoint) error {
 // refreshIntent copies the current values of the columns that other programs own into a write
 // intent that is about to be committed. The resulting value must not exceed limit bytes.
 func (p *partition) refreshIntent(l *locktable.Lock, limit int) {
-	if !p.concern.Model.Traits().Shared {
+	if !p.concern.Model.Traits().Shared || l.Intent() == nil {
 		return
 	}
 	current := p.instances.Peek(l.Key)

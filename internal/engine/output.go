@@ -164,6 +164,13 @@ func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	if !utf8.ValidString(change.GetKey()) { // no consumer could decode the record
 		invariant.Fail(p.tp, "the key %q of a change is not valid UTF-8", change.GetKey())
 	}
+	if len(change.GetCalls()) > 0 {
+		o.writeCalls(p, change, cutNumber)
+		change.Calls = nil
+	}
+	if change.GetAfter() == nil {
+		return
+	}
 	change.CutNumber, o.reports.wanted = cutNumber, o.cutNumber+1
 	p.changes++
 	p.instances.Write(change.GetKey(), cache.InstanceOf(change.GetAfter()), p.changes, o.number)

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -20,7 +21,9 @@ func (o *output) suspend(p *partition, t *timers.Timer) {
 		t.Key = protocol.CoordinatorKey(t.Visit.GetTxn().GetIdempotency().GetKey())
 	} else {
 		_, t.Key = protocol.Instance(t.Visit)
-		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})
+		if t.Visit.GetTxn().GetScheduled() == nil { // a recovery starts a scheduled call again from its holder
+			o.savePending(p, &rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})
+		}
 	}
 	o.env.cfg.driverOf(t.Visit).Classify(t, false)
 	p.timers.Add(t)
@@ -58,10 +61,40 @@ func (o *output) saveOutcome(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) 
 // endPending writes the tombstone of a transaction.
 func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.Pending{TxnId: id}) }
 
+// writeCalls applies a committed change to the scheduled calls of its instance. Their Pending records are changes of
+// the transaction that has committed, so they have its id and its cut number.
+func (o *output) writeCalls(p *partition, change *rkcyv1.Change, cutNumber uint64) {
+	emit := func(id []byte, next *rkcyv1.SuspendedVisit) {
+		pending := &rkcyv1.Pending{TxnId: id, Next: next}
+		o.emitInternal(p, &rkcyv1.Change{Pending: pending, CutNumber: cutNumber, TxnId: change.GetTxnId(), Attempt: change.GetAttempt()})
+	}
+	for _, c := range change.GetCalls() {
+		if old := p.timers.Holder(change.GetKey(), c.GetName()); old != nil {
+			id := old.ID()
+			p.timers.Remove(old)
+			emit(id[:], nil)
+		}
+		if len(c.GetTxn()) == 0 {
+			continue
+		}
+		t := &rkcyv1.Transaction{}
+		if err := codec.Unmarshal(c.GetTxn(), t); err != nil {
+			invariant.Fail(p.tp, "the scheduled call %q of instance %q cannot be decoded: %v", c.GetName(), change.GetKey(), err)
+		}
+		v := &rkcyv1.Visit{Txn: t, Attempt: 1, Visit: protocol.HolderVisit}
+		emit(t.GetId(), &rkcyv1.SuspendedVisit{Visit: v, DueMs: t.GetNotBeforeMs()})
+		p.timers.Add(&timers.Timer{Sequence: p.nextSequence(), Visit: v, Key: t.GetScheduled().GetKey(), DueMs: t.GetNotBeforeMs()})
+	}
+}
+
 func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
+	o.emitInternal(p, &rkcyv1.Change{Pending: pending, CutNumber: o.cutNumber})
+}
+
+func (o *output) emitInternal(p *partition, change *rkcyv1.Change) {
 	p.changes++
 	p.touched, o.reports.wanted = true, o.cutNumber+1
-	value := serialized(codec.Append(nil, &rkcyv1.Change{Pending: pending, CutNumber: o.cutNumber}))
+	value := serialized(codec.Append(nil, change))
 	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(), value)
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)

@@ -35,6 +35,7 @@ func (ch *simChecker) recordCut() {
 	db := &ch.sim.database
 	cut := db.writer.cutNumber
 	ch.cuts = append(ch.cuts, simCut{cut, maps.Clone(db.pending)})
+	ch.sim.scheduled.checkCut(cut)
 	for _, x := range ch.sim.edge.keyed {
 		if !x.wrote && len(x.parts) == 0 || ch.sim.idempotency.customWindow != 0 {
 			continue

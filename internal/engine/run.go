@@ -101,7 +101,8 @@ type entry struct {
 	seam.Copy
 	// stored is the memory of Copy.Committed.
 	stored rkcyv1.Instance
-	// change is the same as Copy.Change once this run has written, and nil until then.
+	// change combines Copy.Change and Copy.Calls once this run has changed either, and is nil until then. Its field
+	// After is nil if only the calls have changed.
 	change *rkcyv1.Change
 	// returnedBy is the last call, if its result is equal to Copy.Decoded.
 	returnedBy *rkcyv1.Step
@@ -479,6 +480,9 @@ func (r *run) open(e *entry) {
 	e.visit, e.lock = r.v.GetVisit()+r.visits(), p.locks.Find(protocol.AgeOf(r.v), e.key)
 	e.Committed, e.Current = committed, cmp.Or(e.lock.Intent(), committed)
 	if e.lock != nil {
+		e.Calls = e.lock.Change.GetCalls()
+	}
+	if e.lock.Intent() != nil {
 		e.Change = e.lock.Change
 	}
 	r.opened = append(r.opened, e)
@@ -507,10 +511,15 @@ func (r *run) gather() {
 	}
 }
 
-// addConstraints turns the constraints of a unit whose function has returned into steps. Releases go first, so
-// that a transaction can pass unique values between its instances.
+// addConstraints turns the constraints of a unit whose function has returned into steps, including the claim of a
+// scheduled call. Releases go first, so that a transaction can pass unique values between its instances.
 func (r *run) addConstraints() *txn.Error {
 	r.gather()
+	if s := r.v.GetTxn().GetScheduled(); s != nil && !r.returned && !protocol.OnlyClaims(r.v) {
+		claim := protocol.Claim(s)
+		claim.Owner = protocol.OwnerOf(s.GetConcern(), s.GetKey())
+		r.v.Constraints = append(r.v.Constraints, claim)
+	}
 	if len(r.v.GetConstraints()) == 0 {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -35,7 +36,7 @@ type runner struct {
 // effect, and its error is the result. run returns the steps that the command adds, or an error that must abort the
 // transaction.
 func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
-	r.call = seam.Call{Visit: v, Step: s, Instance: &e.Copy, Config: r.env.configSet, Limits: r.env.cfg.effectLimits(), Arena: &r.arena}
+	r.call = seam.Call{Visit: v, Step: s, Instance: &e.Copy, Schedule: e.part.site, Config: r.env.configSet, Limits: r.env.cfg.effectLimits(), Arena: &r.arena}
 	if s == r.typed {
 		r.call.Payload = r.payload
 	}
@@ -57,13 +58,34 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) 
 	if out.Returned {
 		e.returnedBy = s
 	}
-	if change := out.Change; change != nil {
-		change.Key, change.TxnId, change.Attempt, change.Visit = e.key, v.GetTxn().GetId(), v.GetAttempt(), e.visit
-		change.EffectiveTimeMs = protocol.EffectiveTimeMs(v)
+	if out.Change == nil && out.Calls == nil {
+		return out.Steps, nil
+	}
+	return out.Steps, e.apply(v, out, r.call.Limits.Extras)
+}
+
+// apply makes the change in an effect part of the working copy. limit is seam.Limits.Extras.
+func (e *entry) apply(v *rkcyv1.Visit, out *seam.Effect, limit int) *txn.Error {
+	switch change := out.Change; {
+	case change != nil:
 		e.change, e.Change, e.Current = change, change, change.GetAfter()
 		e.deferred, e.stale = out.Deferred, out.Defers
+	case e.change != nil:
+	case e.Change != nil: // it belongs to the lock
+		e.change = codec.Clone(e.Change)
+	default:
+		e.change = &rkcyv1.Change{}
 	}
-	return out.Steps, nil
+	if out.Calls != nil {
+		e.Calls = out.Calls
+	}
+	c := e.change
+	c.Key, c.TxnId, c.Attempt, c.Visit = e.key, v.GetTxn().GetId(), v.GetAttempt(), e.visit
+	c.EffectiveTimeMs, c.Calls = protocol.EffectiveTimeMs(v), e.Calls
+	if len(e.Calls) > 0 && protocol.ExtrasSize(c) > limit {
+		return protocol.ErrTooLarge("list of changes to the instance's scheduled calls", protocol.ExtrasSize(c), limit)
+	}
+	return nil
 }
 
 // checkAdded returns an error if the command of s has added a step with an invalid key, which no visit could carry.

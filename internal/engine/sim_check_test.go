@@ -46,6 +46,8 @@ func (ch *simChecker) check() error {
 			errs = append(errs, ch.sim.programs.check())
 		case ch.sim.ledger != nil:
 			errs = append(errs, ch.sim.ledger.check())
+		case ch.sim.scheduled != nil:
+			errs = append(errs, ch.sim.scheduled.check())
 		default:
 			errs = slices.Concat(errs, ch.checkSagas(), ch.checkSeen(), ch.checkPayments())
 		}
@@ -62,7 +64,7 @@ func (ch *simChecker) check() error {
 			}
 		}
 	}
-	if len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil {
+	if len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil || ch.sim.scheduled != nil {
 		return errors.Join(errs...)
 	}
 	if _, err := ch.serialize(true); err != nil {

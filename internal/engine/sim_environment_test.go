@@ -143,6 +143,9 @@ func (s *sim) skipIdleTime() {
 	next := int64(never)
 	for _, w := range s.cluster.workers {
 		for _, p := range w.engine.env.sorted {
+			if t := p.timers.Next(); t != nil && t.Visit == nil { // a holder
+				next = min(next, t.DueMs)
+			}
 			for t := range p.timers.All() {
 				if polls := t.Visit.GetCheckIdempotency() && t.DueMs <= s.now.Add(time.Minute).UnixMilli(); !t.Stuck && !polls {
 					next = min(next, t.DueMs)

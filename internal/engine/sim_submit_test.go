@@ -27,6 +27,10 @@ func (ed *simEdge) submit() {
 		ed.send(x, l.invent(x))
 		return
 	}
+	if w := ed.sim.scheduled; w != nil {
+		ed.send(x, w.invent(x))
+		return
+	}
 	if p := ed.sim.programs; p != nil {
 		ed.send(x, p.invent(x))
 		return
@@ -264,6 +268,10 @@ func (ed *simEdge) interfere() {
 		ed.requestPosition()
 		return
 	}
+	if w := ed.sim.scheduled; w != nil && ed.sim.rng.IntN(2) == 0 {
+		w.cancelByID()
+		return
+	}
 	if len(ed.order) == 0 || ed.plain {
 		return
 	}
@@ -320,7 +328,7 @@ func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
 		if loss := ch.sim.brokers.loss; loss != nil && loss.affected[id] { // the change has waited for an operator
 			continue
 		}
-		if x := ch.sim.edge.txns[id]; x.responses > 0 && x.responseClock < request.clock {
+		if x := ch.sim.edge.txns[id]; x != nil && x.responses > 0 && x.responseClock < request.clock {
 			ch.sim.fail("position %d lacks a change of %v, which was acknowledged before the request", i+1, id)
 		}
 	}

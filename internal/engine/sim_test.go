@@ -58,7 +58,7 @@ func TestMain(m *testing.M) {
 //
 // The instances are lists. Transactions append their id to some lists, and read, create and delete
 // others, so every state of an instance is unique. sim_program_test.go has a second workload, of random programs,
-// and sim_ledger_test.go a third, of sagas that move money.
+// sim_ledger_test.go a third, of sagas that move money, and sim_scheduled_test.go a fourth, of scheduled calls.
 
 // unappend returns the compensation of Append. sim.rejectUndo can make it fail.
 func (s *sim) unappend() concern.Command {
@@ -132,6 +132,8 @@ type sim struct {
 	programs *simPrograms
 	// ledger is nil unless the workload consists of sagas that move money.
 	ledger *simLedger
+	// scheduled is nil unless the workload consists of scheduled calls.
+	scheduled *simScheduled
 }
 
 // simEdge generates the workload and receives the responses.
@@ -556,6 +558,9 @@ func (ch *simChecker) remember(r record.Record) {
 	if p := c.GetPending(); p != nil && ch.sim.table { // without cuts, only the order of commits shows which record is the last
 		ch.sim.database.storePending(p)
 	}
+	if ch.sim.scheduled != nil {
+		ch.sim.scheduled.remember(concern, c)
+	}
 	if c.GetKey() == "" {
 		return
 	}
@@ -564,6 +569,9 @@ func (ch *simChecker) remember(r record.Record) {
 	ch.feed[tp] = append(ch.feed[tp], c)
 	ch.checkPosition(r, c)
 	at := concern + "/" + c.GetKey()
+	if ch.sim.scheduled != nil {
+		return
+	}
 	if ch.sim.programs != nil {
 		ch.sim.programs.remember(at, c)
 		return

@@ -10,7 +10,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// site implements driver.Partition, which documents its methods. It has no access to the executor.
+// site implements driver.Partition and seam.Schedule, which document its methods. It has no access to the executor.
 type site struct {
 	env     *environment
 	out     *output
@@ -55,6 +55,17 @@ func (s *site) DeadLetter(v *rkcyv1.Visit, reason string) {
 }
 
 func (s *site) Timers() *timers.Queue { return s.p.timers }
+
+func (s *site) ScheduledID(key, name string) (id txn.ID, found bool) {
+	if t := s.p.timers.Holder(key, name); t != nil {
+		return t.ID(), true
+	}
+	return id, false
+}
+
+func (s *site) CheckRoom(t *rkcyv1.Transaction) *txn.Error {
+	return s.p.timers.CheckRoom(t, s.env.cfg.waitingBytes)
+}
 
 func (s *site) Suspend(t *timers.Timer) { s.out.suspend(s.p, t) }
 

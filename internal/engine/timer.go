@@ -20,7 +20,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	switch {
 	case p.site.Cancelled(v): // check now, because the cancel request may expire before the start time
 		x.reject(p, v, protocol.ErrCancelled(v))
-	case p.timers.Bytes() > env.cfg.waitingBytes && v.GetAttempt() == 1:
+	case p.timers.Bytes() > env.cfg.waitingBytes && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
 		env.stats.Shed++
 		err := txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later", env.cfg.waitingBytes>>20)
@@ -42,6 +42,7 @@ func (x *executor) fireTimers(p *partition) {
 		return
 	}
 	for t := p.timers.Next(); t != nil && t.DueMs <= x.env.nowMs && p.loads.timers < maxTimerLoads && x.out.canStart(); t = p.timers.Next() {
+		p.timers.Unpack(t)
 		if !x.loader.timerNeedsLoad(p, t) {
 			x.resume(p, t)
 			continue

@@ -34,6 +34,7 @@ func wireMessages() map[string]proto.Message {
 		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{}, "aggregated": &rkcyv1.AggregatedRecord{},
 		"unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{}, "cut_report": &rkcyv1.CutReport{}, "frontier": &rkcyv1.Frontier{},
 		"steps": &rkcyv1.StepList{}, "results": &rkcyv1.ResultList{}, "index_list": &rkcyv1.IndexList{}, "index_entry": &rkcyv1.IndexEntry{},
+		"schedule": &rkcyv1.SchedulePayload{},
 	}
 	for prefix, m := range map[string]proto.Message{
 		"process": &rkcyv1.ProcessRecord{}, "state": &rkcyv1.StateRecord{}, "platform": &rkcyv1.PlatformRecord{},

@@ -348,9 +348,10 @@ func (c *Collector) classify(e entry) {
 	case e.change.GetPending() != nil:
 		// Skip a record that the database has already applied. The transaction's next Pending record
 		// may be in a partition that is not read again, so reapplying this record could revive a
-		// transaction that has ended.
+		// transaction that has ended. The record of a scheduled call is committed like the change of an instance.
 		id := string(e.change.GetPending().GetTxnId())
-		if last, known := c.pending[id]; e.cutNumber >= c.first && (!known || e.supersedes(&last)) {
+		isNew := e.cutNumber >= c.first || len(e.change.GetTxnId()) > 0 && !c.hasApplied(e)
+		if last, known := c.pending[id]; isNew && (!known || e.supersedes(&last)) {
 			c.pending[id] = e
 		}
 	default:

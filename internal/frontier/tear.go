@@ -93,7 +93,7 @@ func (c *Collector) checkResolved(change *rkcyv1.Change) {
 			}
 			return err
 		})
-	case pending == nil:
+	case pending == nil, len(change.GetTxnId()) > 0: // the latter has changed a scheduled call
 		ended(change.GetTxnId(), 0, change.GetAttempt())
 	case pending.GetNext() == nil:
 		ended(pending.GetTxnId(), 0, math.MaxUint32)

@@ -30,6 +30,8 @@ type Command struct {
 
 	concern  *Concern
 	readOnly bool
+	// upserts is set instead of run if the command stands for another one; see upsert.
+	upserts bool
 	// opaqueResult is true if the result is not the Concern's message, so that it cannot be masked.
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
@@ -113,6 +115,11 @@ func New(def concern.Definition) (*Concern, error) {
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
 		{Name: txn.CommandUpdate, run: s.update},
 		{Name: txn.CommandDelete, run: s.delete},
+		{Name: txn.CommandUpsert, upserts: true},
+		{Name: txn.CommandEnsure, upserts: true},
+		{Name: txn.CommandSchedule, raw: schedule},
+		{Name: txn.CommandCancel, raw: cancel},
+		{Name: protocol.CommandClaim, raw: claim},
 		{Name: protocol.CommandRepair, run: misplacedRepair},
 	} {
 		s.byName[c.Name] = c
@@ -163,7 +170,7 @@ func traitsOf(def concern.Definition) seam.Traits {
 func (s *Concern) unknown(name string) *txn.Error {
 	var known []string
 	for n := range s.byName {
-		if n != protocol.CommandRepair {
+		if !strings.HasPrefix(n, "rkcy.") { // not for the request that has failed
 			known = append(known, n)
 		}
 	}

@@ -19,6 +19,9 @@ import (
 // Execute implements seam.Command. It checks the caller's rights and the precondition, and then runs the command.
 func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) {
 	s, v, step, w := c.concern, call.Visit, call.Step, call.Instance
+	if c.upserts {
+		return upsert(s, *call, out)
+	}
 	var p permit
 	if needsPermit(v, step) {
 		if abort = s.open(w, step.GetKey()); abort != nil {

@@ -25,11 +25,14 @@ func IsDeferred(s *rkcyv1.Step) bool {
 // the enclosing lengths.
 const FieldOverhead = 16
 
-// ExtrasSize returns an upper bound for the size of the before-image and the events of a change.
+// ExtrasSize returns an upper bound for the size of the before-image, the events and the scheduled calls of a change.
 func ExtrasSize(c *rkcyv1.Change) int {
 	n := EventsSize(c.GetEvents())
 	if c.GetBefore() != nil {
 		n += len(c.GetBefore()) + FieldOverhead
+	}
+	for _, call := range c.GetCalls() { // a Pending record, a state record that repeats the key, and two tombstones
+		n += 3*len(call.GetTxn()) + len(call.GetName()) + 512
 	}
 	return n
 }

@@ -98,7 +98,7 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	case s.Saga:
 		return errors.New("a saga cannot be a step of another function; call it as an ordinary Go function from a saga")
 	case !s.NotBefore.IsZero():
-		return errors.New("a call within a function cannot be delayed; use Sleep in a saga")
+		return errors.New("a call within a function cannot be delayed; pass it to ScheduleCall, or use Sleep in a saga")
 	case s.Within > 0 && !saga:
 		return errors.New("an external call cannot be rolled back or run under a lock; call it from a saga function")
 	case saga && s.Access != rkcyv1.Access_ACCESS_READ && s.Compensation == "" && !s.NoCompensation:
@@ -121,11 +121,16 @@ func EncodePayload(m proto.Message) ([]byte, error) {
 }
 
 func (a *Arena) encodePayload(m proto.Message) (encoded proto.Message, raw []byte, _ error) {
-	switch invalid := m.(type) {
+	switch special := m.(type) {
 	case nil:
 		return nil, nil, nil
 	case interface{ PayloadError() error }:
-		return nil, nil, invalid.PayloadError()
+		return nil, nil, special.PayloadError()
+	case interface{ ScheduledCall() (string, txn.Step) }:
+		var err error
+		if m, err = schedulePayload(special.ScheduledCall()); err != nil {
+			return nil, nil, err
+		}
 	}
 	raw, report, err := a.Encode(m)
 	if err == nil && report.Unknown() {

@@ -144,8 +144,11 @@ func checkInstance(s *rkcyv1.Step) error {
 }
 
 // Unit returns the step that v runs atomically: the call of an isolated transaction, the current step of a
-// saga, or that step's compensation. It returns nil if the function of a saga must run next.
+// saga, that step's compensation, or a claim (see OnlyClaims). It returns nil if the function of a saga must run next.
 func Unit(v *rkcyv1.Visit) *rkcyv1.Step {
+	if OnlyClaims(v) {
+		return Claim(v.GetTxn().GetScheduled())
+	}
 	if !IsSaga(v.GetTxn()) {
 		return v.GetTxn().GetCall()
 	}
@@ -162,7 +165,7 @@ func IsCommand(v *rkcyv1.Visit) bool {
 	if IsSaga(v.GetTxn()) {
 		s = SagaStep(v)
 	}
-	return s.GetCommand() != "" && s.GetFunction() == "" && len(v.GetSteps()) == 0
+	return len(v.GetSteps()) == 0 && (s.GetCommand() != "" && s.GetFunction() == "" || OnlyClaims(v))
 }
 
 // Target returns a step that names the instance that v visits. For a function, it is the first call that the

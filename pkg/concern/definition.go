@@ -28,8 +28,7 @@ type Definition struct {
 	PartitionKey int32
 	// Mapping describes how instances are stored in the database.
 	Mapping storage.Mapping
-	// Commands lists the Concern's commands, other than the built-in create, read, update and
-	// delete.
+	// Commands lists the Concern's commands, other than the built-in ones, such as create and read.
 	Commands []Command
 	// ValidateCreate, if set, can reject a create command or modify the new instance.
 	ValidateCreate func(ctx Context, in proto.Message) error
@@ -154,6 +153,7 @@ func (d Definition) Validate() error {
 	}
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
+		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true,
 	}
 	for _, c := range d.Commands {
 		if seen[c.Name] || c.Name == "" {

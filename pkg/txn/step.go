@@ -19,6 +19,13 @@ const (
 	CommandRead   = "read"
 	CommandUpdate = "update"
 	CommandDelete = "delete"
+	// CommandUpsert is a create if the instance does not exist, and otherwise an update.
+	CommandUpsert = "upsert"
+	// CommandEnsure is a create if the instance does not exist, and otherwise a read.
+	CommandEnsure = "ensure"
+	// CommandSchedule and CommandCancel are the commands of [ScheduleCall] and [CancelCall].
+	CommandSchedule = "rkcy.schedule"
+	CommandCancel   = "rkcy.cancel"
 )
 
 // Step is a call of a command on one instance, or of a function. Programs use the generated constructors
@@ -172,8 +179,8 @@ func (s TypedStep[R]) Near(partitionKey string) TypedStep[R] {
 
 // At returns a copy of s that [Do] or [Submit] delays until the given time, which has millisecond resolution
 // and may be months away. Functions and handlers see that time as the current time. If the processors or the
-// database are down then, the transaction starts later. Its timeout applies to each attempt. Within a saga, use
-// Saga.Sleep instead.
+// database are down then, the transaction starts later. Its timeout applies to each attempt. Within a transaction, pass
+// the copy to [ScheduleCall]. Within a saga, use Saga.Sleep instead.
 func (s TypedStep[R]) At(start time.Time) TypedStep[R] {
 	s.NotBefore = start
 	return s
@@ -185,7 +192,7 @@ func (s TypedStep[R]) Result(r *Result) (R, error) { return decode(r.Value, nil,
 // AllFields is the update path that selects every field.
 const AllFields = "*"
 
-// UpdatePayload returns the payload of the built-in update command, which copies the named fields
+// UpdatePayload returns the payload of the built-in update and upsert commands, which copy the named fields
 // from the given message to the instance. Use [AllFields] to copy every field.
 //
 // The step fails if the message cannot be serialized or no path is given. An empty list

@@ -27,9 +27,10 @@ type Tx interface {
 	// Now returns the time at which the transaction was submitted or, if it was delayed, its start time. In a
 	// saga, it advances only with Sleep and Await. The resolution is one millisecond.
 	Now() time.Time
-	// NewKey returns a new key in the format of a UUIDv7. An instance with this key, or a composite key with it as a
-	// part, is created without a database lookup. It is checked like any other key in an end user's transaction
-	// and after a saga's first write, because a client may have learned it by then.
+	// NewKey returns a new key in the format of a UUIDv7. It sorts after the keys that the function has generated
+	// before. An instance with this key, or a composite key with it as a part, is created without a database lookup.
+	// It is checked like any other key in an end user's transaction and after a saga's first write, because a client
+	// may have learned it by then.
 	NewKey() string
 	// Rand returns a source of random numbers that yields the same sequence in every replay. Like NewKey, it is
 	// seeded with a secret of the transaction, so no client can predict or choose the sequence. Each request has
@@ -52,7 +53,8 @@ type Tx interface {
 // external commands, and transaction functions, which run as one atomic step. If the function returns an
 // error, the compensations of the completed steps run in reverse order. The same happens if a call fails and
 // the function makes another call or returns without having looked at the error. Every step that writes must
-// have a compensation, or declare that it needs none.
+// have a compensation, or declare that it has none. A saga that fails after such a step is not undone: it is stuck
+// until an operator decides.
 type Saga interface {
 	Tx
 	// Version returns the version that the function had when this saga started; see Function.Version.

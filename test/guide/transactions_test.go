@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // This file contains the code of docs/guide/transactions.md and sagas.md. The functions run in order on one
@@ -54,6 +55,19 @@ func ShareBonus(tx txn.Tx, _ *emptypb.Empty) (*emptypb.Empty, error) {
 		}
 	}
 	return &emptypb.Empty{}, nil
+}
+
+// Lend credits Thora, and schedules the repayment.
+func Lend(tx txn.Tx, in *rpgv1.Funds) (*rpgv1.Character, error) {
+	characters := rpgv1.Characters(tx)
+	repay := rpgv1.CharacterDebitFunds("thora", in).At(tx.Now().AddDate(0, 0, 7))
+	characters.ScheduleCall("thora", "repayment", repay)
+	return characters.CreditFunds("thora", in).Get()
+}
+
+// Forgive cancels the repayment.
+func Forgive(tx txn.Tx, _ *emptypb.Empty) (*rkcyv1.Empty, error) {
+	return rpgv1.Characters(tx).CancelCall("thora", "repayment").Get() // not an error if there is no such call
 }
 
 // Reward funds a character, and creates it first if necessary.
@@ -99,6 +113,8 @@ var (
 	gift       = txn.NewFunction("guide.Gift", Gift)
 	shareBonus = txn.NewFunction("guide.ShareBonus", ShareBonus)
 	reward     = txn.NewFunction("guide.Reward", Reward)
+	lend       = txn.NewFunction("guide.Lend", Lend)
+	forgive    = txn.NewFunction("guide.Forgive", Forgive)
 	loan       = txn.NewSaga("guide.Loan", Loan)
 	escrow     = txn.NewSaga("guide.Escrow", Escrow)
 	activate   = txn.NewSaga("guide.Activate", Activate)
@@ -107,7 +123,7 @@ var (
 func guideFunctions() []txn.Function {
 	current := escrow
 	current.Version = 2
-	return []txn.Function{gift, shareBonus, reward, loan, current, activate}
+	return []txn.Function{gift, shareBonus, reward, lend, forgive, loan, current, activate}
 }
 
 // invoke returns a test case that runs a function, and expects an error with the given code, or none if it is 0.
@@ -216,6 +232,8 @@ func TestTransactions(t *testing.T) {
 		{"keys from results", invoke(shareBonus, &emptypb.Empty{}, 0), 10, 0},
 		{"no error to handle", invoke(reward, &rpgv1.Character{Id: "brock"}, 0), 1, 0},
 		{"handled error", invoke(reward, &rpgv1.Character{Id: "new", PlayerId: "p", Fullname: "New"}, 0), 0, 0},
+		{"scheduled call", invoke(lend, gold(7), 0), 0, 7},
+		{"cancelled call", invoke(forgive, &emptypb.Empty{}, 0), 0, 0},
 		{"saga", invoke(loan, gold(20), 0), -20, 20},
 		{"saga fails", invoke(loan, gold(1000), errcode.FailedPrecondition), 0, 0},
 		{"signal", signalled, -3, 2},

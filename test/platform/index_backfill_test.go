@@ -35,6 +35,8 @@ type depot struct {
 	log  kafka.Config
 	file platformfile.Config
 	dsn  string
+	// ahead is added to the clock of the nodes that start from now on.
+	ahead time.Duration
 }
 
 // newDepot creates the tables of an application, and publishes it. The default Concerns are those of depotApplication.
@@ -102,10 +104,11 @@ func (p *process) hasLogged(text string) bool {
 
 // try starts a node, and waits until it is ready.
 func (w *depot) try(app platform.Application, roles node.Roles, concerns ...string) (*process, error) {
-	p := &process{}
+	p, ahead := &process{}, w.ahead
 	app.Services = []node.Service{{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { p.Runner = r }}}
 	_, stop, _, err := launchNode(w.t, node.Config{
 		Application: node.Application(app), Platform: node.Application(app).Complete(w.file), Roles: roles, Concerns: concerns,
+		Now:    func() time.Time { return time.Now().Add(ahead) },
 		Logger: slog.New(slog.NewTextHandler(io.MultiWriter(p, w.t.Output()), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	p.stop = stop

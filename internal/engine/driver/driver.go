@@ -5,8 +5,8 @@
 // out. A driver never runs a visit itself, and keeps no state outside the visit and its timer, so the engine's
 // takeover restores it too.
 //
-// Isolated drives the transactions that consist of one unit, and package saga drives the others. This package must
-// import neither the engine nor package saga.
+// Isolated and Scheduled drive the transactions that consist of one unit, and package saga drives the others. This
+// package must import neither the engine nor package saga.
 package driver
 
 import (

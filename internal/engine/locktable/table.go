@@ -32,8 +32,8 @@ type Lock struct {
 	Visit uint32
 	Key   string
 	Write bool
-	// Change is the change to write on commit. It is nil if the instance is unchanged. Call Table.Update after
-	// replacing it.
+	// Change is the change to write on commit. It is nil if neither the instance nor its scheduled calls change. Call
+	// Table.Update after replacing it.
 	Change *rkcyv1.Change
 
 	// saga is set if the lock belongs to a step of a saga. Only the tools that resolve locks need it.
@@ -48,7 +48,7 @@ type Lock struct {
 	seenMs int64
 }
 
-// Intent returns the instance that a commit writes. It returns nil if l is nil or has no change.
+// Intent returns the instance that a commit writes. It returns nil if l is nil or leaves the instance as it is.
 func (l *Lock) Intent() *rkcyv1.Instance {
 	if l == nil {
 		return nil
@@ -241,10 +241,10 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 		Age: protocol.Age{SubmitMs: r.GetSubmitTimeMs(), ID: id, Attempt: r.GetAttempt()}, Visit: r.GetVisit(), Key: r.GetKey(),
 		Write: r.GetAccess() == rkcyv1.Access_ACCESS_WRITE, saga: r.GetSaga(),
 	}
-	if r.GetIntent() != nil {
+	if r.GetIntent() != nil || len(r.GetCalls()) > 0 {
 		l.Change = &rkcyv1.Change{
 			Key: l.Key, After: r.GetIntent(), TxnId: id[:], Attempt: l.Age.Attempt, Visit: l.Visit,
-			EffectiveTimeMs: r.GetEffectiveTimeMs(), Before: r.Before, Events: r.GetEvents(), Origin: r.GetOrigin(),
+			EffectiveTimeMs: r.GetEffectiveTimeMs(), Before: r.Before, Events: r.GetEvents(), Origin: r.GetOrigin(), Calls: r.GetCalls(),
 		}
 	}
 	t.add(l)
@@ -324,7 +324,7 @@ func (t *Table) save(l *Lock) {
 	t.log.Set(l.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{
 		TxnId: l.Age.ID[:], Attempt: l.Age.Attempt, Visit: l.Visit, Key: l.Key, Access: accessOf(l.Write), Intent: l.Intent(),
 		SubmitTimeMs: l.Age.SubmitMs, EffectiveTimeMs: l.Change.GetEffectiveTimeMs(), Before: l.Change.GetBefore(), Events: l.Change.GetEvents(),
-		Saga: l.saga, Origin: l.Change.GetOrigin(),
+		Saga: l.saga, Origin: l.Change.GetOrigin(), Calls: l.Change.GetCalls(),
 	}}})
 }
 

@@ -58,11 +58,21 @@ type Call struct {
 	Payload proto.Message
 	// Instance is the instance that Step names.
 	Instance *Copy
+	// Schedule holds the committed scheduled calls of the instance's partition.
+	Schedule Schedule
 	// Config is the value of engine.Input.Config, which the engine only passes on.
 	Config any
 	Limits Limits
 	// Arena provides the memory for the Effect.
 	Arena *protocol.Arena
+}
+
+// Schedule is a read-only view of scheduled calls.
+type Schedule interface {
+	// ScheduledID returns the id of the call to which an instance has given a name.
+	ScheduledID(key, name string) (id txn.ID, found bool)
+	// CheckRoom returns an error if adding the scheduled call t would exceed a memory limit.
+	CheckRoom(t *rkcyv1.Transaction) *txn.Error
 }
 
 // Limits holds the size limits of an Effect, in bytes.
@@ -78,6 +88,8 @@ type Copy struct {
 	Committed, Current *rkcyv1.Instance
 	// Change is the uncommitted change that has led to Current, or nil. The model does not modify it.
 	Change *rkcyv1.Change
+	// Calls lists the uncommitted changes to the instance's scheduled calls, one per name. The model does not modify it.
+	Calls []*rkcyv1.CallChange
 
 	// The model uses the remaining fields to avoid repeating work. Both are empty before the first call of a run.
 
@@ -100,6 +112,8 @@ type Effect struct {
 	// Change is set if the command has written. It replaces Copy.Change, so it includes the transaction's earlier
 	// events. The model sets After, Before, Events and Origin, and the engine sets the other fields.
 	Change *rkcyv1.Change
+	// Calls, if not nil, replaces Copy.Calls.
+	Calls []*rkcyv1.CallChange
 	// Steps run before the next call of the transaction that depends on them. Each must have an Owner.
 	Steps []*rkcyv1.Step
 	// Deferred steps run once the function has returned. If Defers is set, they replace those of all earlier calls on

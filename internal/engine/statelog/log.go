@@ -88,7 +88,28 @@ func New(partition record.TopicPartition) *Log {
 func (l *Log) Meter(batchBytes *int) { l.batchBytes = batchBytes }
 
 // Get returns a record, or nil.
-func (l *Log) Get(key string) *rkcyv1.StateRecord { return l.live[key] }
+func (l *Log) Get(key string) *rkcyv1.StateRecord {
+	r := l.live[key]
+	if r == nil || r.GetKind() != nil {
+		return r
+	}
+	decoded := &rkcyv1.StateRecord{}
+	if err := codec.Unmarshal(r.ProtoReflect().GetUnknown(), decoded); err != nil {
+		invariant.Fail(l.partition, "the packed state record %q cannot be decoded: %v", key, err)
+	}
+	return decoded
+}
+
+// Pack keeps a record in serialized form, which takes a fraction of the memory. Get then returns a new copy each time.
+// The bytes are stored as the unknown fields of an empty record, so that it has the same encoding as the original.
+func (l *Log) Pack(key string) {
+	raw, err := codec.Marshal(l.live[key])
+	if err != nil {
+		invariant.Fail(l.partition, "state record %q cannot be serialized: %v", key, err)
+	}
+	l.live[key] = &rkcyv1.StateRecord{}
+	l.live[key].ProtoReflect().SetUnknown(raw)
+}
 
 // Len returns the number of live records.
 func (l *Log) Len() int { return len(l.live) }

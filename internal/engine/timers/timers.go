@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -24,7 +25,8 @@ import (
 type Timer struct {
 	// Sequence orders timers that are due at the same time.
 	Sequence uint64
-	Visit    *rkcyv1.Visit
+	// Visit is nil in a holder, unless Queue.Unpack has set it.
+	Visit *rkcyv1.Visit
 	// Key is the key of the visit's instance. If the visit checks an idempotency key, Key is instead the
 	// routing key that selects the coordinator partition; see protocol.CoordinatorKey.
 	Key string
@@ -54,7 +56,9 @@ type Timer struct {
 	// returned. Until then, an inherited call may be what crashed the previous owner.
 	Returned bool
 
-	// bytes is the timer's share of Queue.Bytes.
+	// holder is set if the timer holds the name of a scheduled call.
+	holder *holder
+	// bytes is the timer's share of Queue.Bytes, or of the size of the scheduled calls.
 	bytes int64
 	// index is the position in the heap, or -1 if the timer is not scheduled.
 	index int
@@ -62,16 +66,28 @@ type Timer struct {
 	queued bool
 }
 
+// ID returns the id of the timer's transaction.
+func (t *Timer) ID() txn.ID {
+	if t.holder != nil {
+		return t.holder.id
+	}
+	return txn.ID(t.Visit.GetTxn().GetId())
+}
+
 func (t *Timer) stateKey() string {
-	return statelog.VisitKey(statelog.KindTimer, txn.ID(t.Visit.GetTxn().GetId()), t.Visit.GetAttempt(), t.Visit.GetVisit())
+	if t.holder != nil {
+		return holderKey(t.holder.id)
+	}
+	return statelog.VisitKey(statelog.KindTimer, t.ID(), t.Visit.GetAttempt(), t.Visit.GetVisit())
 }
 
 // Queue holds the timers of one partition.
 type Queue struct {
 	partition record.TopicPartition
 	log       *statelog.Log
-	// all maps state keys to timers.
-	all map[string]*Timer
+	// all maps state keys to timers, except for holders.
+	all     map[string]*Timer
+	holders holders
 	// awaiting lists, by instance key, the timers for which Awaits is true.
 	awaiting  map[string][]*Timer
 	scheduled timerHeap
@@ -80,24 +96,31 @@ type Queue struct {
 
 // New returns an empty queue.
 func New(partition record.TopicPartition, log *statelog.Log) *Queue {
-	return &Queue{partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{}}
+	return &Queue{
+		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{},
+		holders: holders{byName: map[callName]*Timer{}, userBytes: map[string]int64{}},
+	}
 }
 
 // Len returns the number of timers.
-func (q *Queue) Len() int { return len(q.all) }
+func (q *Queue) Len() int { return len(q.all) + len(q.holders.byName) }
 
 // Bytes returns the size of the visits that count against the memory limit. Retries of accepted
 // work are excluded: they cannot be rejected, and their buildup during an outage must not cause
 // other timers to be rejected.
 func (q *Queue) Bytes() int64 { return q.bytes }
 
-// All returns all timers, in any order.
+// All returns all timers but the holders, in any order.
 func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
 
 // Of returns the timers of a transaction, in order of arrival.
 func (q *Queue) Of(id txn.ID) (out []*Timer) {
+	if s := q.log.Get(holderKey(id)).GetSuspendedVisit(); protocol.IsHolder(s.GetVisit()) {
+		t := q.Holder(s.GetKey(), s.GetVisit().GetTxn().GetScheduled().GetName())
+		t.Visit, out = s.GetVisit(), append(out, t)
+	}
 	for _, t := range q.all {
-		if txn.ID(t.Visit.GetTxn().GetId()) == id {
+		if t.ID() == id {
 			out = append(out, t)
 		}
 	}
@@ -106,7 +129,12 @@ func (q *Queue) Of(id txn.ID) (out []*Timer) {
 }
 
 // Contains reports whether t is in the queue.
-func (q *Queue) Contains(t *Timer) bool { return q.all[t.stateKey()] == t }
+func (q *Queue) Contains(t *Timer) bool {
+	if t.holder != nil {
+		return q.Holder(t.Key, t.holder.name) == t
+	}
+	return q.all[t.stateKey()] == t
+}
 
 // Next returns the scheduled timer that is due first, or nil.
 func (q *Queue) Next() *Timer {
@@ -118,20 +146,31 @@ func (q *Queue) Next() *Timer {
 
 // Add adds a timer, and schedules it unless it is stuck.
 func (q *Queue) Add(t *Timer) {
-	q.Restore(t)
+	q.insert(t)
 	q.Save(t)
+	q.pack(t)
 }
 
 // Restore is like Add for a timer that is already in the state log.
 func (q *Queue) Restore(t *Timer) {
+	q.insert(t)
+	q.pack(t)
+}
+
+func (q *Queue) insert(t *Timer) {
 	if t.queued {
-		invariant.Fail(q.partition, "the timer of transaction %s is added twice", txn.ID(t.Visit.GetTxn().GetId()))
+		invariant.Fail(q.partition, "the timer of transaction %s is added twice", t.ID())
 	}
-	q.all[t.stateKey()] = t
-	if t.queued, t.index, t.bytes = true, -1, 0; !t.Exempt {
-		t.bytes = int64(codec.Size(t.Visit))
+	t.queued, t.index, t.bytes = true, -1, 0
+	if protocol.IsHolder(t.Visit) {
+		q.addHolder(t)
+	} else {
+		if !t.Exempt {
+			t.bytes = int64(codec.Size(t.Visit))
+		}
+		q.all[t.stateKey()] = t
+		q.bytes += t.bytes
 	}
-	q.bytes += t.bytes
 	if !t.Stuck {
 		heap.Push(&q.scheduled, t)
 	}
@@ -160,13 +199,17 @@ func (q *Queue) Save(t *Timer) {
 func (q *Queue) Remove(t *Timer) {
 	q.Unschedule(t)
 	key := t.stateKey()
-	delete(q.all, key)
+	if t.holder != nil {
+		q.removeHolder(t)
+	} else {
+		delete(q.all, key)
+		q.bytes -= t.bytes
+	}
 	if t.Awaits {
 		if q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t }); len(q.awaiting[t.Key]) == 0 {
 			delete(q.awaiting, t.Key)
 		}
 	}
-	q.bytes -= t.bytes
 	t.queued = false
 	q.log.Set(key, nil)
 }
@@ -192,7 +235,7 @@ func (q *Queue) Unschedule(t *Timer) {
 
 func (q *Queue) assertQueued(t *Timer) {
 	if !t.queued {
-		invariant.Fail(q.partition, "the timer of transaction %s is used after its removal", txn.ID(t.Visit.GetTxn().GetId()))
+		invariant.Fail(q.partition, "the timer of transaction %s is used after its removal", t.ID())
 	}
 }
 

@@ -27,8 +27,8 @@ import (
 // function that calls a different instance in every run would never be detected.
 const maxUnmatched = 100
 
-// maxKeys limits the keys that a run generates, because it remembers them all.
-const maxKeys = 8 * txnlimit.MaxSteps
+// maxKeys limits the keys that a run generates, because it remembers them all. It is half the range of their counter.
+const maxKeys = 1 << 17
 
 // instance identifies an instance.
 type instance struct{ concern, key string }
@@ -89,8 +89,9 @@ type tx struct {
 
 // generator is the state of NewKey and Rand.
 type generator struct {
-	// keys counts the generated keys. unused is the set of generated keys that no committed instance can have.
-	keys   uint32
+	// keys counts the generated keys, and start is the counter in the first one.
+	keys, start uint32
+	// unused is the set of generated keys that no committed instance can have.
 	unused map[string]bool
 	random *rand.Rand
 }
@@ -146,11 +147,13 @@ func (t *tx) NewKey() string {
 		panic(t.stopped)
 	}
 	id, seed := t.ID(), t.seed(t.source.keys)
-	copy(id[6:], seed[:]) // keep the timestamp
-	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
-	if t.source.unused == nil {
-		t.source.unused = map[string]bool{}
+	if t.source.keys == 1 {
+		t.source.unused, t.source.start = map[string]bool{}, binary.BigEndian.Uint32(seed[16:])%maxKeys
 	}
+	// The timestamp is followed by an 18-bit counter with a random start, and 56 random bits; see RFC 9562, section 6.2.
+	n := t.source.start + t.source.keys - 1
+	id[6], id[7], id[8] = 0x70|byte(n>>14), byte(n>>6), 0x80|byte(n&0x3f) //nolint:gosec // each byte takes some of the bits
+	copy(id[9:], seed[:])
 	key := id.String()
 	t.source.unused[key] = true
 	return key

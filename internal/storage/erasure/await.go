@@ -292,6 +292,9 @@ func (r Request) includes(concern, key string) bool {
 // isNamedBy reports whether a transaction has called, or is expected to call, one of the instances. A function
 // that has not run yet is expected to call the keys that are fields of its request.
 func (r Request) isNamedBy(v *rkcyv1.Visit) bool {
+	if s := v.GetTxn().GetScheduled(); s != nil && r.includes(s.GetConcern(), s.GetKey()) {
+		return true
+	}
 	named := protocol.NamedBy(v)
 	if len(named) == 0 {
 		return slices.ContainsFunc(r.Keys, func(key string) bool {

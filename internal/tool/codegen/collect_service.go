@@ -16,7 +16,7 @@ import (
 // providedCommands holds the names of every Concern's built-in commands, and rules holds the names
 // of a handler's optional validation methods. User-defined commands cannot use these names.
 var (
-	providedCommands = map[string]bool{"create": true, "read": true, "update": true, "delete": true}
+	providedCommands = map[string]bool{"create": true, "read": true, "update": true, "delete": true, "upsert": true, "ensure": true}
 	rules            = map[string]bool{"ValidateCreate": true, "ValidateUpdate": true, "ValidateDelete": true}
 )
 
@@ -72,7 +72,9 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	case m.Desc.IsStreamingClient() || m.Desc.IsStreamingServer():
 		c.errorf(m.Desc, "a command takes one message and returns one; remove the \"stream\" keyword")
 	case providedCommands[strings.ToLower(name)]:
-		c.errorf(m.Desc, "create, read, update and delete are provided for every Concern; choose another name")
+		c.errorf(m.Desc, "create, read, update, upsert, ensure and delete are provided for every Concern; choose another name")
+	case m.GoName == "ScheduleCall", m.GoName == "CancelCall":
+		c.errorf(m.Desc, "ScheduleCall and CancelCall are provided for every Concern; choose another name")
 	case m.GoName == "AsCaller", m.GoName == "Visibility":
 		c.errorf(m.Desc, "AsCaller and Visibility are reserved for the methods that apply a visibility rule; choose another name")
 	case rules[m.GoName]:

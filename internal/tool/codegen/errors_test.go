@@ -186,8 +186,8 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		"provided command": {
 			cart + "service S {\n  option (rkcy.v1.commands).concern = \"Cart\";\n  rpc DELETE(Cart) returns (Cart);\n  rpc Read(Cart) returns (Cart);\n}",
 			[]string{
-				"shop.proto:5: rpc S.DELETE: create, read, update and delete are provided for every Concern; choose another name",
-				"shop.proto:6: rpc S.Read: create, read, update and delete are provided for every Concern; choose another name",
+				"shop.proto:5: rpc S.DELETE: create, read, update, upsert, ensure and delete are provided for every Concern; choose another name",
+				"shop.proto:6: rpc S.Read: create, read, update, upsert, ensure and delete are provided for every Concern; choose another name",
 			},
 		},
 		"command like a rule": {

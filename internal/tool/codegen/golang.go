@@ -147,6 +147,11 @@ func (p *goPrinter) provided() {
 	p.P("// ", "txn.AllFields selects every field. The step's result is the updated ", t, ".")
 	step("Update", "in *"+t+", paths ...string", key, "Update", write,
 		p.QualifiedGoIdent(txnPackage.Ident("UpdatePayload"))+"(in, paths...)")
+	p.doc(t+"Upsert returns a step that creates in if it does not exist, and is otherwise like "+t+"Update.", "")
+	step("Upsert", "in *"+t+", paths ...string", key, "Upsert", write,
+		p.QualifiedGoIdent(txnPackage.Ident("UpdatePayload"))+"(in, paths...)")
+	p.doc(t+"Ensure returns a step that creates in if it does not exist. Its result is the new or the existing instance.", "")
+	step("Ensure", "in *"+t, key, "Ensure", write, "in")
 	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+". Its result is the deleted instance.", "")
 	step("Delete", "id string", "id", "Delete", write, empty)
 }
@@ -190,7 +195,18 @@ func (p *goPrinter) accessor() {
 	}
 	method("Read", "id "+p.keyType(), p.keyText("id"), t, "")
 	method("Update", "in *"+t+", paths ...string", "in, paths...", t, "")
+	method("Upsert", "in *"+t+", paths ...string", "in, paths...", t, "")
+	method("Ensure", "in *"+t, "in", t, "")
 	method("Delete", "id "+p.keyType(), p.keyText("id"), t, "")
+	scheduling := func(name, doc, parameters, arguments string) {
+		p.doc(name+" "+doc+"; see txn."+name+".", "")
+		p.P("func (", c, " ", calls, ") ", name, "(id ", p.keyType(), ", ", parameters, ") ", txnPackage.Ident("Future"), "[*", rkcyPackage.Ident("Empty"), "] {")
+		p.P("return ", txnPackage.Ident("Call"), "(", c, ".tx, ", txnPackage.Ident(name), "(", t, "Concern, ", p.keyText("id"), ", ", arguments, "))")
+		p.P("}")
+	}
+	scheduling("ScheduleCall", "schedules a call, under a name that belongs to the given "+t,
+		"name string, call "+p.QualifiedGoIdent(txnPackage.Ident("AnyStep")), "name, call")
+	scheduling("CancelCall", "cancels the scheduled call with the given name", "name string", "name")
 	for _, cmd := range p.commands {
 		m := cmd.method
 		method(m.GoName, id+" "+p.keyType()+", "+in+" *"+p.QualifiedGoIdent(m.Input.GoIdent), p.keyText(id)+", "+in,

@@ -64,7 +64,7 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 
 // methods returns the names of the accessor's methods for the commands and indexes that have been collected.
 func (c *concernModel) methods() []string {
-	methods := []string{"Create", "Read", "Update", "Delete"}
+	methods := []string{"Create", "Read", "Update", "Upsert", "Ensure", "Delete", "ScheduleCall", "CancelCall"}
 	for _, cmd := range c.commands {
 		methods = append(methods, cmd.method.GoName)
 	}

@@ -126,6 +126,8 @@ func (c *concernModel) goNames() map[string]string {
 		m + "Create":  "the constructor of the create step",
 		m + "Read":    "the constructor of the read step",
 		m + "Update":  "the constructor of the update step",
+		m + "Upsert":  "the constructor of the upsert step",
+		m + "Ensure":  "the constructor of the ensure step",
 		m + "Delete":  "the constructor of the delete step",
 		m + "Calls":   "the type of the accessor",
 		m + "Handler": "the interface of the handler",

@@ -20,8 +20,9 @@
 //	concerntest.Start(t, r, bankv1.BankTransfer(&bankv1.TransferRequest{From: "alice", To: "bob", Amount: 3})).
 //		Ok().Calls(`account "alice" Debit`, `account "bob" Credit`)
 //
-// The clock is simulated, so tests never sleep. It jumps ahead to retries and delayed starts. A saga that [Start]
-// has left sleeping or waiting continues after Runner.Advance, or after a transaction has changed its instance.
+// The clock is simulated, so tests never sleep. Scheduled calls, and transactions that [Start] has left delayed,
+// sleeping or waiting, continue when Runner.Advance reaches their time. The clock moves by itself only to a retry, and
+// while Runner.Run waits for its own transaction.
 //
 // Every handler runs twice, on separate copies of its input, and a function is replayed whenever it needs a result.
 // The test fails if the outcomes of a handler differ, or if a replay makes different calls.

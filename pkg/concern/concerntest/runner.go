@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -63,6 +64,8 @@ type Runner struct {
 	config    *concern.ConfigSet
 	now       time.Time
 	changes   []Change
+	// failedCalls holds the result of the next call of FailedCalls.
+	failedCalls []string
 	// submitted holds every transaction that the client has sent, by id.
 	submitted map[txn.ID]*submission
 }
@@ -125,7 +128,7 @@ func (r *Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 
 // RunFor submits a transaction and waits up to the given duration for its outcome. It returns the transaction's
 // ID, and a nil result if it stopped waiting first. An edge calls it for asynchronous requests. Even if the
-// result is nil, the transaction has ended, unless it is a saga that sleeps or awaits an instance.
+// result is nil, the transaction has ended, unless it is delayed, or is a saga that sleeps or awaits an instance.
 func (r *Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
 	return r.client.RunFor(ctx, step, wait)
 }
@@ -155,10 +158,37 @@ func (r *Runner) responded(response *rkcyv1.Response) {
 	}
 }
 
-// isBusy reports whether a transaction waits for its start time or for a retry. The clock advances for such
-// timers on its own, but not for a saga that sleeps or awaits an instance.
+// isBusy reports whether a transaction waits for a retry. The clock advances for such timers on its own, but not for a
+// start time, or for a saga that sleeps or awaits an instance.
 func (r *Runner) isBusy() bool {
-	return slices.ContainsFunc(r.rehearsal.Scheduled(), func(v *rkcyv1.Visit) bool { return !protocol.IsWaiting(v) || v.GetTries() > 0 })
+	return slices.ContainsFunc(r.rehearsal.Scheduled(), func(v *rkcyv1.Visit) bool {
+		delayed := protocol.IsFirstVisit(v) && !v.GetCheckIdempotency()
+		return !delayed && !protocol.IsWaiting(v) || v.GetTries() > 0
+	})
+}
+
+// noteFailedCalls keeps the failures of scheduled calls, which no caller is told about.
+func (r *Runner) noteFailedCalls() {
+	for _, letter := range r.rehearsal.DeadLetters() {
+		if !strings.HasPrefix(letter.GetReason(), driver.FailedCall) {
+			continue
+		}
+		r.failedCalls = append(r.failedCalls, letter.GetReason())
+		r.t.Cleanup(func() {
+			for _, failure := range r.FailedCalls() {
+				r.t.Errorf("%s\n  if that is expected, call Runner.FailedCalls", failure)
+			}
+		})
+	}
+}
+
+// FailedCalls returns the errors of the scheduled calls that have failed since the previous call. The test fails if it
+// ends without having asked for one.
+func (r *Runner) FailedCalls() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	defer func() { r.failedCalls = nil }()
+	return r.failedCalls
 }
 
 // work runs until there is nothing left to do. It advances the clock to the next timer while the runner is busy, or
@@ -188,6 +218,7 @@ func (r *Runner) work(advance func(due time.Time) bool) error {
 			}
 			r.changes = append(r.changes, change)
 		}
+		r.noteFailedCalls()
 		due, ok := r.rehearsal.Due()
 		if !ok || !r.isBusy() && (advance == nil || !advance(due)) {
 			return nil

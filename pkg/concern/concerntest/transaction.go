@@ -36,8 +36,8 @@ type progress struct {
 	calls  []string
 }
 
-// Start runs a function or a command until it has ended. For a saga, it also returns when the saga sleeps or awaits an
-// instance.
+// Start runs a function or a command until it has ended. It also returns if the step is delayed, or is a saga that
+// sleeps or awaits an instance.
 func Start[R proto.Message](t testing.TB, r *Runner, step txn.TypedStep[R]) *Transaction[R] {
 	return StartAs(t, r, txn.Caller{}, step)
 }
@@ -135,7 +135,7 @@ func (x *Transaction[R]) Rejected(code errcode.Code, words ...string) *Transacti
 	return x
 }
 
-// Waiting asserts that the transaction is a saga that sleeps or awaits an instance.
+// Waiting asserts that the transaction is delayed, or is a saga that sleeps or awaits an instance.
 func (x *Transaction[R]) Waiting() *Transaction[R] {
 	x.t.Helper()
 	if p := x.progress(); p.result != nil || p.err != nil {

@@ -27,7 +27,7 @@ const (
 // instance's key. Changes that are sent together share an AggregatedRecord.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty in the platform's internal records, which set only cut_number and either outcomes or
+	// Empty in the platform's internal records, which have either outcomes or
 	// pending. Programs that read storage topics must skip those.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The new state; version 0 means that the instance was deleted.
@@ -50,7 +50,10 @@ type Change struct {
 	// instance.
 	Pending *Pending `protobuf:"bytes,11,opt,name=pending,proto3" json:"pending,omitempty"`
 	// Whether the change begins a new instance.
-	Origin        Origin `protobuf:"varint,12,opt,name=origin,proto3,enum=rkcy.v1.Origin" json:"origin,omitempty"`
+	Origin Origin `protobuf:"varint,12,opt,name=origin,proto3,enum=rkcy.v1.Origin" json:"origin,omitempty"`
+	// Used only within a processor, until the change commits. Each entry then becomes records with the field pending, and
+	// the txn_id and attempt of this change.
+	Calls         []*CallChange `protobuf:"bytes,13,rep,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -169,7 +172,14 @@ func (x *Change) GetOrigin() Origin {
 	return Origin_ORIGIN_UNSPECIFIED
 }
 
-// Pending is the point from which a recovery resumes a delayed transaction or a running saga.
+func (x *Change) GetCalls() []*CallChange {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+// Pending is the point from which a recovery resumes a delayed transaction, a scheduled call or a running saga.
 type Pending struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -494,7 +504,7 @@ var File_rkcy_v1_change_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xad\x03\n" +
+	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xd8\x03\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05after\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\x05after\x12\x15\n" +
@@ -509,7 +519,8 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\boutcomes\x18\n" +
 	" \x01(\v2\x15.rkcy.v1.OutcomeBlockR\boutcomes\x12*\n" +
 	"\apending\x18\v \x01(\v2\x10.rkcy.v1.PendingR\apending\x12'\n" +
-	"\x06origin\x18\f \x01(\x0e2\x0f.rkcy.v1.OriginR\x06originB\t\n" +
+	"\x06origin\x18\f \x01(\x0e2\x0f.rkcy.v1.OriginR\x06origin\x12)\n" +
+	"\x05calls\x18\r \x03(\v2\x13.rkcy.v1.CallChangeR\x05callsB\t\n" +
 	"\a_before\"M\n" +
 	"\aPending\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
@@ -557,7 +568,8 @@ var file_rkcy_v1_change_proto_goTypes = []any{
 	(*Event)(nil),          // 8: rkcy.v1.Event
 	(*OutcomeBlock)(nil),   // 9: rkcy.v1.OutcomeBlock
 	(Origin)(0),            // 10: rkcy.v1.Origin
-	(*SuspendedVisit)(nil), // 11: rkcy.v1.SuspendedVisit
+	(*CallChange)(nil),     // 11: rkcy.v1.CallChange
+	(*SuspendedVisit)(nil), // 12: rkcy.v1.SuspendedVisit
 }
 var file_rkcy_v1_change_proto_depIdxs = []int32{
 	7,  // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
@@ -565,12 +577,13 @@ var file_rkcy_v1_change_proto_depIdxs = []int32{
 	9,  // 2: rkcy.v1.Change.outcomes:type_name -> rkcy.v1.OutcomeBlock
 	1,  // 3: rkcy.v1.Change.pending:type_name -> rkcy.v1.Pending
 	10, // 4: rkcy.v1.Change.origin:type_name -> rkcy.v1.Origin
-	11, // 5: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	11, // 5: rkcy.v1.Change.calls:type_name -> rkcy.v1.CallChange
+	12, // 6: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_change_proto_init() }

@@ -916,6 +916,8 @@ type Transaction struct {
 	CallerTenant string `protobuf:"bytes,20,opt,name=caller_tenant,json=callerTenant,proto3" json:"caller_tenant,omitempty"`
 	// The caller has no staff role, so visibility rules apply. It requires protocol version 2.
 	EndUser bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
+	// Set if a function has scheduled the transaction.
+	Scheduled *Scheduled `protobuf:"bytes,22,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1086,9 +1088,231 @@ func (x *Transaction) GetEndUser() bool {
 	return false
 }
 
+func (x *Transaction) GetScheduled() *Scheduled {
+	if x != nil {
+		return x.Scheduled
+	}
+	return nil
+}
+
 func (x *Transaction) GetSecret() []byte {
 	if x != nil {
 		return x.Secret
+	}
+	return nil
+}
+
+// Scheduled marks a transaction as a scheduled call. The call takes effect only together with a claim, which checks
+// that it still has its name, and releases that name.
+type Scheduled struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The instance that the name belongs to.
+	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key     string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Name    string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// The call is a saga. The transaction only makes the claim, and then starts the saga as another transaction.
+	Saga bool `protobuf:"varint,4,opt,name=saga,proto3" json:"saga,omitempty"`
+	// Set once the call has failed. The transaction then only makes the claim, and ends with this error.
+	Failure *Error `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The failure is due to a Cancel, so it needs no dead letter.
+	Cancelled     bool `protobuf:"varint,6,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Scheduled) Reset() {
+	*x = Scheduled{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Scheduled) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Scheduled) ProtoMessage() {}
+
+func (x *Scheduled) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Scheduled.ProtoReflect.Descriptor instead.
+func (*Scheduled) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Scheduled) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *Scheduled) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Scheduled) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Scheduled) GetSaga() bool {
+	if x != nil {
+		return x.Saga
+	}
+	return false
+}
+
+func (x *Scheduled) GetFailure() *Error {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
+func (x *Scheduled) GetCancelled() bool {
+	if x != nil {
+		return x.Cancelled
+	}
+	return false
+}
+
+// SchedulePayload is the payload of the built-in commands that schedule and cancel a call.
+type SchedulePayload struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The remaining fields are set only to schedule a call.
+	Call *Step `protobuf:"bytes,2,opt,name=call,proto3" json:"call,omitempty"`
+	Saga bool  `protobuf:"varint,3,opt,name=saga,proto3" json:"saga,omitempty"`
+	// Earliest start, in Unix ms; 0 for no delay.
+	NotBeforeMs   int64 `protobuf:"varint,4,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SchedulePayload) Reset() {
+	*x = SchedulePayload{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SchedulePayload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SchedulePayload) ProtoMessage() {}
+
+func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SchedulePayload.ProtoReflect.Descriptor instead.
+func (*SchedulePayload) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SchedulePayload) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SchedulePayload) GetCall() *Step {
+	if x != nil {
+		return x.Call
+	}
+	return nil
+}
+
+func (x *SchedulePayload) GetSaga() bool {
+	if x != nil {
+		return x.Saga
+	}
+	return false
+}
+
+func (x *SchedulePayload) GetNotBeforeMs() int64 {
+	if x != nil {
+		return x.NotBeforeMs
+	}
+	return 0
+}
+
+// CallChange replaces the scheduled call that has a name.
+type CallChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The serialized Transaction of the new call; empty if there is none.
+	Txn           []byte `protobuf:"bytes,2,opt,name=txn,proto3" json:"txn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallChange) Reset() {
+	*x = CallChange{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallChange) ProtoMessage() {}
+
+func (x *CallChange) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallChange.ProtoReflect.Descriptor instead.
+func (*CallChange) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *CallChange) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CallChange) GetTxn() []byte {
+	if x != nil {
+		return x.Txn
 	}
 	return nil
 }
@@ -1118,7 +1342,7 @@ type Idempotency struct {
 
 func (x *Idempotency) Reset() {
 	*x = Idempotency{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1354,7 @@ func (x *Idempotency) String() string {
 func (*Idempotency) ProtoMessage() {}
 
 func (x *Idempotency) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1367,7 @@ func (x *Idempotency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Idempotency.ProtoReflect.Descriptor instead.
 func (*Idempotency) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Idempotency) GetKey() string {
@@ -1204,7 +1428,7 @@ type RedriveAttempt struct {
 
 func (x *RedriveAttempt) Reset() {
 	*x = RedriveAttempt{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1440,7 @@ func (x *RedriveAttempt) String() string {
 func (*RedriveAttempt) ProtoMessage() {}
 
 func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1453,7 @@ func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveAttempt.ProtoReflect.Descriptor instead.
 func (*RedriveAttempt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RedriveAttempt) GetNumber() uint32 {
@@ -1270,7 +1494,7 @@ type StepResult struct {
 
 func (x *StepResult) Reset() {
 	*x = StepResult{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1506,7 @@ func (x *StepResult) String() string {
 func (*StepResult) ProtoMessage() {}
 
 func (x *StepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1519,7 @@ func (x *StepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResult.ProtoReflect.Descriptor instead.
 func (*StepResult) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StepResult) GetValue() []byte {
@@ -1359,7 +1583,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1595,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1608,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Participant) GetTopic() string {
@@ -1452,7 +1676,7 @@ type Visit struct {
 
 func (x *Visit) Reset() {
 	*x = Visit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1688,7 @@ func (x *Visit) String() string {
 func (*Visit) ProtoMessage() {}
 
 func (x *Visit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1701,7 @@ func (x *Visit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Visit.ProtoReflect.Descriptor instead.
 func (*Visit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Visit) GetTxn() *Transaction {
@@ -1624,7 +1848,7 @@ type Saga struct {
 
 func (x *Saga) Reset() {
 	*x = Saga{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1860,7 @@ func (x *Saga) String() string {
 func (*Saga) ProtoMessage() {}
 
 func (x *Saga) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1873,7 @@ func (x *Saga) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saga.ProtoReflect.Descriptor instead.
 func (*Saga) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Saga) GetSteps() []*Step {
@@ -1740,7 +1964,7 @@ type SentMarker struct {
 
 func (x *SentMarker) Reset() {
 	*x = SentMarker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1752,7 +1976,7 @@ func (x *SentMarker) String() string {
 func (*SentMarker) ProtoMessage() {}
 
 func (x *SentMarker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1765,7 +1989,7 @@ func (x *SentMarker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SentMarker.ProtoReflect.Descriptor instead.
 func (*SentMarker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SentMarker) GetTo() *Participant {
@@ -1795,7 +2019,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +2031,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +2044,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Cancel) GetTxnId() []byte {
@@ -1850,7 +2074,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +2086,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +2099,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Retry) GetTxnId() []byte {
@@ -1903,7 +2127,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2139,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2152,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Outcome) GetKey() string {
@@ -1959,7 +2183,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2195,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2208,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Marker) GetTxnId() []byte {
@@ -2035,7 +2259,7 @@ type ProcessRecord struct {
 
 func (x *ProcessRecord) Reset() {
 	*x = ProcessRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2271,7 @@ func (x *ProcessRecord) String() string {
 func (*ProcessRecord) ProtoMessage() {}
 
 func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2284,7 @@ func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessRecord.ProtoReflect.Descriptor instead.
 func (*ProcessRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ProcessRecord) GetKind() isProcessRecord_Kind {
@@ -2205,7 +2429,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2217,7 +2441,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2230,7 +2454,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2257,7 +2481,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2493,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2506,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2317,7 +2541,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2553,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2566,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2365,7 +2589,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2377,7 +2601,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2390,7 +2614,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2416,7 +2640,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2428,7 +2652,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2441,7 +2665,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2490,7 +2714,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +2726,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +2739,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2557,7 +2781,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2793,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2806,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -2649,7 +2873,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2885,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2898,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -2726,7 +2950,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2962,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2975,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -2816,7 +3040,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +3052,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +3065,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -2867,7 +3091,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +3103,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +3116,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -2975,7 +3199,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2987,7 +3211,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3000,7 +3224,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3031,7 +3255,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3267,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3280,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3092,7 +3316,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3328,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3341,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3168,14 +3392,16 @@ type Lock struct {
 	// The lock belongs to a step of a saga, so other attempts of the transaction may have committed too.
 	Saga bool `protobuf:"varint,11,opt,name=saga,proto3" json:"saga,omitempty"`
 	// Becomes Change.origin on commit.
-	Origin        Origin `protobuf:"varint,12,opt,name=origin,proto3,enum=rkcy.v1.Origin" json:"origin,omitempty"`
+	Origin Origin `protobuf:"varint,12,opt,name=origin,proto3,enum=rkcy.v1.Origin" json:"origin,omitempty"`
+	// The changes to the instance's scheduled calls that a commit applies.
+	Calls         []*CallChange `protobuf:"bytes,13,rep,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3413,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3426,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3287,6 +3513,13 @@ func (x *Lock) GetOrigin() Origin {
 	return Origin_ORIGIN_UNSPECIFIED
 }
 
+func (x *Lock) GetCalls() []*CallChange {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
 // Event is a message that a handler publishes to other programs.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3300,7 +3533,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3312,7 +3545,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3325,7 +3558,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Event) GetType() string {
@@ -3380,7 +3613,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3392,7 +3625,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3405,7 +3638,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3486,7 +3719,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3498,7 +3731,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3511,7 +3744,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3562,7 +3795,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +3807,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +3820,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -3675,7 +3908,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3687,7 +3920,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3700,7 +3933,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -3764,7 +3997,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +4009,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +4022,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -3831,7 +4064,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +4076,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +4089,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -3894,7 +4127,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +4139,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +4152,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4109,7 +4342,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4354,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4367,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4244,7 +4477,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4489,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4502,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -4316,7 +4549,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4561,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4574,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4438,7 +4671,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4683,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4696,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4648,7 +4881,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4660,7 +4893,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4673,7 +4906,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -4733,7 +4966,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4745,7 +4978,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4758,7 +4991,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -4893,7 +5126,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4905,7 +5138,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4918,7 +5151,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -4963,7 +5196,7 @@ func (x *Redrive) GetSent() bool {
 	return false
 }
 
-// UpdatePayload is the payload of the built-in update command.
+// UpdatePayload is the payload of the built-in update and upsert commands.
 type UpdatePayload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Concern's message, serialized.
@@ -4976,7 +5209,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +5221,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +5234,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5033,7 +5266,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5045,7 +5278,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5058,7 +5291,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5084,7 +5317,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5329,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5342,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5161,7 +5394,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
-	"\x04busy\x18\x03 \x01(\bR\x04busy\"\xe7\x05\n" +
+	"\x04busy\x18\x03 \x01(\bR\x04busy\"\x99\x06\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -5184,11 +5417,28 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\vcaller_name\x18\x13 \x01(\tR\n" +
 	"callerName\x12#\n" +
 	"\rcaller_tenant\x18\x14 \x01(\tR\fcallerTenant\x12\x19\n" +
-	"\bend_user\x18\x15 \x01(\bR\aendUser\x12\x16\n" +
+	"\bend_user\x18\x15 \x01(\bR\aendUser\x120\n" +
+	"\tscheduled\x18\x16 \x01(\v2\x12.rkcy.v1.ScheduledR\tscheduled\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x01\n" +
+	"\tScheduled\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x12\n" +
+	"\x04saga\x18\x04 \x01(\bR\x04saga\x12(\n" +
+	"\afailure\x18\x05 \x01(\v2\x0e.rkcy.v1.ErrorR\afailure\x12\x1c\n" +
+	"\tcancelled\x18\x06 \x01(\bR\tcancelled\"\x80\x01\n" +
+	"\x0fSchedulePayload\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
+	"\x04call\x18\x02 \x01(\v2\r.rkcy.v1.StepR\x04call\x12\x12\n" +
+	"\x04saga\x18\x03 \x01(\bR\x04saga\x12\"\n" +
+	"\rnot_before_ms\x18\x04 \x01(\x03R\vnotBeforeMs\"2\n" +
+	"\n" +
+	"CallChange\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03txn\x18\x02 \x01(\fR\x03txn\"\xe0\x01\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x126\n" +
@@ -5338,7 +5588,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\x12'\n" +
-	"\x0fdeleted_version\x18\x05 \x01(\x04R\x0edeletedVersion\"\x92\x03\n" +
+	"\x0fdeleted_version\x18\x05 \x01(\x04R\x0edeletedVersion\"\xbd\x03\n" +
 	"\x04Lock\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -5352,7 +5602,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06events\x18\n" +
 	" \x03(\v2\x0e.rkcy.v1.EventR\x06events\x12\x12\n" +
 	"\x04saga\x18\v \x01(\bR\x04saga\x12'\n" +
-	"\x06origin\x18\f \x01(\x0e2\x0f.rkcy.v1.OriginR\x06originB\t\n" +
+	"\x06origin\x18\f \x01(\x0e2\x0f.rkcy.v1.OriginR\x06origin\x12)\n" +
+	"\x05calls\x18\r \x03(\v2\x13.rkcy.v1.CallChangeR\x05callsB\t\n" +
 	"\a_before\"G\n" +
 	"\x05Event\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x14\n" +
@@ -5553,7 +5804,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -5568,144 +5819,151 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Precondition)(nil),       // 10: rkcy.v1.Precondition
 	(*ReplyTo)(nil),            // 11: rkcy.v1.ReplyTo
 	(*Transaction)(nil),        // 12: rkcy.v1.Transaction
-	(*Idempotency)(nil),        // 13: rkcy.v1.Idempotency
-	(*RedriveAttempt)(nil),     // 14: rkcy.v1.RedriveAttempt
-	(*StepResult)(nil),         // 15: rkcy.v1.StepResult
-	(*Participant)(nil),        // 16: rkcy.v1.Participant
-	(*Visit)(nil),              // 17: rkcy.v1.Visit
-	(*Saga)(nil),               // 18: rkcy.v1.Saga
-	(*SentMarker)(nil),         // 19: rkcy.v1.SentMarker
-	(*Cancel)(nil),             // 20: rkcy.v1.Cancel
-	(*Retry)(nil),              // 21: rkcy.v1.Retry
-	(*Outcome)(nil),            // 22: rkcy.v1.Outcome
-	(*Marker)(nil),             // 23: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 24: rkcy.v1.ProcessRecord
-	(*End)(nil),                // 25: rkcy.v1.End
-	(*PositionRequest)(nil),    // 26: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 27: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 28: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 29: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 30: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 31: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 32: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 33: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 34: rkcy.v1.Snapshot
-	(*Received)(nil),           // 35: rkcy.v1.Received
-	(*MessageStream)(nil),      // 36: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 37: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 38: rkcy.v1.Instance
-	(*Lock)(nil),               // 39: rkcy.v1.Lock
-	(*Event)(nil),              // 40: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 41: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 42: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 43: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 44: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 45: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 46: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 47: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 48: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 49: rkcy.v1.Suspect
-	(*Deferred)(nil),           // 50: rkcy.v1.Deferred
-	(*Response)(nil),           // 51: rkcy.v1.Response
-	(*CachedInstance)(nil),     // 52: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 53: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 54: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 55: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 56: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 57: rkcy.v1.Empty
-	nil,                        // 58: rkcy.v1.Error.DetailsEntry
-	nil,                        // 59: rkcy.v1.Transaction.HeadersEntry
+	(*Scheduled)(nil),          // 13: rkcy.v1.Scheduled
+	(*SchedulePayload)(nil),    // 14: rkcy.v1.SchedulePayload
+	(*CallChange)(nil),         // 15: rkcy.v1.CallChange
+	(*Idempotency)(nil),        // 16: rkcy.v1.Idempotency
+	(*RedriveAttempt)(nil),     // 17: rkcy.v1.RedriveAttempt
+	(*StepResult)(nil),         // 18: rkcy.v1.StepResult
+	(*Participant)(nil),        // 19: rkcy.v1.Participant
+	(*Visit)(nil),              // 20: rkcy.v1.Visit
+	(*Saga)(nil),               // 21: rkcy.v1.Saga
+	(*SentMarker)(nil),         // 22: rkcy.v1.SentMarker
+	(*Cancel)(nil),             // 23: rkcy.v1.Cancel
+	(*Retry)(nil),              // 24: rkcy.v1.Retry
+	(*Outcome)(nil),            // 25: rkcy.v1.Outcome
+	(*Marker)(nil),             // 26: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 27: rkcy.v1.ProcessRecord
+	(*End)(nil),                // 28: rkcy.v1.End
+	(*PositionRequest)(nil),    // 29: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 30: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 31: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 32: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 33: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 34: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 35: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 36: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 37: rkcy.v1.Snapshot
+	(*Received)(nil),           // 38: rkcy.v1.Received
+	(*MessageStream)(nil),      // 39: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 40: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 41: rkcy.v1.Instance
+	(*Lock)(nil),               // 42: rkcy.v1.Lock
+	(*Event)(nil),              // 43: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 44: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 45: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 46: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 47: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 48: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 49: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 50: rkcy.v1.StateRecord
+	(*Checkpoint)(nil),         // 51: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 52: rkcy.v1.Suspect
+	(*Deferred)(nil),           // 53: rkcy.v1.Deferred
+	(*Response)(nil),           // 54: rkcy.v1.Response
+	(*CachedInstance)(nil),     // 55: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 56: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 57: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 58: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 59: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 60: rkcy.v1.Empty
+	nil,                        // 61: rkcy.v1.Error.DetailsEntry
+	nil,                        // 62: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	58, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	61, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
-	15, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
+	18, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
 	7,  // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
 	6,  // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
 	6,  // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
-	15, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
+	18, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	59, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
-	13, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	16, // 14: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	14, // 15: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	5,  // 16: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	12, // 17: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	6,  // 18: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	16, // 19: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	18, // 20: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	6,  // 21: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 22: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	6,  // 23: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	6,  // 24: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	6,  // 25: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 26: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	19, // 27: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,  // 28: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	16, // 29: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	23, // 30: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	51, // 31: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	17, // 32: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	23, // 33: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	22, // 34: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	20, // 35: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	21, // 36: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	26, // 37: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	27, // 38: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	25, // 39: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 40: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	29, // 41: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	30, // 42: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	32, // 43: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	33, // 44: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	33, // 45: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	33, // 46: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	33, // 47: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	30, // 48: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	36, // 49: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	37, // 50: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 51: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	38, // 52: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	40, // 53: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 54: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	17, // 55: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 56: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	42, // 57: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	51, // 58: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	51, // 59: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	46, // 60: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	45, // 61: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 62: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	39, // 63: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	41, // 64: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	43, // 65: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	20, // 66: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	35, // 67: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	34, // 68: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	50, // 69: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	48, // 70: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	45, // 71: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	49, // 72: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 73: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	16, // 74: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	52, // 75: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	23, // 76: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 77: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 78: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	54, // 79: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 80: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	14, // 81: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	38, // 82: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	38, // 83: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	84, // [84:84] is the sub-list for method output_type
-	84, // [84:84] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	62, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	16, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
+	13, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
+	5,  // 15: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
+	6,  // 16: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
+	19, // 17: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	17, // 18: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	5,  // 19: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	12, // 20: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	6,  // 21: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	19, // 22: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	21, // 23: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	6,  // 24: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	6,  // 25: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	6,  // 26: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	6,  // 27: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	6,  // 28: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	5,  // 29: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	22, // 30: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,  // 31: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	19, // 32: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	26, // 33: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	54, // 34: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	20, // 35: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	26, // 36: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	25, // 37: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	23, // 38: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	24, // 39: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	29, // 40: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	30, // 41: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	28, // 42: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 43: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	32, // 44: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	33, // 45: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	35, // 46: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	36, // 47: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	36, // 48: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	36, // 49: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	36, // 50: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	33, // 51: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	39, // 52: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	40, // 53: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 54: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	41, // 55: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	43, // 56: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 57: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	15, // 58: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	20, // 59: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 60: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	45, // 61: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	54, // 62: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	54, // 63: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	49, // 64: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	48, // 65: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 66: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	42, // 67: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	44, // 68: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	46, // 69: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	23, // 70: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	38, // 71: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	37, // 72: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	53, // 73: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	51, // 74: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	48, // 75: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	52, // 76: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 77: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	19, // 78: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	55, // 79: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	26, // 80: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	4,  // 81: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 82: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	57, // 83: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 84: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	17, // 85: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	41, // 86: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	41, // 87: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -5713,7 +5971,7 @@ func file_rkcy_v1_txn_proto_init() {
 	if File_rkcy_v1_txn_proto != nil {
 		return
 	}
-	file_rkcy_v1_txn_proto_msgTypes[19].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[22].OneofWrappers = []any{
 		(*ProcessRecord_Visit)(nil),
 		(*ProcessRecord_Marker)(nil),
 		(*ProcessRecord_Outcome)(nil),
@@ -5723,13 +5981,13 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_Barrier)(nil),
 		(*ProcessRecord_End)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[30].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[33].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[34].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[42].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[37].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[45].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -5746,7 +6004,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   55,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -35,6 +35,16 @@ func PlayerUpdate(in *Player, paths ...string) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Player { return new(Player) })
 }
 
+// PlayerUpsert returns a step that creates in if it does not exist, and is otherwise like PlayerUpdate.
+func PlayerUpsert(in *Player, paths ...string) txn.TypedStep[*Player] {
+	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Player { return new(Player) })
+}
+
+// PlayerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func PlayerEnsure(in *Player) txn.TypedStep[*Player] {
+	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) })
+}
+
 // PlayerDelete returns a step that deletes the Player with the given id. Its result is the deleted instance.
 func PlayerDelete(id string) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) })
@@ -78,9 +88,29 @@ func (c PlayerCalls) Update(in *Player, paths ...string) txn.Future[*Player] {
 	return txn.Call(c.tx, PlayerUpdate(in, paths...))
 }
 
+// Upsert calls the step PlayerUpsert.
+func (c PlayerCalls) Upsert(in *Player, paths ...string) txn.Future[*Player] {
+	return txn.Call(c.tx, PlayerUpsert(in, paths...))
+}
+
+// Ensure calls the step PlayerEnsure.
+func (c PlayerCalls) Ensure(in *Player) txn.Future[*Player] {
+	return txn.Call(c.tx, PlayerEnsure(in))
+}
+
 // Delete calls the step PlayerDelete.
 func (c PlayerCalls) Delete(id string) txn.Future[*Player] {
 	return txn.Call(c.tx, PlayerDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Player; see txn.ScheduleCall.
+func (c PlayerCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(PlayerConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c PlayerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(PlayerConcern, id, name))
 }
 
 // ReadCapacity calls the step PlayerReadCapacity.
@@ -246,6 +276,16 @@ func CharacterUpdate(in *Character, paths ...string) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Character { return new(Character) })
 }
 
+// CharacterUpsert returns a step that creates in if it does not exist, and is otherwise like CharacterUpdate.
+func CharacterUpsert(in *Character, paths ...string) txn.TypedStep[*Character] {
+	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Character { return new(Character) })
+}
+
+// CharacterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func CharacterEnsure(in *Character) txn.TypedStep[*Character] {
+	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) })
+}
+
 // CharacterDelete returns a step that deletes the Character with the given id. Its result is the deleted instance.
 func CharacterDelete(id string) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) })
@@ -296,9 +336,29 @@ func (c CharacterCalls) Update(in *Character, paths ...string) txn.Future[*Chara
 	return txn.Call(c.tx, CharacterUpdate(in, paths...))
 }
 
+// Upsert calls the step CharacterUpsert.
+func (c CharacterCalls) Upsert(in *Character, paths ...string) txn.Future[*Character] {
+	return txn.Call(c.tx, CharacterUpsert(in, paths...))
+}
+
+// Ensure calls the step CharacterEnsure.
+func (c CharacterCalls) Ensure(in *Character) txn.Future[*Character] {
+	return txn.Call(c.tx, CharacterEnsure(in))
+}
+
 // Delete calls the step CharacterDelete.
 func (c CharacterCalls) Delete(id string) txn.Future[*Character] {
 	return txn.Call(c.tx, CharacterDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Character; see txn.ScheduleCall.
+func (c CharacterCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(CharacterConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c CharacterCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(CharacterConcern, id, name))
 }
 
 // Fund calls the step CharacterFund.
@@ -461,6 +521,16 @@ func OfferUpdate(in *Offer, paths ...string) txn.TypedStep[*Offer] {
 	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
 }
 
+// OfferUpsert returns a step that creates in if it does not exist, and is otherwise like OfferUpdate.
+func OfferUpsert(in *Offer, paths ...string) txn.TypedStep[*Offer] {
+	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
+}
+
+// OfferEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func OfferEnsure(in *Offer) txn.TypedStep[*Offer] {
+	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Offer { return new(Offer) })
+}
+
 // OfferDelete returns a step that deletes the Offer with the given id. Its result is the deleted instance.
 func OfferDelete(id string) txn.TypedStep[*Offer] {
 	return txn.NewStep(OfferConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Offer { return new(Offer) })
@@ -490,9 +560,29 @@ func (c OfferCalls) Update(in *Offer, paths ...string) txn.Future[*Offer] {
 	return txn.Call(c.tx, OfferUpdate(in, paths...))
 }
 
+// Upsert calls the step OfferUpsert.
+func (c OfferCalls) Upsert(in *Offer, paths ...string) txn.Future[*Offer] {
+	return txn.Call(c.tx, OfferUpsert(in, paths...))
+}
+
+// Ensure calls the step OfferEnsure.
+func (c OfferCalls) Ensure(in *Offer) txn.Future[*Offer] {
+	return txn.Call(c.tx, OfferEnsure(in))
+}
+
 // Delete calls the step OfferDelete.
 func (c OfferCalls) Delete(id string) txn.Future[*Offer] {
 	return txn.Call(c.tx, OfferDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Offer; see txn.ScheduleCall.
+func (c OfferCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(OfferConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c OfferCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(OfferConcern, id, name))
 }
 
 var index_offer_by_recipient = column.NewIndex(new(Offer), 0)

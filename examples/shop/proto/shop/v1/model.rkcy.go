@@ -34,6 +34,16 @@ func ProductUpdate(in *Product, paths ...string) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Product { return new(Product) })
 }
 
+// ProductUpsert returns a step that creates in if it does not exist, and is otherwise like ProductUpdate.
+func ProductUpsert(in *Product, paths ...string) txn.TypedStep[*Product] {
+	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+}
+
+// ProductEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ProductEnsure(in *Product) txn.TypedStep[*Product] {
+	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+}
+
 // ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Product { return new(Product) })
@@ -77,9 +87,29 @@ func (c ProductCalls) Update(in *Product, paths ...string) txn.Future[*Product] 
 	return txn.Call(c.tx, ProductUpdate(in, paths...))
 }
 
+// Upsert calls the step ProductUpsert.
+func (c ProductCalls) Upsert(in *Product, paths ...string) txn.Future[*Product] {
+	return txn.Call(c.tx, ProductUpsert(in, paths...))
+}
+
+// Ensure calls the step ProductEnsure.
+func (c ProductCalls) Ensure(in *Product) txn.Future[*Product] {
+	return txn.Call(c.tx, ProductEnsure(in))
+}
+
 // Delete calls the step ProductDelete.
 func (c ProductCalls) Delete(id string) txn.Future[*Product] {
 	return txn.Call(c.tx, ProductDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Product; see txn.ScheduleCall.
+func (c ProductCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ProductConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ProductCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ProductConcern, id, name))
 }
 
 // Reserve calls the step ProductReserve.
@@ -209,6 +239,16 @@ func CartUpdate(in *Cart, paths ...string) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
 }
 
+// CartUpsert returns a step that creates in if it does not exist, and is otherwise like CartUpdate.
+func CartUpsert(in *Cart, paths ...string) txn.TypedStep[*Cart] {
+	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+}
+
+// CartEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func CartEnsure(in *Cart) txn.TypedStep[*Cart] {
+	return txn.NewStep(CartConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+}
+
 // CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Cart { return new(Cart) })
@@ -245,9 +285,29 @@ func (c CartCalls) Update(in *Cart, paths ...string) txn.Future[*Cart] {
 	return txn.Call(c.tx, CartUpdate(in, paths...))
 }
 
+// Upsert calls the step CartUpsert.
+func (c CartCalls) Upsert(in *Cart, paths ...string) txn.Future[*Cart] {
+	return txn.Call(c.tx, CartUpsert(in, paths...))
+}
+
+// Ensure calls the step CartEnsure.
+func (c CartCalls) Ensure(in *Cart) txn.Future[*Cart] {
+	return txn.Call(c.tx, CartEnsure(in))
+}
+
 // Delete calls the step CartDelete.
 func (c CartCalls) Delete(id string) txn.Future[*Cart] {
 	return txn.Call(c.tx, CartDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Cart; see txn.ScheduleCall.
+func (c CartCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(CartConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c CartCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(CartConcern, id, name))
 }
 
 // Put calls the step CartPut.
@@ -359,6 +419,16 @@ func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
+// OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
+func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+}
+
+// OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func OrderEnsure(in *Order) txn.TypedStep[*Order] {
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+}
+
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
@@ -417,9 +487,29 @@ func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderUpdate(in, paths...))
 }
 
+// Upsert calls the step OrderUpsert.
+func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
+	return txn.Call(c.tx, OrderUpsert(in, paths...))
+}
+
+// Ensure calls the step OrderEnsure.
+func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
+	return txn.Call(c.tx, OrderEnsure(in))
+}
+
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
+func (c OrderCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(OrderConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c OrderCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(OrderConcern, id, name))
 }
 
 // Pay calls the step OrderPay.
@@ -600,6 +690,16 @@ func ReportUpdate(in *Report, paths ...string) txn.TypedStep[*Report] {
 	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Report { return new(Report) })
 }
 
+// ReportUpsert returns a step that creates in if it does not exist, and is otherwise like ReportUpdate.
+func ReportUpsert(in *Report, paths ...string) txn.TypedStep[*Report] {
+	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+}
+
+// ReportEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ReportEnsure(in *Report) txn.TypedStep[*Report] {
+	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
+}
+
 // ReportDelete returns a step that deletes the Report with the given id. Its result is the deleted instance.
 func ReportDelete(id string) txn.TypedStep[*Report] {
 	return txn.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Report { return new(Report) })
@@ -629,9 +729,29 @@ func (c ReportCalls) Update(in *Report, paths ...string) txn.Future[*Report] {
 	return txn.Call(c.tx, ReportUpdate(in, paths...))
 }
 
+// Upsert calls the step ReportUpsert.
+func (c ReportCalls) Upsert(in *Report, paths ...string) txn.Future[*Report] {
+	return txn.Call(c.tx, ReportUpsert(in, paths...))
+}
+
+// Ensure calls the step ReportEnsure.
+func (c ReportCalls) Ensure(in *Report) txn.Future[*Report] {
+	return txn.Call(c.tx, ReportEnsure(in))
+}
+
 // Delete calls the step ReportDelete.
 func (c ReportCalls) Delete(id string) txn.Future[*Report] {
 	return txn.Call(c.tx, ReportDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Report; see txn.ScheduleCall.
+func (c ReportCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ReportConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ReportCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ReportConcern, id, name))
 }
 
 // ReportHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

@@ -75,6 +75,16 @@ func WarehouseUpdate(in *Warehouse, paths ...string) txn.TypedStep[*Warehouse] {
 	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
 }
 
+// WarehouseUpsert returns a step that creates in if it does not exist, and is otherwise like WarehouseUpdate.
+func WarehouseUpsert(in *Warehouse, paths ...string) txn.TypedStep[*Warehouse] {
+	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
+}
+
+// WarehouseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func WarehouseEnsure(in *Warehouse) txn.TypedStep[*Warehouse] {
+	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
+}
+
 // WarehouseDelete returns a step that deletes the Warehouse with the given w_id. Its result is the deleted instance.
 func WarehouseDelete(id string) txn.TypedStep[*Warehouse] {
 	return txn.NewStep(WarehouseConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
@@ -111,9 +121,29 @@ func (c WarehouseCalls) Update(in *Warehouse, paths ...string) txn.Future[*Wareh
 	return txn.Call(c.tx, WarehouseUpdate(in, paths...))
 }
 
+// Upsert calls the step WarehouseUpsert.
+func (c WarehouseCalls) Upsert(in *Warehouse, paths ...string) txn.Future[*Warehouse] {
+	return txn.Call(c.tx, WarehouseUpsert(in, paths...))
+}
+
+// Ensure calls the step WarehouseEnsure.
+func (c WarehouseCalls) Ensure(in *Warehouse) txn.Future[*Warehouse] {
+	return txn.Call(c.tx, WarehouseEnsure(in))
+}
+
 // Delete calls the step WarehouseDelete.
 func (c WarehouseCalls) Delete(id WarehouseKey) txn.Future[*Warehouse] {
 	return txn.Call(c.tx, WarehouseDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Warehouse; see txn.ScheduleCall.
+func (c WarehouseCalls) ScheduleCall(id WarehouseKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(WarehouseConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c WarehouseCalls) CancelCall(id WarehouseKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(WarehouseConcern, id.String(), name))
 }
 
 // Collect calls the step WarehouseCollect.
@@ -279,6 +309,16 @@ func DistrictUpdate(in *District, paths ...string) txn.TypedStep[*District] {
 	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *District { return new(District) })
 }
 
+// DistrictUpsert returns a step that creates in if it does not exist, and is otherwise like DistrictUpdate.
+func DistrictUpsert(in *District, paths ...string) txn.TypedStep[*District] {
+	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *District { return new(District) })
+}
+
+// DistrictEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func DistrictEnsure(in *District) txn.TypedStep[*District] {
+	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
+}
+
 // DistrictDelete returns a step that deletes the District with the given id. Its result is the deleted instance.
 func DistrictDelete(id string) txn.TypedStep[*District] {
 	return txn.NewStep(DistrictConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *District { return new(District) })
@@ -322,9 +362,29 @@ func (c DistrictCalls) Update(in *District, paths ...string) txn.Future[*Distric
 	return txn.Call(c.tx, DistrictUpdate(in, paths...))
 }
 
+// Upsert calls the step DistrictUpsert.
+func (c DistrictCalls) Upsert(in *District, paths ...string) txn.Future[*District] {
+	return txn.Call(c.tx, DistrictUpsert(in, paths...))
+}
+
+// Ensure calls the step DistrictEnsure.
+func (c DistrictCalls) Ensure(in *District) txn.Future[*District] {
+	return txn.Call(c.tx, DistrictEnsure(in))
+}
+
 // Delete calls the step DistrictDelete.
 func (c DistrictCalls) Delete(id DistrictKey) txn.Future[*District] {
 	return txn.Call(c.tx, DistrictDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given District; see txn.ScheduleCall.
+func (c DistrictCalls) ScheduleCall(id DistrictKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(DistrictConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c DistrictCalls) CancelCall(id DistrictKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(DistrictConcern, id.String(), name))
 }
 
 // Collect calls the step DistrictCollect.
@@ -522,6 +582,16 @@ func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
+// CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
+func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
+	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+}
+
+// CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
+	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+}
+
 // CustomerDelete returns a step that deletes the Customer with the given id. Its result is the deleted instance.
 func CustomerDelete(id string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
@@ -565,9 +635,29 @@ func (c CustomerCalls) Update(in *Customer, paths ...string) txn.Future[*Custome
 	return txn.Call(c.tx, CustomerUpdate(in, paths...))
 }
 
+// Upsert calls the step CustomerUpsert.
+func (c CustomerCalls) Upsert(in *Customer, paths ...string) txn.Future[*Customer] {
+	return txn.Call(c.tx, CustomerUpsert(in, paths...))
+}
+
+// Ensure calls the step CustomerEnsure.
+func (c CustomerCalls) Ensure(in *Customer) txn.Future[*Customer] {
+	return txn.Call(c.tx, CustomerEnsure(in))
+}
+
 // Delete calls the step CustomerDelete.
 func (c CustomerCalls) Delete(id CustomerKey) txn.Future[*Customer] {
 	return txn.Call(c.tx, CustomerDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Customer; see txn.ScheduleCall.
+func (c CustomerCalls) ScheduleCall(id CustomerKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(CustomerConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c CustomerCalls) CancelCall(id CustomerKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(CustomerConcern, id.String(), name))
 }
 
 // Pay calls the step CustomerPay.
@@ -767,6 +857,16 @@ func HistoryUpdate(in *History, paths ...string) txn.TypedStep[*History] {
 	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *History { return new(History) })
 }
 
+// HistoryUpsert returns a step that creates in if it does not exist, and is otherwise like HistoryUpdate.
+func HistoryUpsert(in *History, paths ...string) txn.TypedStep[*History] {
+	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *History { return new(History) })
+}
+
+// HistoryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func HistoryEnsure(in *History) txn.TypedStep[*History] {
+	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *History { return new(History) })
+}
+
 // HistoryDelete returns a step that deletes the History with the given id. Its result is the deleted instance.
 func HistoryDelete(id string) txn.TypedStep[*History] {
 	return txn.NewStep(HistoryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *History { return new(History) })
@@ -796,9 +896,29 @@ func (c HistoryCalls) Update(in *History, paths ...string) txn.Future[*History] 
 	return txn.Call(c.tx, HistoryUpdate(in, paths...))
 }
 
+// Upsert calls the step HistoryUpsert.
+func (c HistoryCalls) Upsert(in *History, paths ...string) txn.Future[*History] {
+	return txn.Call(c.tx, HistoryUpsert(in, paths...))
+}
+
+// Ensure calls the step HistoryEnsure.
+func (c HistoryCalls) Ensure(in *History) txn.Future[*History] {
+	return txn.Call(c.tx, HistoryEnsure(in))
+}
+
 // Delete calls the step HistoryDelete.
 func (c HistoryCalls) Delete(id HistoryKey) txn.Future[*History] {
 	return txn.Call(c.tx, HistoryDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given History; see txn.ScheduleCall.
+func (c HistoryCalls) ScheduleCall(id HistoryKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(HistoryConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c HistoryCalls) CancelCall(id HistoryKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(HistoryConcern, id.String(), name))
 }
 
 // HistoryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -928,6 +1048,16 @@ func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
+// OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
+func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+}
+
+// OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func OrderEnsure(in *Order) txn.TypedStep[*Order] {
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+}
+
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
@@ -964,9 +1094,29 @@ func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderUpdate(in, paths...))
 }
 
+// Upsert calls the step OrderUpsert.
+func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
+	return txn.Call(c.tx, OrderUpsert(in, paths...))
+}
+
+// Ensure calls the step OrderEnsure.
+func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
+	return txn.Call(c.tx, OrderEnsure(in))
+}
+
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id OrderKey) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
+func (c OrderCalls) ScheduleCall(id OrderKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(OrderConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c OrderCalls) CancelCall(id OrderKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(OrderConcern, id.String(), name))
 }
 
 // Ship calls the step OrderShip.
@@ -1125,6 +1275,16 @@ func NewOrderRowUpdate(in *NewOrderRow, paths ...string) txn.TypedStep[*NewOrder
 	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
+// NewOrderRowUpsert returns a step that creates in if it does not exist, and is otherwise like NewOrderRowUpdate.
+func NewOrderRowUpsert(in *NewOrderRow, paths ...string) txn.TypedStep[*NewOrderRow] {
+	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
+}
+
+// NewOrderRowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func NewOrderRowEnsure(in *NewOrderRow) txn.TypedStep[*NewOrderRow] {
+	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *NewOrderRow { return new(NewOrderRow) })
+}
+
 // NewOrderRowDelete returns a step that deletes the NewOrderRow with the given id. Its result is the deleted instance.
 func NewOrderRowDelete(id string) txn.TypedStep[*NewOrderRow] {
 	return txn.NewStep(NewOrderRowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
@@ -1156,9 +1316,29 @@ func (c NewOrderRowCalls) Update(in *NewOrderRow, paths ...string) txn.Future[*N
 	return txn.Call(c.tx, NewOrderRowUpdate(in, paths...))
 }
 
+// Upsert calls the step NewOrderRowUpsert.
+func (c NewOrderRowCalls) Upsert(in *NewOrderRow, paths ...string) txn.Future[*NewOrderRow] {
+	return txn.Call(c.tx, NewOrderRowUpsert(in, paths...))
+}
+
+// Ensure calls the step NewOrderRowEnsure.
+func (c NewOrderRowCalls) Ensure(in *NewOrderRow) txn.Future[*NewOrderRow] {
+	return txn.Call(c.tx, NewOrderRowEnsure(in))
+}
+
 // Delete calls the step NewOrderRowDelete.
 func (c NewOrderRowCalls) Delete(id NewOrderRowKey) txn.Future[*NewOrderRow] {
 	return txn.Call(c.tx, NewOrderRowDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given NewOrderRow; see txn.ScheduleCall.
+func (c NewOrderRowCalls) ScheduleCall(id NewOrderRowKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(NewOrderRowConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c NewOrderRowCalls) CancelCall(id NewOrderRowKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(NewOrderRowConcern, id.String(), name))
 }
 
 var index_new_order_row_by_district = column.NewIndex(new(NewOrderRow), 0)
@@ -1293,6 +1473,16 @@ func OrderLineUpdate(in *OrderLine, paths ...string) txn.TypedStep[*OrderLine] {
 	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
 }
 
+// OrderLineUpsert returns a step that creates in if it does not exist, and is otherwise like OrderLineUpdate.
+func OrderLineUpsert(in *OrderLine, paths ...string) txn.TypedStep[*OrderLine] {
+	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
+}
+
+// OrderLineEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func OrderLineEnsure(in *OrderLine) txn.TypedStep[*OrderLine] {
+	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
+}
+
 // OrderLineDelete returns a step that deletes the OrderLine with the given id. Its result is the deleted instance.
 func OrderLineDelete(id string) txn.TypedStep[*OrderLine] {
 	return txn.NewStep(OrderLineConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
@@ -1329,9 +1519,29 @@ func (c OrderLineCalls) Update(in *OrderLine, paths ...string) txn.Future[*Order
 	return txn.Call(c.tx, OrderLineUpdate(in, paths...))
 }
 
+// Upsert calls the step OrderLineUpsert.
+func (c OrderLineCalls) Upsert(in *OrderLine, paths ...string) txn.Future[*OrderLine] {
+	return txn.Call(c.tx, OrderLineUpsert(in, paths...))
+}
+
+// Ensure calls the step OrderLineEnsure.
+func (c OrderLineCalls) Ensure(in *OrderLine) txn.Future[*OrderLine] {
+	return txn.Call(c.tx, OrderLineEnsure(in))
+}
+
 // Delete calls the step OrderLineDelete.
 func (c OrderLineCalls) Delete(id OrderLineKey) txn.Future[*OrderLine] {
 	return txn.Call(c.tx, OrderLineDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given OrderLine; see txn.ScheduleCall.
+func (c OrderLineCalls) ScheduleCall(id OrderLineKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(OrderLineConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c OrderLineCalls) CancelCall(id OrderLineKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(OrderLineConcern, id.String(), name))
 }
 
 // Deliver calls the step OrderLineDeliver.
@@ -1491,6 +1701,16 @@ func ItemUpdate(in *Item, paths ...string) txn.TypedStep[*Item] {
 	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Item { return new(Item) })
 }
 
+// ItemUpsert returns a step that creates in if it does not exist, and is otherwise like ItemUpdate.
+func ItemUpsert(in *Item, paths ...string) txn.TypedStep[*Item] {
+	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+}
+
+// ItemEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ItemEnsure(in *Item) txn.TypedStep[*Item] {
+	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
+}
+
 // ItemDelete returns a step that deletes the Item with the given i_id. Its result is the deleted instance.
 func ItemDelete(id string) txn.TypedStep[*Item] {
 	return txn.NewStep(ItemConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Item { return new(Item) })
@@ -1520,9 +1740,29 @@ func (c ItemCalls) Update(in *Item, paths ...string) txn.Future[*Item] {
 	return txn.Call(c.tx, ItemUpdate(in, paths...))
 }
 
+// Upsert calls the step ItemUpsert.
+func (c ItemCalls) Upsert(in *Item, paths ...string) txn.Future[*Item] {
+	return txn.Call(c.tx, ItemUpsert(in, paths...))
+}
+
+// Ensure calls the step ItemEnsure.
+func (c ItemCalls) Ensure(in *Item) txn.Future[*Item] {
+	return txn.Call(c.tx, ItemEnsure(in))
+}
+
 // Delete calls the step ItemDelete.
 func (c ItemCalls) Delete(id ItemKey) txn.Future[*Item] {
 	return txn.Call(c.tx, ItemDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Item; see txn.ScheduleCall.
+func (c ItemCalls) ScheduleCall(id ItemKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ItemConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ItemCalls) CancelCall(id ItemKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ItemConcern, id.String(), name))
 }
 
 // ItemHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -1646,6 +1886,16 @@ func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
+// StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
+func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+}
+
+// StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+}
+
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
@@ -1689,9 +1939,29 @@ func (c StockCalls) Update(in *Stock, paths ...string) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockUpdate(in, paths...))
 }
 
+// Upsert calls the step StockUpsert.
+func (c StockCalls) Upsert(in *Stock, paths ...string) txn.Future[*Stock] {
+	return txn.Call(c.tx, StockUpsert(in, paths...))
+}
+
+// Ensure calls the step StockEnsure.
+func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
+	return txn.Call(c.tx, StockEnsure(in))
+}
+
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id StockKey) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
+func (c StockCalls) ScheduleCall(id StockKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(StockConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c StockCalls) CancelCall(id StockKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(StockConcern, id.String(), name))
 }
 
 // Take calls the step StockTake.

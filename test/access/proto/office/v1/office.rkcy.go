@@ -38,6 +38,16 @@ func NoteUpdate(in *Note, paths ...string) txn.TypedStep[*Note] {
 	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
+// NoteUpsert returns a step that creates in if it does not exist, and is otherwise like NoteUpdate.
+func NoteUpsert(in *Note, paths ...string) txn.TypedStep[*Note] {
+	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+}
+
+// NoteEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func NoteEnsure(in *Note) txn.TypedStep[*Note] {
+	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+}
+
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
 	return txn.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
@@ -67,9 +77,29 @@ func (c NoteCalls) Update(in *Note, paths ...string) txn.Future[*Note] {
 	return txn.Call(c.tx, NoteUpdate(in, paths...))
 }
 
+// Upsert calls the step NoteUpsert.
+func (c NoteCalls) Upsert(in *Note, paths ...string) txn.Future[*Note] {
+	return txn.Call(c.tx, NoteUpsert(in, paths...))
+}
+
+// Ensure calls the step NoteEnsure.
+func (c NoteCalls) Ensure(in *Note) txn.Future[*Note] {
+	return txn.Call(c.tx, NoteEnsure(in))
+}
+
 // Delete calls the step NoteDelete.
 func (c NoteCalls) Delete(id string) txn.Future[*Note] {
 	return txn.Call(c.tx, NoteDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Note; see txn.ScheduleCall.
+func (c NoteCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(NoteConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c NoteCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(NoteConcern, id, name))
 }
 
 var index_note_by_text = column.NewIndex(new(Note), 0)
@@ -176,6 +206,16 @@ func ProfileUpdate(in *Profile, paths ...string) txn.TypedStep[*Profile] {
 	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
 }
 
+// ProfileUpsert returns a step that creates in if it does not exist, and is otherwise like ProfileUpdate.
+func ProfileUpsert(in *Profile, paths ...string) txn.TypedStep[*Profile] {
+	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+}
+
+// ProfileEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ProfileEnsure(in *Profile) txn.TypedStep[*Profile] {
+	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+}
+
 // ProfileDelete returns a step that deletes the Profile with the given id. Its result is the deleted instance.
 func ProfileDelete(id string) txn.TypedStep[*Profile] {
 	return txn.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Profile { return new(Profile) })
@@ -219,9 +259,29 @@ func (c ProfileCalls) Update(in *Profile, paths ...string) txn.Future[*Profile] 
 	return txn.Call(c.tx, ProfileUpdate(in, paths...))
 }
 
+// Upsert calls the step ProfileUpsert.
+func (c ProfileCalls) Upsert(in *Profile, paths ...string) txn.Future[*Profile] {
+	return txn.Call(c.tx, ProfileUpsert(in, paths...))
+}
+
+// Ensure calls the step ProfileEnsure.
+func (c ProfileCalls) Ensure(in *Profile) txn.Future[*Profile] {
+	return txn.Call(c.tx, ProfileEnsure(in))
+}
+
 // Delete calls the step ProfileDelete.
 func (c ProfileCalls) Delete(id string) txn.Future[*Profile] {
 	return txn.Call(c.tx, ProfileDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Profile; see txn.ScheduleCall.
+func (c ProfileCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ProfileConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ProfileCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ProfileConcern, id, name))
 }
 
 // Salary calls the step ProfileSalary.
@@ -363,6 +423,16 @@ func BoardUpdate(in *Board, paths ...string) txn.TypedStep[*Board] {
 	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Board { return new(Board) })
 }
 
+// BoardUpsert returns a step that creates in if it does not exist, and is otherwise like BoardUpdate.
+func BoardUpsert(in *Board, paths ...string) txn.TypedStep[*Board] {
+	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+}
+
+// BoardEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func BoardEnsure(in *Board) txn.TypedStep[*Board] {
+	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
+}
+
 // BoardDelete returns a step that deletes the Board with the given id. Its result is the deleted instance.
 func BoardDelete(id string) txn.TypedStep[*Board] {
 	return txn.NewStep(BoardConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Board { return new(Board) })
@@ -392,9 +462,29 @@ func (c BoardCalls) Update(in *Board, paths ...string) txn.Future[*Board] {
 	return txn.Call(c.tx, BoardUpdate(in, paths...))
 }
 
+// Upsert calls the step BoardUpsert.
+func (c BoardCalls) Upsert(in *Board, paths ...string) txn.Future[*Board] {
+	return txn.Call(c.tx, BoardUpsert(in, paths...))
+}
+
+// Ensure calls the step BoardEnsure.
+func (c BoardCalls) Ensure(in *Board) txn.Future[*Board] {
+	return txn.Call(c.tx, BoardEnsure(in))
+}
+
 // Delete calls the step BoardDelete.
 func (c BoardCalls) Delete(id string) txn.Future[*Board] {
 	return txn.Call(c.tx, BoardDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Board; see txn.ScheduleCall.
+func (c BoardCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(BoardConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c BoardCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(BoardConcern, id, name))
 }
 
 // BoardHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -483,6 +573,16 @@ func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
 	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
+// LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
+func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+}
+
+// LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+}
+
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
 	return txn.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
@@ -512,9 +612,29 @@ func (c LedgerCalls) Update(in *Ledger, paths ...string) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerUpdate(in, paths...))
 }
 
+// Upsert calls the step LedgerUpsert.
+func (c LedgerCalls) Upsert(in *Ledger, paths ...string) txn.Future[*Ledger] {
+	return txn.Call(c.tx, LedgerUpsert(in, paths...))
+}
+
+// Ensure calls the step LedgerEnsure.
+func (c LedgerCalls) Ensure(in *Ledger) txn.Future[*Ledger] {
+	return txn.Call(c.tx, LedgerEnsure(in))
+}
+
 // Delete calls the step LedgerDelete.
 func (c LedgerCalls) Delete(id string) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Ledger; see txn.ScheduleCall.
+func (c LedgerCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(LedgerConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c LedgerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(LedgerConcern, id, name))
 }
 
 // LedgerHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

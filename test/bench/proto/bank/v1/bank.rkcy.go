@@ -39,6 +39,16 @@ func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
+// AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
+func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+}
+
+// AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func AccountEnsure(in *Account) txn.TypedStep[*Account] {
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+}
+
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
@@ -73,9 +83,29 @@ func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] 
 	return txn.Call(c.tx, AccountUpdate(in, paths...))
 }
 
+// Upsert calls the step AccountUpsert.
+func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
+	return txn.Call(c.tx, AccountUpsert(in, paths...))
+}
+
+// Ensure calls the step AccountEnsure.
+func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
+	return txn.Call(c.tx, AccountEnsure(in))
+}
+
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.
+func (c AccountCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(AccountConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c AccountCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(AccountConcern, id, name))
 }
 
 // Add calls the step AccountAdd.
@@ -207,6 +237,16 @@ func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
+// WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
+func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+}
+
+// WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+}
+
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
@@ -241,9 +281,29 @@ func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletUpdate(in, paths...))
 }
 
+// Upsert calls the step WalletUpsert.
+func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
+	return txn.Call(c.tx, WalletUpsert(in, paths...))
+}
+
+// Ensure calls the step WalletEnsure.
+func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
+	return txn.Call(c.tx, WalletEnsure(in))
+}
+
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id WalletKey) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
+func (c WalletCalls) ScheduleCall(id WalletKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(WalletConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c WalletCalls) CancelCall(id WalletKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(WalletConcern, id.String(), name))
 }
 
 // Add calls the step WalletAdd.

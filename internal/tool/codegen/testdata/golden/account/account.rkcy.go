@@ -35,6 +35,16 @@ func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
+// AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
+func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+}
+
+// AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func AccountEnsure(in *Account) txn.TypedStep[*Account] {
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+}
+
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
@@ -74,9 +84,29 @@ func (c AccountCalls) Update(in *Account, paths ...string) txn.Future[*Account] 
 	return txn.Call(c.tx, AccountUpdate(in, paths...))
 }
 
+// Upsert calls the step AccountUpsert.
+func (c AccountCalls) Upsert(in *Account, paths ...string) txn.Future[*Account] {
+	return txn.Call(c.tx, AccountUpsert(in, paths...))
+}
+
+// Ensure calls the step AccountEnsure.
+func (c AccountCalls) Ensure(in *Account) txn.Future[*Account] {
+	return txn.Call(c.tx, AccountEnsure(in))
+}
+
 // Delete calls the step AccountDelete.
 func (c AccountCalls) Delete(id string) txn.Future[*Account] {
 	return txn.Call(c.tx, AccountDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Account; see txn.ScheduleCall.
+func (c AccountCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(AccountConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c AccountCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(AccountConcern, id, name))
 }
 
 // Credit calls the step AccountCredit.
@@ -192,6 +222,16 @@ func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
 	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
+// InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
+func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
+	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+}
+
+// InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
+	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+}
+
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
 	return txn.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
@@ -221,9 +261,29 @@ func (c InvoiceCalls) Update(in *Invoice, paths ...string) txn.Future[*Invoice] 
 	return txn.Call(c.tx, InvoiceUpdate(in, paths...))
 }
 
+// Upsert calls the step InvoiceUpsert.
+func (c InvoiceCalls) Upsert(in *Invoice, paths ...string) txn.Future[*Invoice] {
+	return txn.Call(c.tx, InvoiceUpsert(in, paths...))
+}
+
+// Ensure calls the step InvoiceEnsure.
+func (c InvoiceCalls) Ensure(in *Invoice) txn.Future[*Invoice] {
+	return txn.Call(c.tx, InvoiceEnsure(in))
+}
+
 // Delete calls the step InvoiceDelete.
 func (c InvoiceCalls) Delete(id string) txn.Future[*Invoice] {
 	return txn.Call(c.tx, InvoiceDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Invoice; see txn.ScheduleCall.
+func (c InvoiceCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(InvoiceConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c InvoiceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(InvoiceConcern, id, name))
 }
 
 // InvoiceHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

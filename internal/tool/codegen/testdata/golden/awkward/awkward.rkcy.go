@@ -34,6 +34,16 @@ func PlaceUpdate(in *Place, paths ...string) txn.TypedStep[*Place] {
 	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Place { return new(Place) })
 }
 
+// PlaceUpsert returns a step that creates in if it does not exist, and is otherwise like PlaceUpdate.
+func PlaceUpsert(in *Place, paths ...string) txn.TypedStep[*Place] {
+	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+}
+
+// PlaceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func PlaceEnsure(in *Place) txn.TypedStep[*Place] {
+	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
+}
+
 // PlaceDelete returns a step that deletes the Place with the given id. Its result is the deleted instance.
 func PlaceDelete(id string) txn.TypedStep[*Place] {
 	return txn.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Place { return new(Place) })
@@ -63,9 +73,29 @@ func (c PlaceCalls) Update(in *Place, paths ...string) txn.Future[*Place] {
 	return txn.Call(c.tx, PlaceUpdate(in, paths...))
 }
 
+// Upsert calls the step PlaceUpsert.
+func (c PlaceCalls) Upsert(in *Place, paths ...string) txn.Future[*Place] {
+	return txn.Call(c.tx, PlaceUpsert(in, paths...))
+}
+
+// Ensure calls the step PlaceEnsure.
+func (c PlaceCalls) Ensure(in *Place) txn.Future[*Place] {
+	return txn.Call(c.tx, PlaceEnsure(in))
+}
+
 // Delete calls the step PlaceDelete.
 func (c PlaceCalls) Delete(id string) txn.Future[*Place] {
 	return txn.Call(c.tx, PlaceDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Place; see txn.ScheduleCall.
+func (c PlaceCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(PlaceConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c PlaceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(PlaceConcern, id, name))
 }
 
 // PlaceHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

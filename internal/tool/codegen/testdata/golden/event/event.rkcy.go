@@ -32,6 +32,16 @@ func BillUpdate(in *Bill, paths ...string) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
 }
 
+// BillUpsert returns a step that creates in if it does not exist, and is otherwise like BillUpdate.
+func BillUpsert(in *Bill, paths ...string) txn.TypedStep[*Bill] {
+	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+}
+
+// BillEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func BillEnsure(in *Bill) txn.TypedStep[*Bill] {
+	return txn.NewStep(BillConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+}
+
 // BillDelete returns a step that deletes the Bill with the given id. Its result is the deleted instance.
 func BillDelete(id string) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Bill { return new(Bill) })
@@ -71,9 +81,29 @@ func (c BillCalls) Update(in *Bill, paths ...string) txn.Future[*Bill] {
 	return txn.Call(c.tx, BillUpdate(in, paths...))
 }
 
+// Upsert calls the step BillUpsert.
+func (c BillCalls) Upsert(in *Bill, paths ...string) txn.Future[*Bill] {
+	return txn.Call(c.tx, BillUpsert(in, paths...))
+}
+
+// Ensure calls the step BillEnsure.
+func (c BillCalls) Ensure(in *Bill) txn.Future[*Bill] {
+	return txn.Call(c.tx, BillEnsure(in))
+}
+
 // Delete calls the step BillDelete.
 func (c BillCalls) Delete(id string) txn.Future[*Bill] {
 	return txn.Call(c.tx, BillDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Bill; see txn.ScheduleCall.
+func (c BillCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(BillConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c BillCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(BillConcern, id, name))
 }
 
 // Pay calls the step BillPay.

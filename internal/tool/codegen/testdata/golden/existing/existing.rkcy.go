@@ -75,6 +75,16 @@ func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
+// OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
+func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+}
+
+// OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func OrderEnsure(in *Order) txn.TypedStep[*Order] {
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+}
+
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
@@ -104,9 +114,29 @@ func (c OrderCalls) Update(in *Order, paths ...string) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderUpdate(in, paths...))
 }
 
+// Upsert calls the step OrderUpsert.
+func (c OrderCalls) Upsert(in *Order, paths ...string) txn.Future[*Order] {
+	return txn.Call(c.tx, OrderUpsert(in, paths...))
+}
+
+// Ensure calls the step OrderEnsure.
+func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
+	return txn.Call(c.tx, OrderEnsure(in))
+}
+
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id OrderKey) txn.Future[*Order] {
 	return txn.Call(c.tx, OrderDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
+func (c OrderCalls) ScheduleCall(id OrderKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(OrderConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c OrderCalls) CancelCall(id OrderKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(OrderConcern, id.String(), name))
 }
 
 // OrderHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -224,6 +254,16 @@ func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
+// CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
+func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
+	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+}
+
+// CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
+	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+}
+
 // CustomerDelete returns a step that deletes the Customer with the given email. Its result is the deleted instance.
 func CustomerDelete(id string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
@@ -253,9 +293,29 @@ func (c CustomerCalls) Update(in *Customer, paths ...string) txn.Future[*Custome
 	return txn.Call(c.tx, CustomerUpdate(in, paths...))
 }
 
+// Upsert calls the step CustomerUpsert.
+func (c CustomerCalls) Upsert(in *Customer, paths ...string) txn.Future[*Customer] {
+	return txn.Call(c.tx, CustomerUpsert(in, paths...))
+}
+
+// Ensure calls the step CustomerEnsure.
+func (c CustomerCalls) Ensure(in *Customer) txn.Future[*Customer] {
+	return txn.Call(c.tx, CustomerEnsure(in))
+}
+
 // Delete calls the step CustomerDelete.
 func (c CustomerCalls) Delete(id string) txn.Future[*Customer] {
 	return txn.Call(c.tx, CustomerDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Customer; see txn.ScheduleCall.
+func (c CustomerCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(CustomerConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c CustomerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(CustomerConcern, id, name))
 }
 
 // CustomerHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -367,6 +427,16 @@ func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
 	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
+// SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
+func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
+	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+}
+
+// SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
+	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+}
+
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
 	return txn.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
@@ -396,9 +466,29 @@ func (c SeatCalls) Update(in *Seat, paths ...string) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatUpdate(in, paths...))
 }
 
+// Upsert calls the step SeatUpsert.
+func (c SeatCalls) Upsert(in *Seat, paths ...string) txn.Future[*Seat] {
+	return txn.Call(c.tx, SeatUpsert(in, paths...))
+}
+
+// Ensure calls the step SeatEnsure.
+func (c SeatCalls) Ensure(in *Seat) txn.Future[*Seat] {
+	return txn.Call(c.tx, SeatEnsure(in))
+}
+
 // Delete calls the step SeatDelete.
 func (c SeatCalls) Delete(id SeatKey) txn.Future[*Seat] {
 	return txn.Call(c.tx, SeatDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Seat; see txn.ScheduleCall.
+func (c SeatCalls) ScheduleCall(id SeatKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(SeatConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c SeatCalls) CancelCall(id SeatKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(SeatConcern, id.String(), name))
 }
 
 // SeatHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -495,6 +585,16 @@ func PriceUpdate(in *Price, paths ...string) txn.TypedStep[*Price] {
 	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Price { return new(Price) })
 }
 
+// PriceUpsert returns a step that creates in if it does not exist, and is otherwise like PriceUpdate.
+func PriceUpsert(in *Price, paths ...string) txn.TypedStep[*Price] {
+	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+}
+
+// PriceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func PriceEnsure(in *Price) txn.TypedStep[*Price] {
+	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
+}
+
 // PriceDelete returns a step that deletes the Price with the given id. Its result is the deleted instance.
 func PriceDelete(id string) txn.TypedStep[*Price] {
 	return txn.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Price { return new(Price) })
@@ -524,9 +624,29 @@ func (c PriceCalls) Update(in *Price, paths ...string) txn.Future[*Price] {
 	return txn.Call(c.tx, PriceUpdate(in, paths...))
 }
 
+// Upsert calls the step PriceUpsert.
+func (c PriceCalls) Upsert(in *Price, paths ...string) txn.Future[*Price] {
+	return txn.Call(c.tx, PriceUpsert(in, paths...))
+}
+
+// Ensure calls the step PriceEnsure.
+func (c PriceCalls) Ensure(in *Price) txn.Future[*Price] {
+	return txn.Call(c.tx, PriceEnsure(in))
+}
+
 // Delete calls the step PriceDelete.
 func (c PriceCalls) Delete(id string) txn.Future[*Price] {
 	return txn.Call(c.tx, PriceDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Price; see txn.ScheduleCall.
+func (c PriceCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(PriceConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c PriceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(PriceConcern, id, name))
 }
 
 // PriceHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

@@ -35,6 +35,16 @@ func CounterUpdate(in *Counter, paths ...string) txn.TypedStep[*Counter] {
 	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
 }
 
+// CounterUpsert returns a step that creates in if it does not exist, and is otherwise like CounterUpdate.
+func CounterUpsert(in *Counter, paths ...string) txn.TypedStep[*Counter] {
+	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+}
+
+// CounterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func CounterEnsure(in *Counter) txn.TypedStep[*Counter] {
+	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+}
+
 // CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
 	return txn.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Counter { return new(Counter) })
@@ -74,9 +84,29 @@ func (c CounterCalls) Update(in *Counter, paths ...string) txn.Future[*Counter] 
 	return txn.Call(c.tx, CounterUpdate(in, paths...))
 }
 
+// Upsert calls the step CounterUpsert.
+func (c CounterCalls) Upsert(in *Counter, paths ...string) txn.Future[*Counter] {
+	return txn.Call(c.tx, CounterUpsert(in, paths...))
+}
+
+// Ensure calls the step CounterEnsure.
+func (c CounterCalls) Ensure(in *Counter) txn.Future[*Counter] {
+	return txn.Call(c.tx, CounterEnsure(in))
+}
+
 // Delete calls the step CounterDelete.
 func (c CounterCalls) Delete(id string) txn.Future[*Counter] {
 	return txn.Call(c.tx, CounterDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Counter; see txn.ScheduleCall.
+func (c CounterCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(CounterConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c CounterCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(CounterConcern, id, name))
 }
 
 // Add calls the step CounterAdd.

@@ -37,6 +37,16 @@ func HeroUpdate(in *Hero, paths ...string) txn.TypedStep[*Hero] {
 	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
 }
 
+// HeroUpsert returns a step that creates in if it does not exist, and is otherwise like HeroUpdate.
+func HeroUpsert(in *Hero, paths ...string) txn.TypedStep[*Hero] {
+	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+}
+
+// HeroEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func HeroEnsure(in *Hero) txn.TypedStep[*Hero] {
+	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
+}
+
 // HeroDelete returns a step that deletes the Hero with the given id. Its result is the deleted instance.
 func HeroDelete(id string) txn.TypedStep[*Hero] {
 	return txn.NewStep(HeroConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Hero { return new(Hero) })
@@ -88,9 +98,29 @@ func (c HeroCalls) Update(in *Hero, paths ...string) txn.Future[*Hero] {
 	return txn.Call(c.tx, HeroUpdate(in, paths...))
 }
 
+// Upsert calls the step HeroUpsert.
+func (c HeroCalls) Upsert(in *Hero, paths ...string) txn.Future[*Hero] {
+	return txn.Call(c.tx, HeroUpsert(in, paths...))
+}
+
+// Ensure calls the step HeroEnsure.
+func (c HeroCalls) Ensure(in *Hero) txn.Future[*Hero] {
+	return txn.Call(c.tx, HeroEnsure(in))
+}
+
 // Delete calls the step HeroDelete.
 func (c HeroCalls) Delete(id string) txn.Future[*Hero] {
 	return txn.Call(c.tx, HeroDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Hero; see txn.ScheduleCall.
+func (c HeroCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(HeroConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c HeroCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(HeroConcern, id, name))
 }
 
 // Spend calls the step HeroSpend.
@@ -275,6 +305,16 @@ func DiaryUpdate(in *Diary, paths ...string) txn.TypedStep[*Diary] {
 	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
 }
 
+// DiaryUpsert returns a step that creates in if it does not exist, and is otherwise like DiaryUpdate.
+func DiaryUpsert(in *Diary, paths ...string) txn.TypedStep[*Diary] {
+	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+}
+
+// DiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func DiaryEnsure(in *Diary) txn.TypedStep[*Diary] {
+	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
+}
+
 // DiaryDelete returns a step that deletes the Diary with the given id. Its result is the deleted instance.
 func DiaryDelete(id string) txn.TypedStep[*Diary] {
 	return txn.NewStep(DiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Diary { return new(Diary) })
@@ -304,9 +344,29 @@ func (c DiaryCalls) Update(in *Diary, paths ...string) txn.Future[*Diary] {
 	return txn.Call(c.tx, DiaryUpdate(in, paths...))
 }
 
+// Upsert calls the step DiaryUpsert.
+func (c DiaryCalls) Upsert(in *Diary, paths ...string) txn.Future[*Diary] {
+	return txn.Call(c.tx, DiaryUpsert(in, paths...))
+}
+
+// Ensure calls the step DiaryEnsure.
+func (c DiaryCalls) Ensure(in *Diary) txn.Future[*Diary] {
+	return txn.Call(c.tx, DiaryEnsure(in))
+}
+
 // Delete calls the step DiaryDelete.
 func (c DiaryCalls) Delete(id string) txn.Future[*Diary] {
 	return txn.Call(c.tx, DiaryDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Diary; see txn.ScheduleCall.
+func (c DiaryCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(DiaryConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c DiaryCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(DiaryConcern, id, name))
 }
 
 // DiaryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -395,6 +455,16 @@ func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
 	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
+// LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
+func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+}
+
+// LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+}
+
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
 	return txn.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
@@ -424,9 +494,29 @@ func (c LedgerCalls) Update(in *Ledger, paths ...string) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerUpdate(in, paths...))
 }
 
+// Upsert calls the step LedgerUpsert.
+func (c LedgerCalls) Upsert(in *Ledger, paths ...string) txn.Future[*Ledger] {
+	return txn.Call(c.tx, LedgerUpsert(in, paths...))
+}
+
+// Ensure calls the step LedgerEnsure.
+func (c LedgerCalls) Ensure(in *Ledger) txn.Future[*Ledger] {
+	return txn.Call(c.tx, LedgerEnsure(in))
+}
+
 // Delete calls the step LedgerDelete.
 func (c LedgerCalls) Delete(id string) txn.Future[*Ledger] {
 	return txn.Call(c.tx, LedgerDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Ledger; see txn.ScheduleCall.
+func (c LedgerCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(LedgerConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c LedgerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(LedgerConcern, id, name))
 }
 
 // LedgerHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -514,6 +604,16 @@ func ClubUpdate(in *Club, paths ...string) txn.TypedStep[*Club] {
 	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Club { return new(Club) })
 }
 
+// ClubUpsert returns a step that creates in if it does not exist, and is otherwise like ClubUpdate.
+func ClubUpsert(in *Club, paths ...string) txn.TypedStep[*Club] {
+	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+}
+
+// ClubEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ClubEnsure(in *Club) txn.TypedStep[*Club] {
+	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
+}
+
 // ClubDelete returns a step that deletes the Club with the given id. Its result is the deleted instance.
 func ClubDelete(id string) txn.TypedStep[*Club] {
 	return txn.NewStep(ClubConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Club { return new(Club) })
@@ -543,9 +643,29 @@ func (c ClubCalls) Update(in *Club, paths ...string) txn.Future[*Club] {
 	return txn.Call(c.tx, ClubUpdate(in, paths...))
 }
 
+// Upsert calls the step ClubUpsert.
+func (c ClubCalls) Upsert(in *Club, paths ...string) txn.Future[*Club] {
+	return txn.Call(c.tx, ClubUpsert(in, paths...))
+}
+
+// Ensure calls the step ClubEnsure.
+func (c ClubCalls) Ensure(in *Club) txn.Future[*Club] {
+	return txn.Call(c.tx, ClubEnsure(in))
+}
+
 // Delete calls the step ClubDelete.
 func (c ClubCalls) Delete(id string) txn.Future[*Club] {
 	return txn.Call(c.tx, ClubDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Club; see txn.ScheduleCall.
+func (c ClubCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ClubConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ClubCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ClubConcern, id, name))
 }
 
 // ClubHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -641,6 +761,16 @@ func VaultUpdate(in *Vault, paths ...string) txn.TypedStep[*Vault] {
 	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
 }
 
+// VaultUpsert returns a step that creates in if it does not exist, and is otherwise like VaultUpdate.
+func VaultUpsert(in *Vault, paths ...string) txn.TypedStep[*Vault] {
+	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+}
+
+// VaultEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func VaultEnsure(in *Vault) txn.TypedStep[*Vault] {
+	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
+}
+
 // VaultDelete returns a step that deletes the Vault with the given id. Its result is the deleted instance.
 func VaultDelete(id string) txn.TypedStep[*Vault] {
 	return txn.NewStep(VaultConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Vault { return new(Vault) })
@@ -670,9 +800,29 @@ func (c VaultCalls) Update(in *Vault, paths ...string) txn.Future[*Vault] {
 	return txn.Call(c.tx, VaultUpdate(in, paths...))
 }
 
+// Upsert calls the step VaultUpsert.
+func (c VaultCalls) Upsert(in *Vault, paths ...string) txn.Future[*Vault] {
+	return txn.Call(c.tx, VaultUpsert(in, paths...))
+}
+
+// Ensure calls the step VaultEnsure.
+func (c VaultCalls) Ensure(in *Vault) txn.Future[*Vault] {
+	return txn.Call(c.tx, VaultEnsure(in))
+}
+
 // Delete calls the step VaultDelete.
 func (c VaultCalls) Delete(id string) txn.Future[*Vault] {
 	return txn.Call(c.tx, VaultDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Vault; see txn.ScheduleCall.
+func (c VaultCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(VaultConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c VaultCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(VaultConcern, id, name))
 }
 
 // VaultHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

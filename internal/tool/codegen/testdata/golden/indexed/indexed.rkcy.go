@@ -71,6 +71,16 @@ func ShipmentUpdate(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
 	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
 }
 
+// ShipmentUpsert returns a step that creates in if it does not exist, and is otherwise like ShipmentUpdate.
+func ShipmentUpsert(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
+	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+}
+
+// ShipmentEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ShipmentEnsure(in *Shipment) txn.TypedStep[*Shipment] {
+	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
+}
+
 // ShipmentDelete returns a step that deletes the Shipment with the given id. Its result is the deleted instance.
 func ShipmentDelete(id string) txn.TypedStep[*Shipment] {
 	return txn.NewStep(ShipmentConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shipment { return new(Shipment) })
@@ -100,9 +110,29 @@ func (c ShipmentCalls) Update(in *Shipment, paths ...string) txn.Future[*Shipmen
 	return txn.Call(c.tx, ShipmentUpdate(in, paths...))
 }
 
+// Upsert calls the step ShipmentUpsert.
+func (c ShipmentCalls) Upsert(in *Shipment, paths ...string) txn.Future[*Shipment] {
+	return txn.Call(c.tx, ShipmentUpsert(in, paths...))
+}
+
+// Ensure calls the step ShipmentEnsure.
+func (c ShipmentCalls) Ensure(in *Shipment) txn.Future[*Shipment] {
+	return txn.Call(c.tx, ShipmentEnsure(in))
+}
+
 // Delete calls the step ShipmentDelete.
 func (c ShipmentCalls) Delete(id ShipmentKey) txn.Future[*Shipment] {
 	return txn.Call(c.tx, ShipmentDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Shipment; see txn.ScheduleCall.
+func (c ShipmentCalls) ScheduleCall(id ShipmentKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ShipmentConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ShipmentCalls) CancelCall(id ShipmentKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ShipmentConcern, id.String(), name))
 }
 
 var index_shipment_by_customer = column.NewIndex(new(Shipment), 0)
@@ -226,6 +256,16 @@ func TicketUpdate(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
 	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
+// TicketUpsert returns a step that creates in if it does not exist, and is otherwise like TicketUpdate.
+func TicketUpsert(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
+	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+}
+
+// TicketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
+	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+}
+
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
 	return txn.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
@@ -255,9 +295,29 @@ func (c TicketCalls) Update(in *Ticket, paths ...string) txn.Future[*Ticket] {
 	return txn.Call(c.tx, TicketUpdate(in, paths...))
 }
 
+// Upsert calls the step TicketUpsert.
+func (c TicketCalls) Upsert(in *Ticket, paths ...string) txn.Future[*Ticket] {
+	return txn.Call(c.tx, TicketUpsert(in, paths...))
+}
+
+// Ensure calls the step TicketEnsure.
+func (c TicketCalls) Ensure(in *Ticket) txn.Future[*Ticket] {
+	return txn.Call(c.tx, TicketEnsure(in))
+}
+
 // Delete calls the step TicketDelete.
 func (c TicketCalls) Delete(id string) txn.Future[*Ticket] {
 	return txn.Call(c.tx, TicketDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Ticket; see txn.ScheduleCall.
+func (c TicketCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(TicketConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c TicketCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(TicketConcern, id, name))
 }
 
 var index_ticket_queue = column.NewIndex(new(Ticket), 0)

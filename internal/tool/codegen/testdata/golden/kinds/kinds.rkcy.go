@@ -34,6 +34,16 @@ func EverythingUpdate(in *Everything, paths ...string) txn.TypedStep[*Everything
 	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
 }
 
+// EverythingUpsert returns a step that creates in if it does not exist, and is otherwise like EverythingUpdate.
+func EverythingUpsert(in *Everything, paths ...string) txn.TypedStep[*Everything] {
+	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+}
+
+// EverythingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func EverythingEnsure(in *Everything) txn.TypedStep[*Everything] {
+	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
+}
+
 // EverythingDelete returns a step that deletes the Everything with the given id. Its result is the deleted instance.
 func EverythingDelete(id string) txn.TypedStep[*Everything] {
 	return txn.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Everything { return new(Everything) })
@@ -63,9 +73,29 @@ func (c EverythingCalls) Update(in *Everything, paths ...string) txn.Future[*Eve
 	return txn.Call(c.tx, EverythingUpdate(in, paths...))
 }
 
+// Upsert calls the step EverythingUpsert.
+func (c EverythingCalls) Upsert(in *Everything, paths ...string) txn.Future[*Everything] {
+	return txn.Call(c.tx, EverythingUpsert(in, paths...))
+}
+
+// Ensure calls the step EverythingEnsure.
+func (c EverythingCalls) Ensure(in *Everything) txn.Future[*Everything] {
+	return txn.Call(c.tx, EverythingEnsure(in))
+}
+
 // Delete calls the step EverythingDelete.
 func (c EverythingCalls) Delete(id string) txn.Future[*Everything] {
 	return txn.Call(c.tx, EverythingDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Everything; see txn.ScheduleCall.
+func (c EverythingCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(EverythingConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c EverythingCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(EverythingConcern, id, name))
 }
 
 // EverythingHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -179,6 +209,16 @@ func IndexedUpdate(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
 	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
 }
 
+// IndexedUpsert returns a step that creates in if it does not exist, and is otherwise like IndexedUpdate.
+func IndexedUpsert(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
+	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+}
+
+// IndexedEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func IndexedEnsure(in *Indexed) txn.TypedStep[*Indexed] {
+	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
+}
+
 // IndexedDelete returns a step that deletes the Indexed with the given id. Its result is the deleted instance.
 func IndexedDelete(id string) txn.TypedStep[*Indexed] {
 	return txn.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Indexed { return new(Indexed) })
@@ -208,9 +248,29 @@ func (c IndexedCalls) Update(in *Indexed, paths ...string) txn.Future[*Indexed] 
 	return txn.Call(c.tx, IndexedUpdate(in, paths...))
 }
 
+// Upsert calls the step IndexedUpsert.
+func (c IndexedCalls) Upsert(in *Indexed, paths ...string) txn.Future[*Indexed] {
+	return txn.Call(c.tx, IndexedUpsert(in, paths...))
+}
+
+// Ensure calls the step IndexedEnsure.
+func (c IndexedCalls) Ensure(in *Indexed) txn.Future[*Indexed] {
+	return txn.Call(c.tx, IndexedEnsure(in))
+}
+
 // Delete calls the step IndexedDelete.
 func (c IndexedCalls) Delete(id string) txn.Future[*Indexed] {
 	return txn.Call(c.tx, IndexedDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Indexed; see txn.ScheduleCall.
+func (c IndexedCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(IndexedConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c IndexedCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(IndexedConcern, id, name))
 }
 
 // IndexedHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

@@ -34,6 +34,16 @@ func TreeUpdate(in *Tree, paths ...string) txn.TypedStep[*Tree] {
 	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
 }
 
+// TreeUpsert returns a step that creates in if it does not exist, and is otherwise like TreeUpdate.
+func TreeUpsert(in *Tree, paths ...string) txn.TypedStep[*Tree] {
+	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+}
+
+// TreeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func TreeEnsure(in *Tree) txn.TypedStep[*Tree] {
+	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
+}
+
 // TreeDelete returns a step that deletes the Tree with the given id. Its result is the deleted instance.
 func TreeDelete(id string) txn.TypedStep[*Tree] {
 	return txn.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Tree { return new(Tree) })
@@ -63,9 +73,29 @@ func (c TreeCalls) Update(in *Tree, paths ...string) txn.Future[*Tree] {
 	return txn.Call(c.tx, TreeUpdate(in, paths...))
 }
 
+// Upsert calls the step TreeUpsert.
+func (c TreeCalls) Upsert(in *Tree, paths ...string) txn.Future[*Tree] {
+	return txn.Call(c.tx, TreeUpsert(in, paths...))
+}
+
+// Ensure calls the step TreeEnsure.
+func (c TreeCalls) Ensure(in *Tree) txn.Future[*Tree] {
+	return txn.Call(c.tx, TreeEnsure(in))
+}
+
 // Delete calls the step TreeDelete.
 func (c TreeCalls) Delete(id string) txn.Future[*Tree] {
 	return txn.Call(c.tx, TreeDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Tree; see txn.ScheduleCall.
+func (c TreeCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(TreeConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c TreeCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(TreeConcern, id, name))
 }
 
 // TreeHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

@@ -32,6 +32,16 @@ func ViolinUpdate(in *Violin, paths ...string) txn.TypedStep[*Violin] {
 	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
 }
 
+// ViolinUpsert returns a step that creates in if it does not exist, and is otherwise like ViolinUpdate.
+func ViolinUpsert(in *Violin, paths ...string) txn.TypedStep[*Violin] {
+	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+}
+
+// ViolinEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ViolinEnsure(in *Violin) txn.TypedStep[*Violin] {
+	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
+}
+
 // ViolinDelete returns a step that deletes the Violin with the given string. Its result is the deleted instance.
 func ViolinDelete(id string) txn.TypedStep[*Violin] {
 	return txn.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Violin { return new(Violin) })
@@ -61,9 +71,29 @@ func (c ViolinCalls) Update(in *Violin, paths ...string) txn.Future[*Violin] {
 	return txn.Call(c.tx, ViolinUpdate(in, paths...))
 }
 
+// Upsert calls the step ViolinUpsert.
+func (c ViolinCalls) Upsert(in *Violin, paths ...string) txn.Future[*Violin] {
+	return txn.Call(c.tx, ViolinUpsert(in, paths...))
+}
+
+// Ensure calls the step ViolinEnsure.
+func (c ViolinCalls) Ensure(in *Violin) txn.Future[*Violin] {
+	return txn.Call(c.tx, ViolinEnsure(in))
+}
+
 // Delete calls the step ViolinDelete.
 func (c ViolinCalls) Delete(id string) txn.Future[*Violin] {
 	return txn.Call(c.tx, ViolinDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Violin; see txn.ScheduleCall.
+func (c ViolinCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ViolinConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ViolinCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ViolinConcern, id, name))
 }
 
 // ByDescriptor returns the keys of the Violin instances that refer to the given Violin, in order.

@@ -36,6 +36,16 @@ func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
+// WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
+func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
+	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+}
+
+// WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
+	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+}
+
 // WalletDelete returns a step that deletes the Wallet with the given wallet_id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
@@ -84,9 +94,29 @@ func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletUpdate(in, paths...))
 }
 
+// Upsert calls the step WalletUpsert.
+func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
+	return txn.Call(c.tx, WalletUpsert(in, paths...))
+}
+
+// Ensure calls the step WalletEnsure.
+func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
+	return txn.Call(c.tx, WalletEnsure(in))
+}
+
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id string) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
+func (c WalletCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(WalletConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c WalletCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(WalletConcern, id, name))
 }
 
 // Deposit calls the step WalletDeposit.
@@ -230,6 +260,16 @@ func HTTPLog2EntryUpdate(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTP
 	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
+// HTTPLog2EntryUpsert returns a step that creates in if it does not exist, and is otherwise like HTTPLog2EntryUpdate.
+func HTTPLog2EntryUpsert(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
+	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+}
+
+// HTTPLog2EntryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func HTTPLog2EntryEnsure(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
+	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+}
+
 // HTTPLog2EntryDelete returns a step that deletes the HTTPLog2Entry with the given id. Its result is the deleted instance.
 func HTTPLog2EntryDelete(id string) txn.TypedStep[*HTTPLog2Entry] {
 	return txn.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
@@ -261,9 +301,29 @@ func (c HTTPLog2EntryCalls) Update(in *HTTPLog2Entry, paths ...string) txn.Futur
 	return txn.Call(c.tx, HTTPLog2EntryUpdate(in, paths...))
 }
 
+// Upsert calls the step HTTPLog2EntryUpsert.
+func (c HTTPLog2EntryCalls) Upsert(in *HTTPLog2Entry, paths ...string) txn.Future[*HTTPLog2Entry] {
+	return txn.Call(c.tx, HTTPLog2EntryUpsert(in, paths...))
+}
+
+// Ensure calls the step HTTPLog2EntryEnsure.
+func (c HTTPLog2EntryCalls) Ensure(in *HTTPLog2Entry) txn.Future[*HTTPLog2Entry] {
+	return txn.Call(c.tx, HTTPLog2EntryEnsure(in))
+}
+
 // Delete calls the step HTTPLog2EntryDelete.
 func (c HTTPLog2EntryCalls) Delete(id string) txn.Future[*HTTPLog2Entry] {
 	return txn.Call(c.tx, HTTPLog2EntryDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given HTTPLog2Entry; see txn.ScheduleCall.
+func (c HTTPLog2EntryCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(HTTPLog2EntryConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c HTTPLog2EntryCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(HTTPLog2EntryConcern, id, name))
 }
 
 // HTTPLog2EntryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

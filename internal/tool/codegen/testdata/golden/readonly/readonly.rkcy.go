@@ -32,6 +32,16 @@ func ShelfUpdate(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
 }
 
+// ShelfUpsert returns a step that creates in if it does not exist, and is otherwise like ShelfUpdate.
+func ShelfUpsert(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
+	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+}
+
+// ShelfEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ShelfEnsure(in *Shelf) txn.TypedStep[*Shelf] {
+	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+}
+
 // ShelfDelete returns a step that deletes the Shelf with the given id. Its result is the deleted instance.
 func ShelfDelete(id string) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shelf { return new(Shelf) })
@@ -78,9 +88,29 @@ func (c ShelfCalls) Update(in *Shelf, paths ...string) txn.Future[*Shelf] {
 	return txn.Call(c.tx, ShelfUpdate(in, paths...))
 }
 
+// Upsert calls the step ShelfUpsert.
+func (c ShelfCalls) Upsert(in *Shelf, paths ...string) txn.Future[*Shelf] {
+	return txn.Call(c.tx, ShelfUpsert(in, paths...))
+}
+
+// Ensure calls the step ShelfEnsure.
+func (c ShelfCalls) Ensure(in *Shelf) txn.Future[*Shelf] {
+	return txn.Call(c.tx, ShelfEnsure(in))
+}
+
 // Delete calls the step ShelfDelete.
 func (c ShelfCalls) Delete(id string) txn.Future[*Shelf] {
 	return txn.Call(c.tx, ShelfDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Shelf; see txn.ScheduleCall.
+func (c ShelfCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ShelfConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ShelfCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ShelfConcern, id, name))
 }
 
 // Has calls the step ShelfHas.

@@ -37,6 +37,16 @@ func RealmUpdate(in *Realm, paths ...string) txn.TypedStep[*Realm] {
 	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
 }
 
+// RealmUpsert returns a step that creates in if it does not exist, and is otherwise like RealmUpdate.
+func RealmUpsert(in *Realm, paths ...string) txn.TypedStep[*Realm] {
+	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+}
+
+// RealmEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func RealmEnsure(in *Realm) txn.TypedStep[*Realm] {
+	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
+}
+
 // RealmDelete returns a step that deletes the Realm with the given id. Its result is the deleted instance.
 func RealmDelete(id string) txn.TypedStep[*Realm] {
 	return txn.NewStep(RealmConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Realm { return new(Realm) })
@@ -66,9 +76,29 @@ func (c RealmCalls) Update(in *Realm, paths ...string) txn.Future[*Realm] {
 	return txn.Call(c.tx, RealmUpdate(in, paths...))
 }
 
+// Upsert calls the step RealmUpsert.
+func (c RealmCalls) Upsert(in *Realm, paths ...string) txn.Future[*Realm] {
+	return txn.Call(c.tx, RealmUpsert(in, paths...))
+}
+
+// Ensure calls the step RealmEnsure.
+func (c RealmCalls) Ensure(in *Realm) txn.Future[*Realm] {
+	return txn.Call(c.tx, RealmEnsure(in))
+}
+
 // Delete calls the step RealmDelete.
 func (c RealmCalls) Delete(id string) txn.Future[*Realm] {
 	return txn.Call(c.tx, RealmDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Realm; see txn.ScheduleCall.
+func (c RealmCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(RealmConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c RealmCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(RealmConcern, id, name))
 }
 
 // RealmHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -179,6 +209,16 @@ func PurseUpdate(in *Purse, paths ...string) txn.TypedStep[*Purse] {
 	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
 }
 
+// PurseUpsert returns a step that creates in if it does not exist, and is otherwise like PurseUpdate.
+func PurseUpsert(in *Purse, paths ...string) txn.TypedStep[*Purse] {
+	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+}
+
+// PurseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func PurseEnsure(in *Purse) txn.TypedStep[*Purse] {
+	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
+}
+
 // PurseDelete returns a step that deletes the Purse with the given id. Its result is the deleted instance.
 func PurseDelete(id string) txn.TypedStep[*Purse] {
 	return txn.NewStep(PurseConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Purse { return new(Purse) })
@@ -208,9 +248,29 @@ func (c PurseCalls) Update(in *Purse, paths ...string) txn.Future[*Purse] {
 	return txn.Call(c.tx, PurseUpdate(in, paths...))
 }
 
+// Upsert calls the step PurseUpsert.
+func (c PurseCalls) Upsert(in *Purse, paths ...string) txn.Future[*Purse] {
+	return txn.Call(c.tx, PurseUpsert(in, paths...))
+}
+
+// Ensure calls the step PurseEnsure.
+func (c PurseCalls) Ensure(in *Purse) txn.Future[*Purse] {
+	return txn.Call(c.tx, PurseEnsure(in))
+}
+
 // Delete calls the step PurseDelete.
 func (c PurseCalls) Delete(id PurseKey) txn.Future[*Purse] {
 	return txn.Call(c.tx, PurseDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Purse; see txn.ScheduleCall.
+func (c PurseCalls) ScheduleCall(id PurseKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(PurseConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c PurseCalls) CancelCall(id PurseKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(PurseConcern, id.String(), name))
 }
 
 var index_purse_by_gold = column.NewIndex(new(Purse), 0)
@@ -369,6 +429,16 @@ func GuildUpdate(in *Guild, paths ...string) txn.TypedStep[*Guild] {
 	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
 }
 
+// GuildUpsert returns a step that creates in if it does not exist, and is otherwise like GuildUpdate.
+func GuildUpsert(in *Guild, paths ...string) txn.TypedStep[*Guild] {
+	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+}
+
+// GuildEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func GuildEnsure(in *Guild) txn.TypedStep[*Guild] {
+	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
+}
+
 // GuildDelete returns a step that deletes the Guild with the given id. Its result is the deleted instance.
 func GuildDelete(id string) txn.TypedStep[*Guild] {
 	return txn.NewStep(GuildConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Guild { return new(Guild) })
@@ -398,9 +468,29 @@ func (c GuildCalls) Update(in *Guild, paths ...string) txn.Future[*Guild] {
 	return txn.Call(c.tx, GuildUpdate(in, paths...))
 }
 
+// Upsert calls the step GuildUpsert.
+func (c GuildCalls) Upsert(in *Guild, paths ...string) txn.Future[*Guild] {
+	return txn.Call(c.tx, GuildUpsert(in, paths...))
+}
+
+// Ensure calls the step GuildEnsure.
+func (c GuildCalls) Ensure(in *Guild) txn.Future[*Guild] {
+	return txn.Call(c.tx, GuildEnsure(in))
+}
+
 // Delete calls the step GuildDelete.
 func (c GuildCalls) Delete(id GuildKey) txn.Future[*Guild] {
 	return txn.Call(c.tx, GuildDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Guild; see txn.ScheduleCall.
+func (c GuildCalls) ScheduleCall(id GuildKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(GuildConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c GuildCalls) CancelCall(id GuildKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(GuildConcern, id.String(), name))
 }
 
 // GuildHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

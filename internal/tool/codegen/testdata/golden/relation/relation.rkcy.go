@@ -32,6 +32,16 @@ func CompanyUpdate(in *Company, paths ...string) txn.TypedStep[*Company] {
 	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Company { return new(Company) })
 }
 
+// CompanyUpsert returns a step that creates in if it does not exist, and is otherwise like CompanyUpdate.
+func CompanyUpsert(in *Company, paths ...string) txn.TypedStep[*Company] {
+	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+}
+
+// CompanyEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func CompanyEnsure(in *Company) txn.TypedStep[*Company] {
+	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
+}
+
 // CompanyDelete returns a step that deletes the Company with the given id. Its result is the deleted instance.
 func CompanyDelete(id string) txn.TypedStep[*Company] {
 	return txn.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Company { return new(Company) })
@@ -61,9 +71,29 @@ func (c CompanyCalls) Update(in *Company, paths ...string) txn.Future[*Company] 
 	return txn.Call(c.tx, CompanyUpdate(in, paths...))
 }
 
+// Upsert calls the step CompanyUpsert.
+func (c CompanyCalls) Upsert(in *Company, paths ...string) txn.Future[*Company] {
+	return txn.Call(c.tx, CompanyUpsert(in, paths...))
+}
+
+// Ensure calls the step CompanyEnsure.
+func (c CompanyCalls) Ensure(in *Company) txn.Future[*Company] {
+	return txn.Call(c.tx, CompanyEnsure(in))
+}
+
 // Delete calls the step CompanyDelete.
 func (c CompanyCalls) Delete(id string) txn.Future[*Company] {
 	return txn.Call(c.tx, CompanyDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Company; see txn.ScheduleCall.
+func (c CompanyCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(CompanyConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c CompanyCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(CompanyConcern, id, name))
 }
 
 // CompanyHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -158,6 +188,16 @@ func EmployeeUpdate(in *Employee, paths ...string) txn.TypedStep[*Employee] {
 	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
 }
 
+// EmployeeUpsert returns a step that creates in if it does not exist, and is otherwise like EmployeeUpdate.
+func EmployeeUpsert(in *Employee, paths ...string) txn.TypedStep[*Employee] {
+	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+}
+
+// EmployeeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func EmployeeEnsure(in *Employee) txn.TypedStep[*Employee] {
+	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+}
+
 // EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
 	return txn.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Employee { return new(Employee) })
@@ -187,9 +227,29 @@ func (c EmployeeCalls) Update(in *Employee, paths ...string) txn.Future[*Employe
 	return txn.Call(c.tx, EmployeeUpdate(in, paths...))
 }
 
+// Upsert calls the step EmployeeUpsert.
+func (c EmployeeCalls) Upsert(in *Employee, paths ...string) txn.Future[*Employee] {
+	return txn.Call(c.tx, EmployeeUpsert(in, paths...))
+}
+
+// Ensure calls the step EmployeeEnsure.
+func (c EmployeeCalls) Ensure(in *Employee) txn.Future[*Employee] {
+	return txn.Call(c.tx, EmployeeEnsure(in))
+}
+
 // Delete calls the step EmployeeDelete.
 func (c EmployeeCalls) Delete(id string) txn.Future[*Employee] {
 	return txn.Call(c.tx, EmployeeDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Employee; see txn.ScheduleCall.
+func (c EmployeeCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(EmployeeConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c EmployeeCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(EmployeeConcern, id, name))
 }
 
 // ByCompanyId returns the keys of the Employee instances that refer to the given Company, in order.
@@ -297,6 +357,16 @@ func SubsidiaryUpdate(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary
 	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
 }
 
+// SubsidiaryUpsert returns a step that creates in if it does not exist, and is otherwise like SubsidiaryUpdate.
+func SubsidiaryUpsert(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
+	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+}
+
+// SubsidiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func SubsidiaryEnsure(in *Subsidiary) txn.TypedStep[*Subsidiary] {
+	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
+}
+
 // SubsidiaryDelete returns a step that deletes the Subsidiary with the given id. Its result is the deleted instance.
 func SubsidiaryDelete(id string) txn.TypedStep[*Subsidiary] {
 	return txn.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
@@ -326,9 +396,29 @@ func (c SubsidiaryCalls) Update(in *Subsidiary, paths ...string) txn.Future[*Sub
 	return txn.Call(c.tx, SubsidiaryUpdate(in, paths...))
 }
 
+// Upsert calls the step SubsidiaryUpsert.
+func (c SubsidiaryCalls) Upsert(in *Subsidiary, paths ...string) txn.Future[*Subsidiary] {
+	return txn.Call(c.tx, SubsidiaryUpsert(in, paths...))
+}
+
+// Ensure calls the step SubsidiaryEnsure.
+func (c SubsidiaryCalls) Ensure(in *Subsidiary) txn.Future[*Subsidiary] {
+	return txn.Call(c.tx, SubsidiaryEnsure(in))
+}
+
 // Delete calls the step SubsidiaryDelete.
 func (c SubsidiaryCalls) Delete(id string) txn.Future[*Subsidiary] {
 	return txn.Call(c.tx, SubsidiaryDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Subsidiary; see txn.ScheduleCall.
+func (c SubsidiaryCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(SubsidiaryConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c SubsidiaryCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(SubsidiaryConcern, id, name))
 }
 
 // ById returns the keys of the Subsidiary instances that refer to the given Company, in order.

@@ -32,6 +32,16 @@ func UserUpdate(in *User, paths ...string) txn.TypedStep[*User] {
 	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *User { return new(User) })
 }
 
+// UserUpsert returns a step that creates in if it does not exist, and is otherwise like UserUpdate.
+func UserUpsert(in *User, paths ...string) txn.TypedStep[*User] {
+	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *User { return new(User) })
+}
+
+// UserEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func UserEnsure(in *User) txn.TypedStep[*User] {
+	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
+}
+
 // UserDelete returns a step that deletes the User with the given order. Its result is the deleted instance.
 func UserDelete(id string) txn.TypedStep[*User] {
 	return txn.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *User { return new(User) })
@@ -61,9 +71,29 @@ func (c UserCalls) Update(in *User, paths ...string) txn.Future[*User] {
 	return txn.Call(c.tx, UserUpdate(in, paths...))
 }
 
+// Upsert calls the step UserUpsert.
+func (c UserCalls) Upsert(in *User, paths ...string) txn.Future[*User] {
+	return txn.Call(c.tx, UserUpsert(in, paths...))
+}
+
+// Ensure calls the step UserEnsure.
+func (c UserCalls) Ensure(in *User) txn.Future[*User] {
+	return txn.Call(c.tx, UserEnsure(in))
+}
+
 // Delete calls the step UserDelete.
 func (c UserCalls) Delete(id string) txn.Future[*User] {
 	return txn.Call(c.tx, UserDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given User; see txn.ScheduleCall.
+func (c UserCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(UserConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c UserCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(UserConcern, id, name))
 }
 
 // UserHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -144,6 +174,16 @@ func ThingUpdate(in *Thing, paths ...string) txn.TypedStep[*Thing] {
 	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
 }
 
+// ThingUpsert returns a step that creates in if it does not exist, and is otherwise like ThingUpdate.
+func ThingUpsert(in *Thing, paths ...string) txn.TypedStep[*Thing] {
+	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+}
+
+// ThingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func ThingEnsure(in *Thing) txn.TypedStep[*Thing] {
+	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
+}
+
 // ThingDelete returns a step that deletes the Thing with the given id. Its result is the deleted instance.
 func ThingDelete(id string) txn.TypedStep[*Thing] {
 	return txn.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Thing { return new(Thing) })
@@ -173,9 +213,29 @@ func (c ThingCalls) Update(in *Thing, paths ...string) txn.Future[*Thing] {
 	return txn.Call(c.tx, ThingUpdate(in, paths...))
 }
 
+// Upsert calls the step ThingUpsert.
+func (c ThingCalls) Upsert(in *Thing, paths ...string) txn.Future[*Thing] {
+	return txn.Call(c.tx, ThingUpsert(in, paths...))
+}
+
+// Ensure calls the step ThingEnsure.
+func (c ThingCalls) Ensure(in *Thing) txn.Future[*Thing] {
+	return txn.Call(c.tx, ThingEnsure(in))
+}
+
 // Delete calls the step ThingDelete.
 func (c ThingCalls) Delete(id string) txn.Future[*Thing] {
 	return txn.Call(c.tx, ThingDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Thing; see txn.ScheduleCall.
+func (c ThingCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(ThingConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c ThingCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(ThingConcern, id, name))
 }
 
 // ThingHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:

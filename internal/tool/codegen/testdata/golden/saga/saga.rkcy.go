@@ -33,6 +33,16 @@ func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
+// StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
+func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+}
+
+// StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+}
+
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
@@ -103,9 +113,29 @@ func (c StockCalls) Update(in *Stock, paths ...string) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockUpdate(in, paths...))
 }
 
+// Upsert calls the step StockUpsert.
+func (c StockCalls) Upsert(in *Stock, paths ...string) txn.Future[*Stock] {
+	return txn.Call(c.tx, StockUpsert(in, paths...))
+}
+
+// Ensure calls the step StockEnsure.
+func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
+	return txn.Call(c.tx, StockEnsure(in))
+}
+
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id string) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
+func (c StockCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(StockConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c StockCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(StockConcern, id, name))
 }
 
 // Take calls the step StockTake.

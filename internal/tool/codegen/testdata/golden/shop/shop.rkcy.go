@@ -62,6 +62,16 @@ func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
+// StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
+func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+}
+
+// StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+}
+
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
@@ -96,9 +106,29 @@ func (c StockCalls) Update(in *Stock, paths ...string) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockUpdate(in, paths...))
 }
 
+// Upsert calls the step StockUpsert.
+func (c StockCalls) Upsert(in *Stock, paths ...string) txn.Future[*Stock] {
+	return txn.Call(c.tx, StockUpsert(in, paths...))
+}
+
+// Ensure calls the step StockEnsure.
+func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
+	return txn.Call(c.tx, StockEnsure(in))
+}
+
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id StockKey) txn.Future[*Stock] {
 	return txn.Call(c.tx, StockDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
+func (c StockCalls) ScheduleCall(id StockKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(StockConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c StockCalls) CancelCall(id StockKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(StockConcern, id.String(), name))
 }
 
 // Take calls the step StockTake.
@@ -237,6 +267,16 @@ func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
+// WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
+func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+}
+
+// WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+}
+
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
@@ -271,9 +311,29 @@ func (c WalletCalls) Update(in *Wallet, paths ...string) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletUpdate(in, paths...))
 }
 
+// Upsert calls the step WalletUpsert.
+func (c WalletCalls) Upsert(in *Wallet, paths ...string) txn.Future[*Wallet] {
+	return txn.Call(c.tx, WalletUpsert(in, paths...))
+}
+
+// Ensure calls the step WalletEnsure.
+func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
+	return txn.Call(c.tx, WalletEnsure(in))
+}
+
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id WalletKey) txn.Future[*Wallet] {
 	return txn.Call(c.tx, WalletDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
+func (c WalletCalls) ScheduleCall(id WalletKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(WalletConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c WalletCalls) CancelCall(id WalletKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(WalletConcern, id.String(), name))
 }
 
 // Pay calls the step WalletPay.

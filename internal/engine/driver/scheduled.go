@@ -1,0 +1,84 @@
+package driver
+
+import (
+	"fmt"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Scheduled is the Driver of a scheduled call. The call is accepted work that cannot end without trying to claim its
+// name: together with its effects if it succeeds, and in one more attempt if it fails. See
+// docs/design/scheduled-calls.md.
+type Scheduled struct{ Isolated }
+
+// Due implements Driver.
+func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
+	if !protocol.IsHolder(t.Visit) {
+		return d.Isolated.Due(p, t)
+	}
+	v := p.Timers().Start(t)
+	s := v.GetTxn().GetScheduled()
+	v.Visit, v.Target = 0, protocol.Place(s.GetConcern(), s.GetKey())
+	v.Txn.Pending = false // the claim writes the tombstone
+	return Next{Do: Admit, Visit: v}
+}
+
+// Cancel implements Driver.
+func (d Scheduled) Cancel(p Partition, t *timers.Timer) Next {
+	if t.Started() || t.Err != nil || !d.Cancellable(t.Visit, false) { // the request also reaches the running transaction
+		return Next{}
+	}
+	v := d.Due(p, t).Visit
+	return Failure(v, Rejected, protocol.ErrCancelled(v))
+}
+
+// Cancellable implements Rules.
+func (Scheduled) Cancellable(v *rkcyv1.Visit, _ bool) bool {
+	return v.GetTxn().GetScheduled().GetFailure() == nil
+}
+
+// Failed implements Driver.
+func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) Next {
+	if cause == Outdated || cause == Diverged {
+		cause, err = AwaitUpgrade(p, v, cause, err)
+	}
+	switch {
+	case cause == Transient && MayRetry(v, err), cause == Refused && protocol.OnlyClaims(v): // the latter has lost its name
+		return d.Isolated.Failed(p, v, cause, err)
+	case v.GetTxn().GetScheduled().GetFailure() != nil: // for example, the instance cannot be read
+		return d.Isolated.Failed(p, v, Transient, txn.Errorf(errcode.Unavailable, "%s", err.Message))
+	}
+	t := codec.Clone(v.GetTxn())
+	t.Scheduled.Failure, t.Scheduled.Cancelled = err.ToProto(), cause == Rejected && err.Code == errcode.Cancelled
+	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: protocol.Placement(v)}
+	// A cancelled call need not wait for its start time.
+	t.NotBeforeMs, t.EffectiveTimeMs = t.GetSubmitTimeMs(), min(t.GetEffectiveTimeMs(), p.Env().NowMs)
+	t.DeadlineMs = max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs()) + protocol.DefaultTimeout.Milliseconds()
+	return Next{Do: Forward, Visit: next}
+}
+
+// Committed implements Driver.
+func (d Scheduled) Committed(p Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult, _ []SentMarker) Next {
+	s := v.GetTxn().GetScheduled()
+	if failure := protocol.ErrorFromProto(s.GetFailure()); failure != nil {
+		if !s.GetCancelled() {
+			p.DeadLetter(protocol.Unscheduled(v), fmt.Sprintf("%s %q of %s %q failed: %v", FailedCall, s.GetName(), s.GetConcern(), s.GetKey(), failure))
+		}
+		return Next{Do: End, Visit: v, Response: protocol.Failure(v, failure)}
+	}
+	if s.GetSaga() { // a delayed saga is pending from this commit on. It needs another id, because this one has a tombstone
+		saga := protocol.Unscheduled(v)
+		id, secret := protocol.Derive(v, "saga")
+		saga.Txn.Id, saga.Txn.Secret = id[:], secret
+		p.Suspend(&timers.Timer{Visit: saga, DueMs: saga.GetTxn().GetNotBeforeMs()})
+	}
+	return d.Isolated.Committed(p, v, result, nil)
+}
+
+// FailedCall begins the reason in the dead letter of a scheduled call.
+const FailedCall = "the scheduled call"

@@ -1,0 +1,293 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// This file has a workload that schedules, replaces and cancels calls. Each call has a unique token. Every item of alpha
+// mirrors one name of a call: the transaction that changes the call writes its token to the item's name, and a call that
+// runs writes its token to the item's group, without looking. The changes of the item thus show whether a call ran
+// while it had the name, and every cut can be compared with its pending transactions.
+
+const (
+	planName = "scheduled.Plan"
+	fireName = "scheduled.Fire"
+	noteName = "scheduled.Note"
+)
+
+// simScheduled is the workload.
+type simScheduled struct {
+	sim *sim
+	// current maps the key of each item to the token of its call.
+	current map[string]string
+	// planned and noted map tokens to the cut numbers in which they were committed, and in which their sagas ran.
+	planned, noted map[string]uint64
+	// holders lists the Pending records of all calls, and cancelled is the set of tokens that an operator has cancelled.
+	holders   []*rkcyv1.Pending
+	cancelled map[string]bool
+	// seen counts the kinds of events, to show that the runs exercise them.
+	seen map[string]int
+}
+
+// runScheduled replaces the Concerns and the workload.
+func (s *sim) runScheduled() {
+	s.scheduled = &simScheduled{
+		sim: s, current: map[string]string{}, planned: map[string]uint64{}, noted: map[string]uint64{},
+		cancelled: map[string]bool{}, seen: map[string]int{},
+	}
+	s.concerns, s.edge.keys, s.env.steadiness = nil, 2*s.edge.keys, s.rng.IntN(4)
+	var err error
+	s.functions, err = function.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall), txn.NewSaga(noteName, noteCall))
+	s.must(err)
+	for _, c := range simConcerns {
+		def := enginetest.ListDefinition(c)
+		def.Commands = s.itemDefinitions()[0].Commands
+		s.serve(def)
+		for k := range s.edge.keys {
+			s.database.rows[c+"/"+s.key(k)] = &rkcyv1.Instance{Value: s.marshal(item{key: s.key(k)}.list()), Version: 1}
+		}
+	}
+}
+
+// invent returns the call of a transaction, whose request has a key and a token.
+func (w *simScheduled) invent(x *simTxn) txn.Step {
+	in := item{key: w.sim.key(w.sim.rng.IntN(w.sim.edge.keys)), group: x.id.String()}
+	return txn.Invoke[*list](txn.Function{Name: planName}, in.list()).Step
+}
+
+// draw returns a number below n that depends only on its arguments.
+func draw(text, purpose string, n uint32) uint32 {
+	return crc32.ChecksumIEEE([]byte(purpose+text)) >> 8 % n
+}
+
+func isCommandToken(token string) bool { return draw(token, "command", 4) == 0 }
+func isFailingToken(token string) bool { return draw(token, "fail", 5) == 0 && !isCommandToken(token) }
+func isSagaToken(token string) bool    { return draw(token, "saga", 4) == 0 }
+
+// scopeOf returns the Concern of the instance that names an item's call. In beta, that instance does not change.
+func scopeOf(key string) string { return simConcerns[draw(key, "scope", 2)] }
+
+// scheduleToken schedules the call with a token.
+func scheduleToken(tx txn.Tx, key, token string) {
+	call := txn.Invoke[*list](txn.Function{Name: fireName}, item{key: key, group: token}.list())
+	if isCommandToken(token) {
+		call = itemStep("alpha", "Set", item{key: key, group: token})
+	}
+	delay := time.Duration(draw(token, "delay", 8)) * 50 * time.Millisecond
+	txn.Call(tx, txn.ScheduleCall(scopeOf(key), key, "call", call.At(tx.Now().Add(delay))))
+	if isSagaToken(token) {
+		note := txn.Invoke[*list](txn.Function{Name: noteName, Saga: true}, item{key: key, group: token}.list())
+		txn.Call(tx, txn.ScheduleCall("beta", key, "", note))
+	}
+}
+
+func planCall(tx txn.Tx, in *list) (*list, error) {
+	key, token := itemOf(in).key, itemOf(in).group
+	if draw(token, "cancel", 4) == 0 {
+		txn.Call(tx, txn.CancelCall(scopeOf(key), key, "call"))
+		return txn.Call(tx, itemStep("alpha", "Set", item{key: key})).Get()
+	}
+	scheduleToken(tx, key, token)
+	out, err := txn.Call(tx, itemStep("alpha", "Set", item{key: key, name: token})).Get()
+	if err == nil && draw(token, "abort", 8) == 0 {
+		err = txn.Errorf(errcode.FailedPrecondition, "the transaction fails on purpose")
+	}
+	return out, err
+}
+
+func fireCall(tx txn.Tx, in *list) (*list, error) {
+	fired := itemOf(in)
+	if draw(fired.group, "again", 4) == 0 {
+		fired.name = fired.group + "+"
+		scheduleToken(tx, fired.key, fired.name)
+	}
+	out, err := txn.Call(tx, itemStep("alpha", "Set", fired)).Get()
+	if err != nil || !isFailingToken(fired.group) {
+		return out, err
+	}
+	if draw(fired.group, "panic", 2) == 0 {
+		panic("a bug")
+	}
+	return nil, txn.Errorf(errcode.FailedPrecondition, "the call fails on purpose")
+}
+
+func noteCall(s txn.Saga, in *list) (*list, error) {
+	if err := s.Sleep(time.Duration(draw(itemOf(in).group, "sleep", 2)) * time.Second); err != nil {
+		return nil, err
+	}
+	return txn.Call(s, itemStep("beta", "Set", itemOf(in)).WithoutCompensation()).Get()
+}
+
+// callOf returns the key and the token of a scheduled call. isNote is true if it is a saga.
+func (w *simScheduled) callOf(t *rkcyv1.Transaction) (key, token string, isNote bool) {
+	in := &list{}
+	w.sim.unmarshal(t.GetCall().GetPayload(), in)
+	return itemOf(in).key, itemOf(in).group, t.GetCall().GetFunction() == noteName
+}
+
+// remember checks and records a committed change.
+func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
+	if t := c.GetPending().GetNext().GetVisit().GetTxn(); t.GetScheduled() != nil && !t.GetScheduled().GetSaga() {
+		w.holders = append(w.holders, c.GetPending())
+	}
+	if c.GetKey() == "" {
+		return
+	}
+	after := &list{}
+	w.sim.unmarshal(c.GetAfter().GetValue(), after)
+	fired, next := itemOf(after).group, itemOf(after).name
+	switch _, repeated := w.noted[fired]; {
+	case concern == "beta" && repeated:
+		w.sim.fail("the saga of %s has run twice", fired)
+	case concern == "beta":
+		w.noted[fired] = c.GetCutNumber()
+		w.seen["saga"]++
+		return
+	case fired != "" && fired != w.current[c.GetKey()]:
+		w.sim.fail("the call %s has run, although its name belongs to %q", fired, w.current[c.GetKey()])
+	case fired != "":
+		w.seen["ran"]++
+	case w.current[c.GetKey()] != "":
+		w.seen["cancelled or replaced"]++
+	}
+	if w.current[c.GetKey()] = next; next != "" {
+		w.planned[next] = c.GetCutNumber()
+	}
+	if x := w.sim.edge.txns[txn.ID(c.GetTxnId())]; x != nil {
+		x.rememberChange(c)
+	}
+}
+
+// cancelByID cancels a recent call, as an operator would.
+func (w *simScheduled) cancelByID() {
+	if len(w.holders) == 0 {
+		return
+	}
+	h := w.holders[max(0, len(w.holders)-1-w.sim.rng.IntN(3))]
+	_, token, _ := w.callOf(h.GetNext().GetVisit().GetTxn())
+	w.cancelled[token] = true
+	w.sim.edge.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+		Cancel: &rkcyv1.Cancel{TxnId: h.GetTxnId(), ExpiresMs: w.sim.now.Add(4 * time.Second).UnixMilli()},
+	}})
+}
+
+// checkCut fails unless a recovery from the database would make exactly the calls that its rows expect. w may be nil.
+func (w *simScheduled) checkCut(cut uint64) {
+	if w == nil {
+		return
+	}
+	calls, notes := map[string]string{}, map[string]int{}
+	for _, next := range w.sim.database.pending {
+		t := next.GetVisit().GetTxn()
+		switch key, token, isNote := w.callOf(t); {
+		case t.GetCall().GetFunction() == planName:
+		case isNote:
+			notes[token]++
+		case calls[key] != "":
+			w.sim.fail("the database at cut number %d has two calls for %s", cut, key)
+		default:
+			calls[key] = token
+			w.seen["in a cut"]++
+		}
+	}
+	for k := range w.sim.edge.keys {
+		key, row := w.sim.key(k), &list{}
+		w.sim.unmarshal(w.sim.database.rows["alpha/"+key].GetValue(), row)
+		want := itemOf(row).name
+		if mayBeGone := isFailingToken(want) || w.cancelled[want]; calls[key] != want && (calls[key] != "" || !mayBeGone) {
+			w.sim.fail("the database at cut number %d has the call %q for %s, want %q", cut, calls[key], key, want)
+		}
+	}
+	for token, planned := range w.planned {
+		want := 0
+		if noted, ran := w.noted[token]; isSagaToken(token) && planned < cut && (!ran || noted >= cut) {
+			want = 1
+		}
+		if notes[token] != want {
+			w.sim.fail("the database at cut number %d would run the saga of %s %d times, want %d", cut, token, notes[token], want)
+		}
+	}
+}
+
+// check verifies that every call that has kept its name has run, or has exactly one dead letter.
+func (w *simScheduled) check() error {
+	var errs []error
+	letters := map[string]int{}
+	for _, c := range w.sim.concerns {
+		seen := map[string]bool{} // a dead letter is sent again after a takeover
+		for _, r := range w.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
+			q, sent := &rkcyv1.DeadLetter{}, fmt.Sprint(r.Value)
+			if w.sim.unmarshal(r.Value, q); seen[sent] {
+				continue
+			}
+			_, token, _ := w.callOf(q.GetTxn())
+			seen[sent] = true
+			letters[token]++
+			w.seen["dead letter"]++
+			if !isFailingToken(token) || letters[token] > 1 || q.GetTxn().GetScheduled() != nil || !strings.Contains(q.GetReason(), `"call"`) {
+				errs = append(errs, fmt.Errorf("unexpected dead letter for %s: %v", token, q))
+			}
+		}
+	}
+	for _, token := range w.current {
+		if token != "" && letters[token] == 0 && !w.cancelled[token] {
+			errs = append(errs, fmt.Errorf("the call %s has neither run nor failed", token))
+		}
+	}
+	for token := range w.planned {
+		if _, ran := w.noted[token]; ran != isSagaToken(token) {
+			errs = append(errs, fmt.Errorf("the saga of %s has run: %v", token, ran))
+		}
+	}
+	for token := range w.noted {
+		if _, ok := w.planned[token]; !ok {
+			errs = append(errs, fmt.Errorf("the saga of %s has run, although its transaction has aborted", token))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func TestSimulationScheduledCalls(t *testing.T) {
+	t.Parallel()
+	first, last := uint64(1), uint64(max(*simSeeds/3, 20))
+	if *simSeed != 0 {
+		first, last = *simSeed, *simSeed
+	}
+	seen := map[string]int{}
+	for seed := first; seed <= last; seed++ {
+		s, err := runSeed(t, seed, func(s *sim) {
+			s.verbose = *simSeed != 0
+			s.runScheduled()
+			switch seed % 3 {
+			case 1:
+				s.move()
+			case 2:
+				s.longRun(true)
+			}
+		})
+		if err != nil {
+			t.Fatalf("run it again with -sim.seed=%d: %v", seed, err)
+		}
+		for kind, n := range s.scheduled.seen {
+			seen[kind] += n
+		}
+	}
+	t.Logf("%d seeds: %v", last-first+1, seen)
+	for _, kind := range []string{"ran", "cancelled or replaced", "saga", "dead letter", "in a cut"} {
+		if seen[kind] == 0 && *simSeed == 0 {
+			t.Errorf("the runs had no event of kind %q", kind)
+		}
+	}
+}

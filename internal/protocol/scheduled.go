@@ -1,0 +1,79 @@
+package protocol
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A scheduled call has a holder: a timer that has the call's name until a transaction replaces, cancels or claims the
+// call. See docs/design/scheduled-calls.md.
+
+// CommandClaim is the built-in command with which a scheduled call releases its name. It fails if the call has lost it.
+const CommandClaim = "rkcy.claim"
+
+// HolderVisit is the value of Visit.visit in a holder. No other visit of the transaction has it.
+const HolderVisit = math.MaxUint32
+
+// IsHolder reports whether v is the visit in the holder of a scheduled call.
+func IsHolder(v *rkcyv1.Visit) bool {
+	return v.GetTxn().GetScheduled() != nil && v.GetVisit() == HolderVisit
+}
+
+// OnlyClaims reports whether the unit of v is the claim of a scheduled call, instead of the call itself.
+func OnlyClaims(v *rkcyv1.Visit) bool {
+	s := v.GetTxn().GetScheduled()
+	return s != nil && (v.GetVisit() == HolderVisit || s.GetSaga() || s.GetFailure() != nil)
+}
+
+// Claim returns the step that claims a scheduled call.
+func Claim(s *rkcyv1.Scheduled) *rkcyv1.Step {
+	return &rkcyv1.Step{Concern: s.GetConcern(), Key: s.GetKey(), Command: CommandClaim}
+}
+
+// Unscheduled returns the first visit of an ordinary delayed transaction that makes the scheduled call of v.
+func Unscheduled(v *rkcyv1.Visit) *rkcyv1.Visit {
+	t := codec.Clone(v.GetTxn())
+	s := t.GetScheduled()
+	if t.Scheduled = nil; s.GetSaga() {
+		t.Mode = rkcyv1.Mode_MODE_SAGA
+	}
+	return &rkcyv1.Visit{Txn: t, Attempt: 1, Target: Place(s.GetConcern(), s.GetKey())}
+}
+
+// Derive returns the id and the secret of a transaction that the attempt of v creates. Each of those needs another label.
+func Derive(v *rkcyv1.Visit, label string) (id txn.ID, secret []byte) {
+	input := append(append(make([]byte, 0, 256), v.GetTxn().GetId()...), v.GetTxn().GetSecret()...)
+	sum := sha256.Sum256(append(binary.BigEndian.AppendUint32(append(input, "derive"...), v.GetAttempt()), label...))
+	binary.BigEndian.PutUint64(id[:], uint64(EffectiveTimeMs(v))<<16) //nolint:gosec // the time is not negative
+	copy(id[6:], sum[16:])
+	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80 // a UUIDv7
+	return id, sum[:16]
+}
+
+// schedulePayload returns the payload of txn.CommandSchedule.
+func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
+	if s.ReadOnly() {
+		return nil, errors.New("the scheduled call is read-only, so it would have no effect")
+	}
+	if year := s.NotBefore.Year(); year < 1 || year > 9999 {
+		return nil, fmt.Errorf("the scheduled call starts in the year %d; at most 9999 is allowed", year)
+	}
+	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(s.NotBefore.UnixMilli(), 0)}
+	s.Saga, s.NotBefore = false, time.Time{}
+	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, false)
+	if err != nil {
+		return nil, errors.New(err.Message)
+	}
+	if payload != nil { // a replay must produce the same bytes
+		p.Call.Payload = codec.Canonical(payload.ProtoReflect().Type(), p.GetCall().GetPayload())
+	}
+	return p, nil
+}

@@ -1,0 +1,37 @@
+package txn
+
+import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+
+// AnyStep is a [Step], or a [TypedStep] with any result.
+type AnyStep interface{ step() Step }
+
+func (s Step) step() Step { return s }
+
+// ScheduleCall returns a step with which a function schedules a command, a transaction function or a saga. If the
+// transaction commits, call runs exactly once, as a transaction of its own with the same caller. It starts at the time
+// given to TypedStep.At, or else right after the commit. If it fails, it becomes a dead letter.
+//
+// The name belongs to the given instance, which need not exist, and has at most 512 bytes. The call replaces any other
+// with that name. A call with an empty name can be neither replaced nor cancelled.
+func ScheduleCall(concern, key, name string, call AnyStep) TypedStep[*rkcyv1.Empty] {
+	payload := scheduledCall{name: name, call: call.step()}
+	return NewStep(concern, key, CommandSchedule, rkcyv1.Access_ACCESS_WRITE, payload, newMessage[*rkcyv1.Empty])
+}
+
+// CancelCall returns a step that cancels the call that [ScheduleCall] has given a name, if there is one. If the
+// transaction commits, that call has either committed earlier, or never takes effect. A saga can be cancelled in this
+// way only until it starts.
+func CancelCall(concern, key, name string) TypedStep[*rkcyv1.Empty] {
+	payload := &rkcyv1.SchedulePayload{Name: name}
+	return NewStep(concern, key, CommandCancel, rkcyv1.Access_ACCESS_WRITE, payload, newMessage[*rkcyv1.Empty])
+}
+
+// scheduledCall stands in for a payload that the platform builds when the step is called.
+type scheduledCall struct {
+	*rkcyv1.Empty
+	name string
+	call Step
+}
+
+// ScheduledCall returns the arguments of ScheduleCall.
+func (s scheduledCall) ScheduledCall() (name string, call Step) { return s.name, s.call }
