@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"testing"
 
@@ -43,14 +44,11 @@ func join(t *testing.T, p *platformtest.Platform, name string) user {
 // live returns the keys with which a live list starts.
 func (u user) live(t *testing.T, concern, filter string) (keys []string) {
 	t.Helper()
-	err := u.conn.SubscribeList(within(t), &edgev1.SubscribeListRequest{Concern: concern, Filter: filter}, func(e *edgev1.ListEvent) error {
-		if e.GetKind() == edgev1.ListEvent_CAUGHT_UP {
-			return io.EOF
+	err := u.conn.SubscribeList(within(t), &edgev1.SubscribeListRequest{Concern: concern, Filter: filter}, func(rows []*edgev1.ListRow) error {
+		for _, r := range rows {
+			keys = append(keys, r.GetKey())
 		}
-		if e.GetKey() != "" {
-			keys = append(keys, e.GetKey())
-		}
-		return nil
+		return io.EOF
 	})
 	if !errors.Is(err, io.EOF) {
 		t.Fatal(err)
@@ -178,25 +176,30 @@ func TestLiveListOfOffers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect := func(kind edgev1.ListEvent_Kind, key string) {
+	expect := func(want string) {
 		t.Helper()
 		e, err := stream.Recv()
-		for e.GetKind() == edgev1.ListEvent_HEARTBEAT {
+		for e.GetHeartbeat() {
 			e, err = stream.Recv()
 		}
-		if err != nil || e.GetKind() != kind || e.GetKey() != key {
-			t.Fatalf("got %v, %v; want %v %s", e, err, kind, key)
+		var got []string
+		for _, key := range e.GetRemoved() {
+			got = append(got, "-"+key)
+		}
+		for _, r := range e.GetRows() {
+			got = append(got, "+"+r.GetKey())
+		}
+		if err != nil || !slices.Equal(got, []string{want}) {
+			t.Fatalf("got %v, %v; want %s", e, err, want)
 		}
 	}
-	expect(edgev1.ListEvent_RESET, "")
-	expect(edgev1.ListEvent_CURRENT, first)
-	expect(edgev1.ListEvent_CAUGHT_UP, "")
+	expect("+" + first)
 	offerTo("carol")
-	expect(edgev1.ListEvent_ADDED, offerTo("bob"))
+	expect("+" + offerTo("bob"))
 	for _, id := range []string{hidden, first} {
 		if _, err := alice.CancelOffer(within(t), &rpgv1.CancelOfferRequest{Id: id}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	expect(edgev1.ListEvent_REMOVED, first)
+	expect("-" + first)
 }

@@ -16,13 +16,13 @@ func TestEdgeListWatch(t *testing.T) {
 	g := start(t, "run", "-f", s.file, "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	addr, game := g.at.GRPC, g.client()
 	args := []string{"edge", "list", "player", "--watch", "--edge", addr}
-	for _, wrong := range []string{"--order-by=username", "--filter=active != true"} {
+	for _, wrong := range []string{"--page-token=x", "--filter=" + strings.Repeat("active = true OR ", 16) + "active = true"} {
 		cmd := command(t, append(args, wrong)...)
 		if out, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() == 0 || !strings.Contains(string(out), "live list") {
 			t.Errorf("%s: exit %d %s", wrong, cmd.ProcessState.ExitCode(), out)
 		}
 	}
-	cmd := command(t, append(args, "--filter=username = bert", "--timeout=2m")...)
+	cmd := command(t, append(args, "--filter=username = bert", "--order-by=active desc", "--page-size=1", "--timeout=2m")...)
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -44,11 +44,11 @@ func TestEdgeListWatch(t *testing.T) {
 			}
 		}
 	}
-	await("caught up")
+	await("rows: 0")
 	if _, err := game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "b", Username: "bert"}}); err != nil {
 		t.Fatal(err)
 	}
-	await("added b")
+	await("1. b")
 	await("username: bert")
 	if _, err := game.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "b"}); err != nil {
 		t.Fatal(err)

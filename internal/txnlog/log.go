@@ -70,6 +70,9 @@ type Layout struct {
 	byName map[string]Topic
 	// Retired lists the storage topics of earlier generations, which may have been deleted.
 	Retired []Retired
+	// CutTopic names the topic of cut reports, which has one partition. It is not among the other topics, because it
+	// has no records of transactions.
+	CutTopic string
 }
 
 // Retired is the storage topic of a generation that a repartitioning has replaced at the time Until.

@@ -228,8 +228,7 @@ func readProbes(instances ...stored) (all []probe) {
 		add(edgev1.ReadService_List_FullMethodName, &edgev1.ListRequest{Concern: s.concern, PageSize: 1000, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE}, nil)
 		add(edgev1.PushService_Subscribe_FullMethodName, &edgev1.SubscribeRequest{Concern: s.concern, Key: s.key}, first)
 		if s.filter != "" {
-			add(edgev1.PushService_SubscribeList_FullMethodName, &edgev1.SubscribeListRequest{Concern: s.concern, Filter: s.filter},
-				func(event string) bool { return strings.Contains(event, "CAUGHT_UP") })
+			add(edgev1.PushService_SubscribeList_FullMethodName, &edgev1.SubscribeListRequest{Concern: s.concern, Filter: s.filter}, first)
 		}
 	}
 	return all

@@ -216,12 +216,14 @@ func subscribeList(ctx context.Context, ws *websocket.Conn, player string, caugh
 func (r *liveRun) record(ctx context.Context, ws *websocket.Conn, caughtUp chan<- error) {
 	seen, err := readRows(ctx, ws)
 	for caughtUp <- err; err == nil; {
-		var c *rpgv1.Character
-		_, c, err = readListEvent(ctx, ws)
-		now, id := time.Now(), c.GetId()
+		var rows []*rpgv1.Character
+		rows, err = readUpdate(ctx, ws)
+		now := time.Now()
 		r.mu.Lock()
-		for ; seen[id] < c.GetCurrency().GetFaction_2(); seen[id]++ {
-			r.took = append(r.took, now.Sub(r.sent[id][seen[id]]))
+		for _, c := range rows {
+			for id := c.GetId(); seen[id] < c.GetCurrency().GetFaction_2(); seen[id]++ {
+				r.took = append(r.took, now.Sub(r.sent[id][seen[id]]))
+			}
 		}
 		if r.err == nil {
 			r.err = err
@@ -230,38 +232,42 @@ func (r *liveRun) record(ctx context.Context, ws *websocket.Conn, caughtUp chan<
 	}
 }
 
-// readRows reads a list until it has caught up, and returns the number of writes that each of its rows includes.
+// readRows reads the first update of a list, and returns the number of writes that each of its rows includes.
 func readRows(ctx context.Context, ws *websocket.Conn) (map[string]int64, error) {
-	writes := map[string]int64{}
-	for {
-		switch kind, c, err := readListEvent(ctx, ws); {
-		case err != nil:
-			return nil, err
-		case kind == edgev1.ListEvent_CURRENT:
-			writes[c.GetId()] = c.GetCurrency().GetFaction_2()
-		case kind == edgev1.ListEvent_CAUGHT_UP && len(writes) != liveRows:
-			return nil, fmt.Errorf("a list has %d rows, want %d", len(writes), liveRows)
-		case kind == edgev1.ListEvent_CAUGHT_UP:
-			return writes, nil
-		}
+	rows, err := readUpdate(ctx, ws)
+	if err == nil && len(rows) != liveRows {
+		err = fmt.Errorf("a list has %d rows, want %d", len(rows), liveRows)
 	}
+	writes := map[string]int64{}
+	for _, c := range rows {
+		writes[c.GetId()] = c.GetCurrency().GetFaction_2()
+	}
+	return writes, err
 }
 
-func readListEvent(ctx context.Context, ws *websocket.Conn) (edgev1.ListEvent_Kind, *rpgv1.Character, error) {
+// readUpdate returns the rows in the next event of a list. The lists are so small that an update is one event.
+func readUpdate(ctx context.Context, ws *websocket.Conn) (rows []*rpgv1.Character, _ error) {
 	_, raw, err := ws.Read(ctx)
 	if err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	f, err := frame.Proto.Server(raw)
 	if err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	if len(f.GetParts()) != 1 {
-		return 0, nil, fmt.Errorf("a live list has ended with %v", f)
+		return nil, fmt.Errorf("a live list has ended with %v", f)
 	}
-	e, c := &edgev1.ListEvent{}, &rpgv1.Character{}
+	e := &edgev1.ListEvent{}
 	if err := proto.Unmarshal(f.GetParts()[0].GetBody(), e); err != nil {
-		return 0, nil, err
+		return nil, err
 	}
-	return e.GetKind(), c, proto.Unmarshal(e.GetInstance().GetValue(), c)
+	for _, r := range e.GetRows() {
+		c := &rpgv1.Character{}
+		if err := proto.Unmarshal(r.GetInstance().GetValue(), c); err != nil {
+			return nil, err
+		}
+		rows = append(rows, c)
+	}
+	return rows, nil
 }

@@ -30,31 +30,23 @@ const liveKeys = 8
 type liveView struct {
 	player string
 
-	mu       sync.Mutex
-	rows     map[string]*rpgv1.Character
-	caughtUp int
+	mu sync.Mutex
+	// rows is nil until the first update.
+	rows map[string]*rpgv1.Character
 	// gold holds the last amount seen for each key. Every write increases it, also across a deletion.
 	gold map[string]int64
 }
 
-func (v *liveView) apply(e *edgev1.ListEvent) error {
+func (v *liveView) apply(rows []*edgev1.ListRow) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	kind, key := e.GetKind(), e.GetKey()
-	if has := v.rows[key] != nil; has != (kind == edgev1.ListEvent_CHANGED || kind == edgev1.ListEvent_REMOVED) || kind == edgev1.ListEvent_RESET && len(v.rows) > 0 {
-		return fmt.Errorf("got %v for the rows %v", e, v.rows)
-	}
-	switch {
-	case kind == edgev1.ListEvent_CAUGHT_UP:
-		v.caughtUp++
-	case kind == edgev1.ListEvent_REMOVED:
-		delete(v.rows, key)
-	case e.GetInstance() != nil:
-		c := &rpgv1.Character{}
-		if err := e.GetInstance().UnmarshalTo(c); err != nil {
+	v.rows = map[string]*rpgv1.Character{}
+	for _, r := range rows {
+		c, key := &rpgv1.Character{}, r.GetKey()
+		if err := r.GetInstance().UnmarshalTo(c); err != nil {
 			return err
 		}
-		if c.GetPlayerId() != v.player || c.GetCurrency().GetGold() < v.gold[key] {
+		if c.GetPlayerId() != v.player || c.GetCurrency().GetGold() < v.gold[key] || v.rows[key] != nil {
 			return fmt.Errorf("got %v after a row with %d gold", c, v.gold[key])
 		}
 		v.rows[key], v.gold[key] = c, c.GetCurrency().GetGold()
@@ -68,7 +60,7 @@ func (v *liveView) equals(all map[string]*rpgv1.Character) bool {
 	maps.DeleteFunc(want, func(_ string, c *rpgv1.Character) bool { return c.GetPlayerId() != v.player })
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.caughtUp > 0 && maps.EqualFunc(v.rows, want, func(a, b *rpgv1.Character) bool { return proto.Equal(a, b) })
+	return v.rows != nil && maps.EqualFunc(v.rows, want, func(a, b *rpgv1.Character) bool { return proto.Equal(a, b) })
 }
 
 // liveWorld runs writers and live lists.
@@ -97,17 +89,21 @@ func connectTo(t *testing.T, nodes ...*node.Node) *edgeclient.Client {
 // subscribe starts a list for each player, on clients that choose among the given edges.
 func (w *liveWorld) subscribe(edges ...*node.Node) {
 	for _, player := range []string{"p0", "p1"} {
-		v, c := &liveView{player: player, rows: map[string]*rpgv1.Character{}, gold: map[string]int64{}}, connectTo(w.t, edges...)
+		v := &liveView{player: player, gold: map[string]int64{}}
 		w.views = append(w.views, v)
-		var running sync.WaitGroup
-		w.t.Cleanup(running.Wait)
-		running.Go(func() {
-			err := c.SubscribeList(w.t.Context(), &edgev1.SubscribeListRequest{Concern: "character", Filter: "player_id = " + player}, v.apply)
-			if w.t.Context().Err() == nil {
-				w.t.Errorf("the list of %s has ended: %v", player, err)
-			}
-		})
+		followList(w.t, connectTo(w.t, edges...), &edgev1.SubscribeListRequest{Concern: "character", Filter: "player_id = " + player}, v.apply)
 	}
+}
+
+// followList calls fn with each state of a live list until the test ends. The test fails if the list ends earlier.
+func followList(t *testing.T, c *edgeclient.Client, in *edgev1.SubscribeListRequest, fn func([]*edgev1.ListRow) error) {
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() {
+		if err := c.SubscribeList(t.Context(), in, fn); t.Context().Err() == nil {
+			t.Errorf("the list %v has ended: %v", in, err)
+		}
+	})
 }
 
 // during creates, changes, moves and deletes characters while fn runs, and a little before and after. It then waits
@@ -230,7 +226,7 @@ func wantLiveListOverHTTP(t *testing.T, n *node.Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	query := url.Values{"filter": {"player_id = nobody"}, "after[gone]": {"x"}}
+	query := url.Values{"filter": {"player_id = nobody"}, "order_by": {"currency.gold desc"}, "limit": {"3"}, "after[gone]": {"x"}}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTPAddr()+"/v1/instances/character:watch?"+query.Encode(), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -241,9 +237,7 @@ func wantLiveListOverHTTP(t *testing.T, n *node.Node) {
 	}
 	defer func() { _ = resp.Body.Close() }()
 	lines := bufio.NewScanner(resp.Body)
-	for _, want := range []string{"REMOVED", "CAUGHT_UP"} {
-		if !lines.Scan() || !strings.Contains(lines.Text(), want) {
-			t.Fatalf("got the line %q and the error %v, want %s", lines.Text(), lines.Err(), want)
-		}
+	if !lines.Scan() || !strings.Contains(strings.ReplaceAll(lines.Text(), " ", ""), `"removed":["gone"]`) {
+		t.Fatalf("got the line %q and the error %v, want the removal", lines.Text(), lines.Err())
 	}
 }

@@ -11,7 +11,7 @@ import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { type InstanceEvent, InstanceEvent_Kind, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
 import { newIdempotencyKey } from "./idempotency.js";
-import { LiveList } from "./live-list.js";
+import { LiveList, type LiveQuery } from "./live-list.js";
 import { send } from "./request.js";
 import { Session } from "./session.js";
 import { type FollowOptions, Streams } from "./streams.js";
@@ -89,9 +89,9 @@ export class EdgeClient implements Transport {
     return { rows: page.instances.map((result) => toRow(schema, result)), nextPageToken: page.nextPageToken };
   }
 
-  /** Follows the instances that match a filter of equalities, one of which must be on an indexed field. */
-  liveList<Desc extends DescMessage>(schema: Desc, filter: Filter, options: { signal?: AbortSignal } = {}): LiveList<Desc> {
-    return new LiveList(this.#streams, schema, filter, options.signal);
+  /** Follows the instances that a query selects, such as `{ orderBy: "score desc", limit: 10 }`. */
+  liveList<Desc extends DescMessage>(schema: Desc, query: LiveQuery = {}, options: { signal?: AbortSignal } = {}): LiveList<Desc> {
+    return new LiveList(this.#streams, schema, query, options.signal);
   }
 
   /**

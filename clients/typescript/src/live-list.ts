@@ -3,7 +3,7 @@ import { Code } from "@connectrpc/connect";
 import { concernName, type Filter, filterText, type Row, toRow } from "./concern.js";
 import { notify } from "./edges.js";
 import { type EdgeError, localError } from "./errors.js";
-import { ListEvent_Kind, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
+import { type ListEvent, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Scope } from "./scope.js";
 import type { Streams } from "./streams.js";
 
@@ -24,23 +24,33 @@ export function revokes(error: EdgeError): boolean {
   return error.code === Code.Unauthenticated || error.code === Code.PermissionDenied;
 }
 
+/** LiveQuery selects the rows of a live list. The fields are those of rkcy.edge.v1.SubscribeListRequest. */
+export interface LiveQuery {
+  /** By default, the list has every instance that the user may see. */
+  filter?: Filter;
+  /** A sort order such as "score desc, name". Ties are ordered by key, which is also the default order. */
+  orderBy?: string;
+  /** The list has only this many of the first instances, at most 1000. Without a limit, it fails if it has more. */
+  limit?: number;
+}
+
 /** ListSnapshot is the state of a live list at one time. It never changes. */
 export interface ListSnapshot<T> {
   readonly state: LiveState;
-  /** The rows, ordered by key. A row that has not changed is the same object as in the previous snapshot. */
+  /** The rows, in the list's order. A row that has not changed is the same object as in the previous snapshot. */
   readonly rows: readonly Row<T>[];
   /** Why the list has failed, or why its latest attempt to connect has. */
   readonly error?: EdgeError;
 }
 
-/** LiveList is a collection that follows the instances that match a filter. Create one with `EdgeClient.liveList`. */
+/** LiveList is a collection that follows the instances that a query selects. Create one with `EdgeClient.liveList`. */
 export class LiveList<Desc extends DescMessage> {
   readonly #scope: Scope;
   readonly #listeners = new Set<(snapshot: ListSnapshot<MessageShape<Desc>>) => void>();
   #snapshot: ListSnapshot<MessageShape<Desc>> = { state: "loading", rows: [] };
 
-  constructor(streams: Streams, schema: Desc, filter: Filter, signal: AbortSignal | undefined) {
-    const query = { concern: concernName(schema), filter: filterText(filter) };
+  constructor(streams: Streams, schema: Desc, { filter = "", orderBy = "", limit = 0 }: LiveQuery, signal: AbortSignal | undefined) {
+    const query = { concern: concernName(schema), filter: filterText(filter), orderBy, limit };
     this.#scope = new Scope(signal);
     this.#follow(streams, schema, query).catch((error: EdgeError) => {
       this.#publish({ ...ending(error), rows: revokes(error) ? [] : this.#snapshot.rows });
@@ -84,43 +94,36 @@ export class LiveList<Desc extends DescMessage> {
     this.#scope.end();
   }
 
-  async #follow(streams: Streams, schema: Desc, query: { concern: string; filter: string }): Promise<never> {
-    const entries = new Map<string, { position: string; row: Row<MessageShape<Desc>> }>();
-    // Changes are published only once the current stream has caught up, so that listeners never see a partial list.
-    let caughtUp = false;
+  async #follow(streams: Streams, schema: Desc, query: { concern: string; filter: string; orderBy: string; limit: number }): Promise<never> {
+    let entries: { position: string; row: Row<MessageShape<Desc>> }[] = [];
+    // An update is applied only once all its events have arrived, so that listeners never see part of a transaction.
+    let update: ListEvent[] = [];
     const request = (heartbeatMs: number) => {
-      caughtUp = false;
-      // A protobuf-es map is a plain object, which cannot hold this key. Without positions, the stream starts afresh.
-      const known = entries.has("__proto__") ? [] : [...entries];
-      return { ...query, heartbeatMs, after: Object.fromEntries(known.map(([key, { position }]) => [key, position])) };
+      update = [];
+      // A protobuf-es map is a plain object, which cannot hold this key. Without its position, the edge sends the row again.
+      entries = entries.filter(({ row }) => row.key !== "__proto__");
+      return { ...query, heartbeatMs, after: Object.fromEntries(entries.map(({ row, position }) => [row.key, position])) };
     };
     const onRetry = (error: EdgeError) => {
       const { state, rows } = this.#snapshot;
       this.#publish({ state: state === "loading" ? state : "reconnecting", rows, error });
     };
     for await (const event of streams.follow(PushService.method.subscribeList, request, { signal: this.#scope.signal, onRetry })) {
-      switch (event.kind) {
-        case ListEvent_Kind.HEARTBEAT:
-          continue;
-        case ListEvent_Kind.RESET:
-          entries.clear();
-          caughtUp = false;
-          break;
-        case ListEvent_Kind.CURRENT:
-        case ListEvent_Kind.ADDED:
-        case ListEvent_Kind.CHANGED:
-          entries.set(event.key, { position: event.position, row: toRow(schema, event) });
-          break;
-        case ListEvent_Kind.REMOVED:
-          entries.delete(event.key);
-          break;
-        case ListEvent_Kind.CAUGHT_UP:
-          caughtUp = true;
-          break;
+      if (event.heartbeat) {
+        continue;
       }
-      if (caughtUp) {
-        this.#publish({ state: "live", rows: [...entries.values()].map(({ row }) => row).sort((a, b) => (a.key < b.key ? -1 : 1)) });
+      update.push(event);
+      if (event.more) {
+        continue;
       }
+      const changed = update.flatMap(({ rows }) => rows);
+      const gone = new Set([...update.flatMap(({ removed }) => removed), ...changed.map(({ key }) => key)]);
+      update = [];
+      entries = entries.filter(({ row }) => !gone.has(row.key));
+      for (const row of changed) {
+        entries.splice(row.index, 0, { position: row.position, row: toRow(schema, row) });
+      }
+      this.#publish({ state: "live", rows: entries.map(({ row }) => row) });
     }
     throw localError(Code.Internal, "the edge ended the live list without an error");
   }

@@ -2,9 +2,9 @@ import type { DescMessage, MessageShape } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
 import { type DependencyList, useMemo, useSyncExternalStore } from "react";
 import type { EdgeClient } from "./client.js";
-import { type Filter, filterText, type Row } from "./concern.js";
+import { filterText, type Row } from "./concern.js";
 import type { EdgeError } from "./errors.js";
-import { ending, type ListSnapshot, type LiveState, revokes } from "./live-list.js";
+import { ending, type ListSnapshot, type LiveQuery, type LiveState, revokes } from "./live-list.js";
 
 /** InstanceSnapshot is the state of a subscription to an instance at one time. It never changes. */
 export interface InstanceSnapshot<T> {
@@ -19,18 +19,18 @@ const loadingList: ListSnapshot<never> = { state: "loading", rows: [] };
 const loadingInstance: InstanceSnapshot<never> = { state: "loading", row: undefined };
 
 /**
- * useLiveList follows a live list while the component is mounted. The filter is compared by value, so it can be an
+ * useLiveList follows a live list while the component is mounted. The query is compared by value, so it can be an
  * object literal. While it is undefined, the list stays "loading" and nothing is requested.
  */
 export function useLiveList<Desc extends DescMessage>(
   edge: EdgeClient,
   schema: Desc,
-  filter: Filter | undefined,
+  query: LiveQuery | undefined,
 ): ListSnapshot<MessageShape<Desc>> {
-  const text = filter === undefined ? undefined : filterText(filter);
-  return useSubscription<ListSnapshot<MessageShape<Desc>>>(loadingList, [edge, schema, text], (publish, signal) => {
-    if (text !== undefined) {
-      edge.liveList(schema, text, { signal }).subscribe(publish);
+  const filter = query && filterText(query.filter ?? "");
+  return useSubscription<ListSnapshot<MessageShape<Desc>>>(loadingList, [edge, schema, filter, query?.orderBy, query?.limit], (publish, signal) => {
+    if (filter !== undefined) {
+      edge.liveList(schema, { ...query, filter }, { signal }).subscribe(publish);
     }
   });
 }

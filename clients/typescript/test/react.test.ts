@@ -8,7 +8,6 @@ import { renderToString } from "react-dom/server";
 import {
   InstanceEvent_Kind as Instance,
   InstanceEventSchema,
-  ListEvent_Kind as List,
   ListEventSchema,
   SubscribeListRequestSchema,
   SubscribeRequestSchema,
@@ -42,7 +41,7 @@ function mount(t: TestContext, useText: (argument: string | undefined) => string
 }
 
 function useListText(client: EdgeClient, owner: string | undefined): string {
-  const { state, rows } = useLiveList(client, AccountSchema, owner === undefined ? undefined : { owner });
+  const { state, rows } = useLiveList(client, AccountSchema, owner === undefined ? undefined : { filter: { owner }, orderBy: "balance", limit: 5 });
   return [owner ?? "nobody", state, ...rows.map(({ key }) => key)].join(" ");
 }
 
@@ -52,8 +51,7 @@ function useInstanceText(client: EdgeClient, key: string | undefined): string {
 }
 
 function sendList(call: Call, key: string): void {
-  const row = { kind: List.CURRENT, key, position: key, instance: account(1) };
-  call.send(ListEventSchema, { kind: List.RESET }, row, { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, { rows: [{ key, position: key, instance: account(1) }] });
 }
 
 test("useLiveList keeps one stream open in strict mode, and never shows the rows of an earlier filter", async (t) => {
@@ -65,16 +63,17 @@ test("useLiveList keeps one stream open in strict mode, and never shows the rows
   assert.deepEqual([await shown.next(), await shown.next()], ["alice loading", "alice live a"]);
 
   render("alice"); // an equal filter in a new object
-  alice.send(ListEventSchema, { kind: List.REMOVED, key: "a" });
+  alice.send(ListEventSchema, { removed: ["a"] });
   assert.equal(await shown.next(), "alice live");
-  alice.send(ListEventSchema, { kind: List.ADDED, key: "c", position: "c", instance: account(1) });
+  sendList(alice, "c");
   assert.equal(await shown.next(), "alice live c");
 
   render(undefined);
   await once(alice.response, "close");
   render("bob");
   const bob = await calls.next();
-  assert.equal(bob.input(SubscribeListRequestSchema).filter, 'owner = "bob"');
+  const { filter, orderBy, limit } = bob.input(SubscribeListRequestSchema);
+  assert.deepEqual([filter, orderBy, limit], ['owner = "bob"', "balance", 5]);
   sendList(bob, "b");
   assert.deepEqual([await shown.next(), await shown.next(), await shown.next()], ["nobody loading", "bob loading", "bob live b"]);
   root.unmount();

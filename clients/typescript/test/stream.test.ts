@@ -5,7 +5,6 @@ import { setImmediate } from "node:timers/promises";
 import {
   InstanceEvent_Kind as Instance,
   InstanceEventSchema,
-  ListEvent_Kind as List,
   ListEventSchema,
   SubscribeListRequestSchema,
   SubscribeRequestSchema,
@@ -129,42 +128,43 @@ test("an application's stream has credentials, and is not reopened", async (t) =
   assert.equal((await failure(events.next())).code, Code.Unavailable);
 });
 
-const row = (kind: List, key: string, balance: number) => ({ kind, key, position: `${key}${balance}`, instance: account(balance) });
+const row = (index: number, key: string, balance: number) => ({ index, key, position: `${key}${balance}`, instance: account(balance) });
 
-test("a live list publishes only complete states, even while it resumes", async (t) => {
+test("a live list publishes only whole updates, in order, even while it resumes", async (t) => {
   const { client, calls } = await setup(t);
-  const list = client.liveList(AccountSchema, { owner: "alice" });
+  const list = client.liveList(AccountSchema, { filter: { owner: "alice" }, orderBy: "balance desc", limit: 3 });
   const seen = new Queue<string>();
   list.subscribe(({ state, rows }) => seen.push([state, ...rows.map(({ key, value }) => key + value.balance)].join(" ")));
   const after = () => ({ ...call.input(SubscribeListRequestSchema).after });
   assert.equal(await seen.next(), "loading");
 
   let call = await calls.next();
-  assert.equal(call.input(SubscribeListRequestSchema).filter, 'owner = "alice"');
-  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "b", 1), row(List.CURRENT, "a", 1), { kind: List.CAUGHT_UP });
-  assert.equal(await seen.next(), "live a1 b1");
-  const [, b] = await list.until();
-  call.send(ListEventSchema, row(List.ADDED, "c", 1), row(List.CHANGED, "a", 2), { kind: List.REMOVED, key: "c" });
-  assert.deepEqual([await seen.next(), await seen.next(), await seen.next()], ["live a1 b1 c1", "live a2 b1 c1", "live a2 b1"]);
+  const { filter, orderBy, limit } = call.input(SubscribeListRequestSchema);
+  assert.deepEqual([filter, orderBy, limit], ['owner = "alice"', "balance desc", 3]);
+  call.send(ListEventSchema, { rows: [row(0, "b", 2)], more: true }, { heartbeat: true }, { rows: [row(1, "a", 1)] });
+  assert.equal(await seen.next(), "live b2 a1");
+  const [b] = await list.until();
+  call.send(ListEventSchema, { rows: [row(0, "a", 3), row(2, "c", 1)] }, { removed: ["c"] });
+  assert.deepEqual([await seen.next(), await seen.next()], ["live a3 b2 c1", "live a3 b2"]);
   assert.equal(list.snapshot().rows[1], b);
 
   call.drop();
-  assert.equal(await seen.next(), "reconnecting a2 b1");
+  assert.equal(await seen.next(), "reconnecting a3 b2");
   call = await calls.next();
-  assert.deepEqual([call.edge, after()], [1, { a: "a2", b: "b1" }]);
-  call.send(ListEventSchema, { kind: List.REMOVED, key: "a" });
+  assert.deepEqual([call.edge, after()], [1, { a: "a3", b: "b2" }]);
+  call.send(ListEventSchema, { removed: ["b"], more: true });
   call.fail({ code: Code.Unavailable });
-  assert.equal(await seen.next(), "reconnecting a2 b1");
+  assert.equal(await seen.next(), "reconnecting a3 b2");
   call = await calls.next();
-  assert.deepEqual(after(), { b: "b1" });
-  call.send(ListEventSchema, row(List.ADDED, "__proto__", 1), { kind: List.CAUGHT_UP });
-  assert.equal(await seen.next(), "live __proto__1 b1");
+  assert.deepEqual(after(), { a: "a3", b: "b2" });
+  call.send(ListEventSchema, { removed: ["a"], rows: [row(1, "__proto__", 1)] });
+  assert.equal(await seen.next(), "live b2 __proto__1");
 
   call.drop();
   await seen.next();
   call = await calls.next();
-  assert.deepEqual(after(), {});
-  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "z", 1), { kind: List.CAUGHT_UP });
+  assert.deepEqual(after(), { b: "b2" });
+  call.send(ListEventSchema, { removed: ["b"], rows: [row(0, "z", 1)] });
   assert.equal(await seen.next(), "live z1");
 
   const closed = once(call.response, "close");
@@ -176,7 +176,7 @@ test("a live list publishes only complete states, even while it resumes", async 
 
 test("a live list reports a permanent error", async (t) => {
   const { client, calls } = await setup(t);
-  const list = client.liveList(AccountSchema, "active = true");
+  const list = client.liveList(AccountSchema, { filter: "active = true" });
   (await calls.next()).fail({ code: Code.ResourceExhausted, reason: "LIST_TOO_LARGE" });
   assert.equal((await failure(list.until())).reason, "LIST_TOO_LARGE");
   assert.equal(list.snapshot().state, "failed");
@@ -185,9 +185,9 @@ test("a live list reports a permanent error", async (t) => {
 test("a live list drops its rows when another user signs in", async (t) => {
   let sub = "alice";
   const { client, calls } = await setup(t, { token: () => jwt({ sub }) });
-  const list = client.liveList(AccountSchema, "");
+  const list = client.liveList(AccountSchema);
   const call = await calls.next();
-  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "a", 1), { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, { rows: [row(0, "a", 1)] });
   await list.until();
   sub = "bob";
   call.fail({ code: Code.Unauthenticated });
@@ -198,24 +198,24 @@ test("a live list drops its rows when another user signs in", async (t) => {
 test("heartbeats keep a quiet list open, and only their absence ends its stream", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   const { client, calls } = await setup(t, { idleMs: 40_000 });
-  const list = client.liveList(AccountSchema, "");
+  const list = client.liveList(AccountSchema);
   const seen = new Queue<string>();
   list.subscribe(({ state, rows }) => seen.push([state, ...rows.map(({ key }) => key)].join(" ")));
   const call = await calls.next();
   assert.equal(call.input(SubscribeListRequestSchema).heartbeatMs, 10_000);
-  call.send(ListEventSchema, { kind: List.RESET }, { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, {});
   await list.until();
   for (let beat = 0; beat < 8; beat++) {
     await setImmediate();
     const restarted = t.mock.method(globalThis, "setTimeout");
     t.mock.timers.tick(10_000);
-    call.send(ListEventSchema, { kind: List.HEARTBEAT });
+    call.send(ListEventSchema, { heartbeat: true });
     while (restarted.mock.callCount() === 0) {
       await setImmediate();
     }
     restarted.mock.restore();
   }
-  call.send(ListEventSchema, row(List.ADDED, "a", 1));
+  call.send(ListEventSchema, { rows: [row(0, "a", 1)] });
   assert.deepEqual([await seen.next(), await seen.next(), await seen.next()], ["loading", "live", "live a"]);
   await setImmediate();
   t.mock.timers.tick(50_000);
@@ -248,14 +248,14 @@ test("a live list outlasts a failure of the token function, but not a sign-out",
   const tokens = ["t1", new TypeError("fetch failed"), "t2", undefined];
   const token = () => (tokens[0] instanceof Error ? Promise.reject(tokens.shift()) : (tokens.shift() as string | undefined));
   const { client, calls } = await setup(t, { token });
-  const list = client.liveList(AccountSchema, "");
+  const list = client.liveList(AccountSchema);
   let call = await calls.next();
-  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "a", 1), { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, { rows: [row(0, "a", 1)] });
   call.fail({ code: Code.Unauthenticated });
   const resumed = list.until((rows) => rows.length === 2);
   call = await Promise.race([calls.next(), resumed.then(() => assert.fail())]);
   assert.deepEqual([call.edge, call.headers.authorization, list.snapshot().state], [0, "Bearer t2", "reconnecting"]);
-  call.send(ListEventSchema, row(List.ADDED, "b", 1), { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, { rows: [row(1, "b", 1)] });
   await resumed;
 
   call.fail({ code: Code.Unauthenticated });
@@ -314,13 +314,13 @@ test("a live list and a subscription outlast a proxy's 404 page, and try each UR
     return next();
   };
 
-  const list = client.liveList(AccountSchema, "");
+  const list = client.liveList(AccountSchema);
   let call = await calls.next();
-  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "a", 1), { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, { rows: [row(0, "a", 1)] });
   await list.until();
   const grown = list.until((rows) => rows.length === 2);
   call = await outage(call, grown);
-  call.send(ListEventSchema, row(List.ADDED, "b", 1), { kind: List.CAUGHT_UP });
+  call.send(ListEventSchema, { rows: [row(1, "b", 1)] });
   await grown;
 
   const states = client.subscribe(AccountSchema, "a");

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -24,9 +26,9 @@ const (
 	resumePause = 500 * time.Millisecond
 )
 
-// watchList prints the events of a live list until the command is interrupted, and resumes if the edge fails.
+// watchList prints the updates of a live list until the command is interrupted, and resumes if the edge fails.
 func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest, opts *options, cfg Config) error {
-	for _, name := range []string{"order-by", "page-size", "page-token", "consistency"} {
+	for _, name := range []string{"page-token", "consistency"} {
 		if cmd.Flags().Changed(name) {
 			return usagef("--%s does not apply to a live list; remove it or --watch", name)
 		}
@@ -42,10 +44,12 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 		ctx, cancel = context.WithTimeout(ctx, opts.timeout)
 		defer cancel()
 	}
-	in.After = map[string]string{}
+	var list listcopy.List
 	var lost time.Time // when the last stream that had events ended
 	for {
-		received, err := receiveList(ctx, edgev1.NewPushServiceClient(conn), in, func(e *edgev1.ListEvent) error { return showListEvent(cmd.OutOrStdout(), e, opts) })
+		received, err := receiveList(ctx, edgev1.NewPushServiceClient(conn), in, &list, func(update *edgev1.ListEvent) error {
+			return showUpdate(cmd.OutOrStdout(), update, len(list.Rows), opts)
+		})
 		if received {
 			lost = time.Now()
 		}
@@ -64,52 +68,60 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 	}
 }
 
-// receiveList passes the events of one stream to show, and keeps in.After up to date.
-func receiveList(ctx context.Context, c edgev1.PushServiceClient, in *edgev1.SubscribeListRequest, show func(*edgev1.ListEvent) error) (received bool, err error) {
+// receiveList applies the updates of one stream to list, and passes them to show.
+func receiveList(
+	ctx context.Context, c edgev1.PushServiceClient, in *edgev1.SubscribeListRequest, list *listcopy.List, show func(*edgev1.ListEvent) error,
+) (received bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	in.After = list.Resume()
 	stream, err := c.SubscribeList(ctx, in)
 	if err != nil {
 		return false, err
 	}
 	for ; ; received = true {
 		e, err := stream.Recv()
-		switch {
-		case err != nil:
+		if err != nil {
 			return received, err
-		case e.GetKind() == edgev1.ListEvent_HEARTBEAT:
-			continue
-		case e.GetKind() == edgev1.ListEvent_RESET:
-			clear(in.GetAfter())
-		case e.GetKind() == edgev1.ListEvent_REMOVED:
-			delete(in.GetAfter(), e.GetKey())
-		case e.GetPosition() != "":
-			in.After[e.GetKey()] = e.GetPosition()
 		}
-		if err := show(e); err != nil {
+		update, err := list.Apply(e)
+		if update != nil {
+			err = show(update)
+		}
+		if err != nil {
 			return true, &ExitError{Code: ExitOther, Err: err}
 		}
 	}
 }
 
-func showListEvent(out io.Writer, e *edgev1.ListEvent, opts *options) error {
+// showUpdate prints an update, after which the list has the given number of rows.
+func showUpdate(out io.Writer, update *edgev1.ListEvent, rows int, opts *options) error {
 	if opts.json {
-		raw, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(e)
+		raw, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(update)
 		if err != nil {
 			return err
 		}
 		return terminal.WriteJSON(out, json.RawMessage(raw))
 	}
-	title := strings.ToLower(strings.ReplaceAll(e.GetKind().String(), "_", " "))
-	if _, err := terminal.Fprintf(out, "%s\n", strings.TrimSuffix(title+" "+e.GetKey(), " ")); err != nil || e.GetInstance() == nil {
-		return err
+	for _, key := range update.GetRemoved() {
+		if _, err := terminal.Fprintf(out, "removed %s\n", key); err != nil {
+			return err
+		}
 	}
-	m, err := e.GetInstance().UnmarshalNew()
-	if err != nil {
-		return err
+	for _, r := range update.GetRows() {
+		m, err := r.GetInstance().UnmarshalNew()
+		if err != nil {
+			return err
+		}
+		if _, err := terminal.Fprintf(out, "%d. %s\n", r.GetIndex()+1, r.GetKey()); err != nil {
+			return err
+		}
+		var b strings.Builder
+		textMessage(&b, m.ProtoReflect(), "  ")
+		if _, err := io.WriteString(out, b.String()); err != nil {
+			return err
+		}
 	}
-	var b strings.Builder
-	textMessage(&b, m.ProtoReflect(), "  ")
-	_, err = io.WriteString(out, b.String())
+	_, err := fmt.Fprintf(out, "rows: %d\n", rows)
 	return err
 }

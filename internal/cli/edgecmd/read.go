@@ -121,8 +121,8 @@ operator ":" tests whether a list field contains a value. A string that ends in 
 SQL, OR has higher precedence than AND.
 
 With --watch, the command prints the list and then each change to it, until it is interrupted.
-The filter may then only join equalities with AND. If the connection breaks, the command tries
-each address in --edge, and prints the changes that it has missed. With --json, each event is
+--page-size then limits the list to its first rows. If the connection breaks, the command tries
+each address in --edge, and prints the changes that it has missed. With --json, each update is
 printed as a JSON object on its own line.`
 	in, reading := &edgev1.ListRequest{}, &readFlags{}
 	flags := cmd.Flags()
@@ -146,7 +146,8 @@ printed as a JSON object on its own line.`
 			return err
 		}
 		if *watch {
-			return watchList(cmd, addr, &edgev1.SubscribeListRequest{Concern: in.GetConcern(), Filter: in.GetFilter()}, opts, cfg)
+			limit := uint32(in.GetPageSize()) //nolint:gosec // the edge rejects what a negative number becomes
+			return watchList(cmd, addr, &edgev1.SubscribeListRequest{Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), Limit: limit}, opts, cfg)
 		}
 		out, err := list(cmd.Context(), addr, in, opts, cfg)
 		if err != nil {

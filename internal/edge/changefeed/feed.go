@@ -18,7 +18,7 @@ const (
 	maxHold = 5 * time.Second
 )
 
-// Feed reads all partitions of one storage topic. It ends if the Concern is repartitioned, or if it would otherwise
+// Feed reads all partitions of one storage topic, or the cut topic. It ends if the Concern is repartitioned, or if it would otherwise
 // miss a record. Its methods are safe for concurrent use.
 type Feed struct {
 	set        *Set
@@ -91,7 +91,7 @@ func (f *Feed) run() (err error) {
 	close(f.started)
 	for err == nil && f.ctx.Err() == nil {
 		layout := f.set.log.Layout()
-		if layout.Topic(f.topic).Name == "" {
+		if partitionsOf(layout, f.topic) == 0 {
 			return ErrMoved
 		}
 		err = f.set.log.Follow(f.ctx, layout, f.offsets(), f.deliver)

@@ -51,8 +51,19 @@ func (s *Set) Close() {
 	s.running.Wait()
 }
 
-// Acquire returns the feed of a storage topic, and starts one if none is running. If it succeeds, the caller must call
-// Release on the feed.
+// CutTopic returns the name of the cut topic.
+func (s *Set) CutTopic() string { return s.log.Layout().CutTopic }
+
+// partitionsOf returns 0 if the layout lacks the topic.
+func partitionsOf(layout *txnlog.Layout, topic string) int32 {
+	if topic == layout.CutTopic {
+		return 1
+	}
+	return layout.Topic(topic).Partitions
+}
+
+// Acquire returns the feed of a storage topic or of the cut topic, and starts one if none is running. If it succeeds,
+// the caller must call Release on the feed.
 func (s *Set) Acquire(ctx context.Context, topic string) (*Feed, error) {
 	f, err := s.use(topic)
 	if err != nil {
@@ -71,7 +82,7 @@ func (s *Set) Acquire(ctx context.Context, topic string) (*Feed, error) {
 }
 
 func (s *Set) use(topic string) (*Feed, error) {
-	partitions := s.log.Layout().Topic(topic).Partitions
+	partitions := partitionsOf(s.log.Layout(), topic)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -87,7 +98,7 @@ func (s *Set) use(topic string) (*Feed, error) {
 		s.running.Go(func() {
 			f.end(f.run())
 			if err := f.Err(); !errors.Is(err, context.Canceled) && !errors.Is(err, ErrMoved) {
-				s.logger.Warn("cannot follow a storage topic; its subscriptions and live lists must resume", "topic", topic, "error", err)
+				s.logger.Warn("cannot follow a topic; its subscriptions and live lists must resume", "topic", topic, "error", err)
 			}
 		})
 	}

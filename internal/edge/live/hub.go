@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -28,11 +30,11 @@ const (
 type Database interface {
 	// Position returns the position of the database.
 	Position(ctx context.Context) (storage.Position, error)
-	// Selection parses the filter of a live list.
-	Selection(concern, filter string) (pgtype.Selection, error)
-	// ListAll calls each for a superset of the instances that match a filter and that the caller may see. It reads
-	// one state of the database, and returns the cut number and the Concern's applied offsets in that state.
-	ListAll(ctx context.Context, concern, filter string, rules *access.Rules, caller txn.Caller, each func(key string, instance *rkcyv1.Instance) error) (storage.Position, error)
+	// Selection parses the filter and the sort order of a live list; see pg.Target.Selection.
+	Selection(concern, filter, orderBy string, rules *access.Rules, caller txn.Caller) (pgtype.Selection, error)
+	// Scan reads a superset of a live list in order, from one state of the database; see pg.Target.Scan.
+	Scan(ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
+		each func(key string, instance *rkcyv1.Instance, rejected bool) bool) (storage.Position, error)
 }
 
 // Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Send each time that
@@ -89,19 +91,20 @@ func (h *Hub) Close() {
 	h.running.Wait()
 }
 
-// Subscribe passes the events of a live list to send, as the caller in ctx may see them. It returns only when ctx is
-// done or the list fails. It clears in.After.
-func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, beat Heartbeat, send func(*edgev1.ListEvent) error) error {
+// Subscribe passes the events of a live list to send, as the caller in ctx may see them. Each is a *gateway.Prepared.
+// It returns only when ctx is done or the list fails. It clears in.After.
+func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, beat Heartbeat, send func(any) error) error {
 	caller := access.CallerFrom(ctx)
 	if err := h.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return err
 	}
-	selection, err := h.cfg.Database.Selection(in.GetConcern(), in.GetFilter())
-	if err != nil {
-		return err
+	if n := in.GetLimit(); n > maxRows {
+		return txn.Errorf(errcode.InvalidArgument, "limit: %d exceeds the maximum of %d", n, maxRows).With(errdetail.Field, "limit")
 	}
-	l := newList(in.GetFilter(), selection, h.cfg.Rules.Concern(in.GetConcern()), caller)
-	err = h.stream(ctx, in, l, beat, send)
+	if n := len(in.GetAfter()); n > maxRows {
+		return txn.Errorf(errcode.InvalidArgument, "after: it has %d positions, but a list has at most %d rows", n, maxRows).With(errdetail.Field, "after")
+	}
+	err := h.stream(ctx, in, caller, beat, send)
 	if _, ours := errors.AsType[*txn.Error](err); !ours || !caller.EndUser {
 		return err
 	}
@@ -112,48 +115,47 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, be
 	return public
 }
 
-// stream loads a list, and sends its events until it fails.
-func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, l *list, beat Heartbeat, send func(*edgev1.ListEvent) error) error {
-	t, err := h.acquire(in.GetConcern(), l.selection)
+// stream sends the updates of a list until it fails. A subscriber that falls behind skips to the latest state.
+func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, caller txn.Caller, beat Heartbeat, send func(any) error) error {
+	concern, rules := in.GetConcern(), h.cfg.Rules
+	selection, err := h.cfg.Database.Selection(concern, in.GetFilter(), in.GetOrderBy(), rules, caller)
+	if err != nil {
+		return err
+	}
+	t, err := h.acquire(concern, selection)
 	if err != nil {
 		return err
 	}
 	defer h.release(t)
-	defer t.leave(l)
-	after := takePositions(in)
-	updates, err := t.open(ctx, l)
+	w, s, err := t.open(ctx, caller, newWindow(selection, int(in.GetLimit()), rules, caller))
 	if err != nil {
 		return err
 	}
-	v := view{concern: in.GetConcern(), rules: h.cfg.Rules, caller: l.caller, send: send}
-	if err := v.start(after, updates); err != nil {
-		return err
-	}
-	for {
-		updates, pause, err := t.next(ctx, l, beat)
-		if err != nil {
+	defer t.leave(w)
+	v := viewer{concern: concern, rules: rules, caller: caller, window: w}
+	update := v.resume(in.GetAfter(), s)
+	in.After = nil // the request lives as long as its stream, and the positions take ten times their encoded size
+	for s.err == nil {
+		if err := v.send(update, send); err != nil {
 			return err
 		}
-		if err := v.apply(updates, edgev1.ListEvent_ADDED); err != nil {
-			return err
-		}
-		if pause > 0 {
-			select {
-			case <-time.After(pause):
-			case <-ctx.Done():
+		update = nil
+		select {
+		case <-s.replaced:
+			next := w.state.Load()
+			if !slices.Equal(next.rows, s.rows) {
+				update = next.since(s)
 			}
+			s = next
+		case <-beat.Due:
+			if err := beat.Send(); err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return context.Cause(ctx)
 		}
 	}
-}
-
-// takePositions removes the positions from a request, which lives as long as its stream, and can take ten times its
-// encoded size. It returns nil if there are more positions than a list can have rows.
-func takePositions(in *edgev1.SubscribeListRequest) map[string]string {
-	after := in.GetAfter()
-	if in.After = nil; len(after) > maxRows {
-		return nil
-	}
-	return after
+	return s.err
 }
 
 // acquire returns the tracker of a Concern, and starts one if none is running. The caller must call release.
@@ -173,6 +175,7 @@ func (h *Hub) acquire(concern string, selection pgtype.Selection) (*tracker, err
 		h.trackers[concern] = t
 		h.running.Go(func() {
 			t.end(t.run())
+			t.close()
 			h.forget(t)
 			if err := context.Cause(t.ctx); !errors.Is(err, context.Canceled) {
 				h.cfg.Logger.Warn("the live lists of a Concern have ended, and their clients must resume", "concern", concern, "error", err)

@@ -1,147 +1,164 @@
 package live
 
 import (
-	"cmp"
 	"slices"
-	"weak"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
-// index finds the lists that a change affects. The tracker's mutex guards it.
+// index finds the windows that a change affects, and maintains their entries. The tracker's mutex guards it.
 type index struct {
-	// byTerm holds the lists by the operand and the value of each of their terms.
-	byTerm map[pgtype.Operand]map[string]listSet
-	// byKey holds the lists that contain a key.
+	// byTerm holds the windows by the operand and the value of each of their terms.
+	byTerm map[string]*operand
+	// byKey holds the instances that are in a window.
 	byKey map[string]*listed
 }
 
-type listSet = map[*list]struct{}
+type windowSet = map[*window]struct{}
 
-// listed is an instance that is a member of at least one list.
+// term is an equality by which the index finds a window. Terms whose operands have the same name read the same value.
+type term struct {
+	operand string
+	read    func(protoreflect.Message) any
+	value   any
+}
+
+type operand struct {
+	read    func(protoreflect.Message) any
+	byValue map[any]windowSet
+}
+
+// listed is an instance that is in at least one window. All of them share its row.
 type listed struct {
-	lists listSet
-	// loaded is the current row, while a list that has loaded it has yet to send it. Lists that start meanwhile share
-	// it, so that clients that do not read cannot each hold a copy.
-	loaded weak.Pointer[row]
+	row     *row
+	windows map[*window]pgtype.SortKey
 }
 
-func newIndex() index {
-	return index{byTerm: map[pgtype.Operand]map[string]listSet{}, byKey: map[string]*listed{}}
+func newIndex() index { return index{byTerm: map[string]*operand{}, byKey: map[string]*listed{}} }
+
+// terms returns equalities of which every member satisfies at least one.
+func (w *window) terms() (terms []term) {
+	ruleTerm := func(fd protoreflect.FieldDescriptor, value string) term {
+		return term{"rule " + string(fd.Name()), func(m protoreflect.Message) any { return m.Get(fd).String() }, value}
+	}
+	switch {
+	case w.audience.EndUser && w.rule.OwnersOnly():
+		for _, fd := range w.rule.Owner {
+			terms = append(terms, ruleTerm(fd, w.audience.Name))
+		}
+		return terms
+	case len(w.Filter.Equalities) > 0:
+		e := w.Filter.Equalities[0]
+		return []term{{e.Name, e.Value, e.Want}}
+	case w.audience.EndUser && w.rule.Tenant != nil:
+		return []term{ruleTerm(w.rule.Tenant, w.audience.Tenant)}
+	}
+	return []term{{read: func(protoreflect.Message) any { return nil }}}
 }
 
-// add starts a list with the given rows, unless it has ended.
-func (x *index) add(l *list, rows []*row) {
-	if l.err != nil {
-		return
-	}
-	for _, term := range l.terms {
-		if x.byTerm[term.Operand] == nil {
-			x.byTerm[term.Operand] = map[string]listSet{}
+// set replaces the entries of a window, which must be sorted and as of the tracker's cut, and adds it to the index.
+func (x *index) set(w *window, entries []entry, bound pgtype.SortKey) {
+	for _, t := range w.terms() {
+		if x.byTerm[t.operand] == nil {
+			x.byTerm[t.operand] = &operand{t.read, map[any]windowSet{}}
 		}
-		byValue := x.byTerm[term.Operand]
-		if byValue[term.Value] == nil {
-			byValue[term.Value] = listSet{}
+		byValue := x.byTerm[t.operand].byValue
+		if byValue[t.value] == nil {
+			byValue[t.value] = windowSet{}
 		}
-		byValue[term.Value][l] = struct{}{}
+		byValue[t.value][w] = struct{}{}
 	}
-	slices.SortFunc(rows, func(a, b *row) int { return cmp.Compare(a.key, b.key) })
-	for _, r := range rows {
-		instance := x.link(l, r.key)
-		if shared := instance.loaded.Value(); shared != nil {
-			r = shared
-		} else {
-			instance.loaded = weak.Make(r)
+	for i, e := range entries {
+		if known := x.byKey[e.key]; known != nil { // an unchanged row must keep its identity
+			entries[i] = w.entryOf(known.row)
 		}
-		l.put(r.key, r)
 	}
-	if l.tooLarge() {
-		x.end(l, errTooLarge())
+	x.clear(w)
+	for _, e := range entries {
+		x.link(w, e)
 	}
-	signal(l.wake)
+	w.entries, w.bound = entries, bound
 }
 
-// end removes a list, which need not have been added, and makes it fail with err. Later calls have no effect.
-func (x *index) end(l *list, err error) {
-	if l.err != nil {
-		return
-	}
-	for key := range l.members {
-		x.unlink(l, key)
-	}
-	for _, term := range l.terms {
-		byValue := x.byTerm[term.Operand]
-		if delete(byValue[term.Value], l); len(byValue[term.Value]) == 0 {
-			delete(byValue, term.Value)
+// remove removes a window, which need not have been added.
+func (x *index) remove(w *window) {
+	x.clear(w)
+	for _, t := range w.terms() {
+		o := x.byTerm[t.operand]
+		if o == nil {
+			continue
 		}
-		if len(byValue) == 0 {
-			delete(x.byTerm, term.Operand)
+		delete(o.byValue[t.value], w)
+		if len(o.byValue[t.value]) == 0 {
+			delete(o.byValue, t.value)
+		}
+		if len(o.byValue) == 0 {
+			delete(x.byTerm, t.operand)
 		}
 	}
-	l.err, l.members, l.pending = err, nil, nil
-	signal(l.wake)
 }
 
-// others returns the highest number of other lists that contain an instance of which l has a pending row.
-func (x *index) others(l *list) (n int) {
-	for key, u := range l.pending {
-		if u.row != nil {
-			n = max(n, len(x.byKey[key].lists)-1)
+// dispatch applies a change to the windows that contain its instance, or must now contain it, and adds them to changed.
+func (x *index) dispatch(r *row, changed windowSet) {
+	if old := x.byKey[r.key]; old != nil {
+		for w, key := range old.windows {
+			i := w.search(key)
+			w.entries, changed[w] = slices.Delete(w.entries, i, i+1), struct{}{}
 		}
-	}
-	return n
-}
-
-// dispatch applies a change to the lists that contain its instance, or must now contain it.
-func (x *index) dispatch(r *row) {
-	if instance := x.byKey[r.key]; instance != nil {
-		instance.loaded = weak.Pointer[row]{}
-		for l := range instance.lists {
-			if l.includes(r) {
-				x.put(l, r)
-			} else {
-				x.unlink(l, r.key)
-				l.put(r.key, nil)
-			}
-		}
+		delete(x.byKey, r.key)
 	}
 	if r.message == nil {
 		return
 	}
-	for operand, byValue := range x.byTerm {
-		value := ""
-		if operand.Field != nil {
-			value = operand.Text(r.message.ProtoReflect())
-		}
-		for l := range byValue[value] {
-			if _, member := l.members[r.key]; !member && l.includes(r) {
-				x.link(l, r.key)
-				x.put(l, r)
+	for _, o := range x.byTerm {
+		for w := range o.byValue[o.read(r.message.ProtoReflect())] {
+			if x.contains(w, r.key) || !w.includes(r) { // a row can satisfy several terms of a window
+				continue
+			}
+			if e := w.entryOf(r); w.within(e.sort, w.bound) {
+				w.entries, changed[w] = slices.Insert(w.entries, w.search(e.sort), e), struct{}{}
+				x.link(w, e)
+				x.truncate(w, w.capacity)
 			}
 		}
 	}
 }
 
-// put queues a row for a list, and ends the list if that makes it too large.
-func (x *index) put(l *list, r *row) {
-	if l.put(r.key, r); l.tooLarge() {
-		x.end(l, errTooLarge())
+// truncate drops all but the first n entries of a window. n must be positive.
+func (x *index) truncate(w *window, n int) {
+	if len(w.entries) <= n {
+		return
 	}
+	for _, e := range w.entries[n:] {
+		x.unlink(w, e.key)
+	}
+	w.entries, w.bound = slices.Delete(w.entries, n, len(w.entries)), w.entries[n-1].sort
 }
 
-func (x *index) link(l *list, key string) *listed {
-	instance := x.byKey[key]
-	if instance == nil {
-		instance = &listed{lists: listSet{}}
-		x.byKey[key] = instance
+func (x *index) clear(w *window) {
+	for _, e := range w.entries {
+		x.unlink(w, e.key)
 	}
-	instance.lists[l] = struct{}{}
-	return instance
+	w.entries = nil
 }
 
-func (x *index) unlink(l *list, key string) {
-	lists := x.byKey[key].lists
-	if delete(lists, l); len(lists) == 0 {
+func (x *index) contains(w *window, key string) bool {
+	return x.byKey[key] != nil && x.byKey[key].windows[w] != nil
+}
+
+func (x *index) link(w *window, e entry) {
+	if x.byKey[e.key] == nil {
+		x.byKey[e.key] = &listed{e.row, map[*window]pgtype.SortKey{}}
+	}
+	x.byKey[e.key].windows[w] = e.sort
+}
+
+func (x *index) unlink(w *window, key string) {
+	windows := x.byKey[key].windows
+	delete(windows, w)
+	if len(windows) == 0 {
 		delete(x.byKey, key)
 	}
 }

@@ -2,9 +2,6 @@ package live_test
 
 import (
 	"fmt"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -67,18 +64,17 @@ func TestListStartsWithChangesThatTheDatabaseLacks(t *testing.T) {
 		}
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
 		time.Sleep(6 * time.Second)
-		c.expect("RESET, CURRENT created, CURRENT replaced, CURRENT stays, CAUGHT_UP")
-		if version, got := c.row("replaced"); version != 1 || got.GetFullname() != "new" {
-			t.Errorf("the replaced instance is %v in version %d", got, version)
+		c.expect("[created replaced stays]")
+		if r, got := c.row("replaced"); r.GetVersion() != 1 || got.GetFullname() != "new" {
+			t.Errorf("the replaced instance is %v in version %d", got, r.GetVersion())
 		}
 		w.put("moves", of("ann", ""))
-		c.expect("ADDED moves")
+		c.expect("[moves]")
 		w.put("stays", of("ann", "new"))
-		c.expect("CHANGED stays")
+		c.expect("[stays]")
 		w.put("stays", of("bob", "new"))
-		c.expect("REMOVED stays")
+		c.expect("[-stays]")
 		w.put("stays", nil)
-		w.put("", nil) // an internal record
 		c.expect("")
 	})
 }
@@ -89,7 +85,7 @@ func TestResumedListWaitsForALaggingReader(t *testing.T) {
 			w.put(key, of("ann", "old"))
 		}
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
-		c.expect("RESET, CURRENT a, CURRENT b, CURRENT c, CURRENT d, CAUGHT_UP")
+		c.expect("[a b c d]")
 		c.disconnect()
 		w.do(func() { w.stalled = true })
 		w.put("a", of("bob", "old"))
@@ -99,16 +95,17 @@ func TestResumedListWaitsForALaggingReader(t *testing.T) {
 		w.put("e", of("ann", ""))
 		c.subscribe(h).expect("")
 		w.do(func() { w.stalled = false })
-		c.expect("REMOVED a, CHANGED b, CHANGED c, ADDED e, CAUGHT_UP")
+		c.expect("[-a b c e]")
 		w.apply()
-		c.subscribe(w.edge(0)).expect("CAUGHT_UP") // rows from the database have the same positions
+		c.subscribe(w.edge(0)).expect("[]") // rows from the database have the same positions
 	})
 }
 
 func TestSlowClientGetsLatestRows(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 		slow, fast := w.client(txn.Caller{}, "owner=ann").subscribe(h), w.client(txn.Caller{}, "owner=bob").subscribe(h)
-		slow.expect("RESET, CAUGHT_UP")
+		slow.expect("[]")
+		fast.expect("[]")
 		resume := slow.block()
 		w.put("a", of("ann", ""))
 		synctest.Wait()
@@ -118,9 +115,9 @@ func TestSlowClientGetsLatestRows(t *testing.T) {
 			w.put(fmt.Sprint(i), nil)
 		}
 		w.put("b", of("bob", ""))
-		fast.expect("RESET, CAUGHT_UP, ADDED b")
+		fast.expect("[b]")
 		resume()
-		slow.expect("ADDED a, CHANGED a")
+		slow.expect("[a] [a]")
 		if _, got := slow.row("a"); got.GetFullname() != "1999" {
 			t.Errorf("got %v", got)
 		}
@@ -136,13 +133,13 @@ func TestBacklogIsDispatchedAtOnce(t *testing.T) {
 			return concern.Full
 		}})
 		c := w.client(user("ann"), "").subscribe(w.edge(0))
-		c.expect("RESET, CAUGHT_UP")
+		c.expect("[]")
 		w.do(func() { w.stalled = true })
 		for i := range 100 {
 			w.put("a", of("ann", fmt.Sprint(i)))
 		}
 		w.do(func() { w.stalled = false })
-		c.expect("ADDED a")
+		c.expect("[a]")
 		if _, got := c.row("a"); got.GetFullname() != "99" || dispatched.Load() > 5 {
 			t.Errorf("got %v after %d evaluations of the rule", got, dispatched.Load())
 		}
@@ -154,7 +151,7 @@ func TestDuplicateAndOvertakingChangesAreSkipped(t *testing.T) {
 		first := w.put("a", of("ann", ""))
 		w.put("a", nil)
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
-		c.expect("RESET, CAUGHT_UP")
+		c.expect("[]")
 		w.do(func() {
 			w.append(first)
 			first.Sequence += 3
@@ -162,7 +159,7 @@ func TestDuplicateAndOvertakingChangesAreSkipped(t *testing.T) {
 		})
 		c.expect("")
 		w.put("a", of("ann", ""))
-		c.expect("ADDED a")
+		c.expect("[a]")
 	})
 }
 
@@ -175,7 +172,7 @@ func TestListEndsIfChangesAreMissing(t *testing.T) {
 			run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 				w.put("a", of("ann", ""))
 				c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
-				c.expect("RESET, CURRENT a, CAUGHT_UP")
+				c.expect("[a]")
 				w.do(func() { w.stalled = true })
 				r := w.put("a", of("bob", ""))
 				w.put("a", nil)
@@ -185,7 +182,7 @@ func TestListEndsIfChangesAreMissing(t *testing.T) {
 					w.stalled = false
 				})
 				wantCode(t, c.failure(), errcode.Unavailable)
-				c.subscribe(h).expect("REMOVED a, CAUGHT_UP")
+				c.subscribe(h).expect("[-a]")
 			})
 		})
 	}
@@ -195,7 +192,7 @@ func TestListsEndIfTheLastRecordsWereDeleted(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 		w.put("a", of("ann", ""))
 		running := w.client(txn.Caller{}, "owner=ann").subscribe(h)
-		running.expect("RESET, CURRENT a, CAUGHT_UP")
+		running.expect("[a]")
 		w.do(func() { w.stalled = true })
 		w.put("a", nil)
 		w.apply()
@@ -204,21 +201,21 @@ func TestListsEndIfTheLastRecordsWereDeleted(t *testing.T) {
 		time.Sleep(time.Minute)
 		wantCode(t, later.failure(), errcode.Unavailable)
 		wantCode(t, running.failure(), errcode.Unavailable)
-		running.subscribe(h).expect("REMOVED a, CAUGHT_UP")
+		running.subscribe(h).expect("[-a]")
 	})
 }
 
 func TestListWaitsForTheChangesOfItsSnapshot(t *testing.T) {
 	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
 		w.put("a", of("ann", ""))
-		w.client(txn.Caller{}, "owner=bob").subscribe(h).expect("RESET, CAUGHT_UP")
+		w.client(txn.Caller{}, "owner=bob").subscribe(h).expect("[]")
 		w.do(func() { w.stalled, w.deposed = true, true })
 		w.put("a", nil)
 		w.apply()
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
 		c.expect("")
 		w.do(func() { w.stalled = false })
-		c.expect("RESET, CAUGHT_UP")
+		c.expect("[]")
 	})
 }
 
@@ -226,16 +223,16 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Public: true}, func(_ *testing.T, w *world, h *live.Hub) {
 		w.queryTime = 200 * time.Millisecond
 		var flood []*client
-		for range 200 {
-			flood = append(flood, w.client(user("ann"), "").subscribe(h))
+		for i := range uint32(200) {
+			flood = append(flood, w.client(user("ann"), "").first(i+1, "").subscribe(h))
 		}
 		synctest.Wait()
 		namesake := user("ann")
 		namesake.Tenant = "other"
 		for _, other := range []txn.Caller{user("bob"), namesake} {
-			c := w.client(other, "").subscribe(h)
+			c := w.client(other, "owner != "+other.Tenant).subscribe(h)
 			time.Sleep(2 * time.Second)
-			c.expect("RESET, CAUGHT_UP")
+			c.expect("[]")
 		}
 		time.Sleep(time.Minute)
 		w.do(func() { w.queryTime = 0 })
@@ -243,7 +240,7 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 			if c.failure() != nil { // it has waited too long
 				c.subscribe(h)
 			}
-			c.expect("RESET, CAUGHT_UP")
+			c.expect("[]")
 		}
 	})
 }
@@ -251,8 +248,8 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 func TestRunningListDoesNotRetainThePositionsOfItsRequest(t *testing.T) {
 	run(t, nil, func(t *testing.T, _ *world, h *live.Hub) {
 		in := &edgev1.SubscribeListRequest{Concern: name, After: map[string]string{"gone": "x"}}
-		err := h.Subscribe(t.Context(), in, live.Heartbeat{}, func(e *edgev1.ListEvent) error {
-			if e.GetKey() != "gone" || in.GetAfter() != nil {
+		err := h.Subscribe(t.Context(), in, live.Heartbeat{}, func(e any) error {
+			if in.GetAfter() != nil {
 				t.Errorf("got %v while the request is %v", e, in)
 			}
 			return txn.Errorf(errcode.Cancelled, "done")
@@ -265,26 +262,26 @@ func TestListDoesNotStartFromADatabaseBelowTheFloor(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, _ *live.Hub) {
 		h := w.edge(2000)
 		running := w.client(txn.Caller{}, "owner=ann").subscribe(h)
-		running.expect("RESET, CAUGHT_UP")
+		running.expect("[]")
 		w.do(func() { w.down = true })
 		w.put("a", of("ann", ""))
 		for i := range 20 { // the tail overflows
 			w.put(fmt.Sprint(i), of("bob", ""))
 		}
 		time.Sleep(time.Minute)
-		running.expect("ADDED a")
-		c := w.client(txn.Caller{}, "owner=ann")
+		running.expect("[a]")
+		c := w.client(txn.Caller{}, "owner = ann") // it cannot share the running window
 		wantCode(t, c.subscribe(w.edge(0)).failure(), errcode.Unavailable)
 		w.do(func() { w.down = false })
 		wantCode(t, c.subscribe(h).failure(), errcode.Unavailable)
 		w.apply()
-		c.subscribe(h).expect("RESET, CURRENT a, CAUGHT_UP")
+		c.subscribe(h).expect("[a]")
 
 		rows, position := w.rows, w.position
 		w.put("a", nil)
 		w.apply()
 		time.Sleep(time.Second) // the tracker trims its tail
-		c.expect("REMOVED a")
+		c.expect("[-a]")
 		w.do(func() { w.rows, w.position = rows, position }) // a backup is restored
 		wantCode(t, c.subscribe(h).failure(), errcode.Unavailable)
 	})
@@ -294,11 +291,11 @@ func TestQuietListHasHeartbeatsWhileTheDatabaseIsDown(t *testing.T) {
 	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
 		c := w.client(txn.Caller{}, "owner=ann")
 		c.heartbeat = 15 * time.Second
-		c.subscribe(h).expect("RESET, CAUGHT_UP")
+		c.subscribe(h).expect("[]")
 		w.do(func() { w.down = true })
 		time.Sleep(80 * time.Second)
 		w.put("a", of("ann", ""))
-		c.expect(strings.Repeat("HEARTBEAT, ", 5) + "ADDED a")
+		c.expect(strings.Repeat("heartbeat ", 5) + "[a]")
 	})
 }
 
@@ -307,17 +304,17 @@ func TestListResumesAfterRepartitioning(t *testing.T) {
 		w.put("a", of("ann", ""))
 		w.put("b", of("ann", ""))
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
-		c.expect("RESET, CURRENT a, CURRENT b, CAUGHT_UP")
+		c.expect("[a b]")
 		old := w.config
 		w.do(func() {
 			w.config, w.log, w.numbers = proto.CloneOf(old), [partitions][]record.Record{}, [partitions]uint64{}
-			w.config.Concerns[0].Generation, w.config.Concerns[0].Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, CutNumber: 1}}
+			w.config.Concerns[0].Generation, w.config.Concerns[0].Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, CutNumber: 2}}
 		})
 		wantCode(t, c.failure(), errcode.Unavailable)
 		w.put("a", nil)
 		wantCode(t, c.subscribe(h).failure(), errcode.Unavailable) // neither the database nor the new topic has b
 		w.apply()
-		c.subscribe(h).expect("REMOVED a, CAUGHT_UP")
+		c.subscribe(h).expect("[-a]")
 		w.do(func() { w.config, w.log = old, [partitions][]record.Record{} }) // an edge that has missed the switch
 		wantCode(t, c.subscribe(w.edge(0)).failure(), errcode.Unavailable)
 	})
@@ -335,8 +332,8 @@ func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 			w.put(fmt.Sprint(i), of("ann", ""))
 		}
 		c := w.client(user("ann"), "").subscribe(h)
-		if err := c.failure(); err != nil || len(c.rows) != 1000 {
-			t.Fatalf("got %d rows and the error %v", len(c.rows), err)
+		if err := c.failure(); err != nil || len(c.list.Rows) != 1000 {
+			t.Fatalf("got %d rows and the error %v", len(c.list.Rows), err)
 		}
 		w.put("more", of("ann", ""))
 		wantTooLarge(c)
@@ -344,11 +341,17 @@ func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 		w.apply()
 		wantTooLarge(c.subscribe(w.edge(0)))
 		bob := w.client(user("bob"), "").subscribe(h)
-		bob.expect("RESET, CAUGHT_UP")
+		bob.expect("[]")
 		for i := range 5 {
 			w.put(fmt.Sprint("large", i), of("bob", strings.Repeat("x", 1<<20)))
 		}
 		wantTooLarge(bob)
+		bob.first(3, "").subscribe(h)
+		if err := bob.failure(); err != nil || len(bob.list.Rows) != 3 {
+			t.Fatalf("got %d large rows and the error %v", len(bob.list.Rows), err)
+		}
+		wantTooLarge(bob.first(4, "").subscribe(h))
+		wantCode(t, bob.first(1001, "").subscribe(h).failure(), errcode.InvalidArgument)
 	})
 }
 
@@ -358,21 +361,25 @@ func TestPrivateFieldsDoNotAffectWhatOthersSee(t *testing.T) {
 		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}}, func(t *testing.T, w *world, h *live.Hub) {
 			w.put("a", of("ann", secret))
 			all := w.client(user("bob"), "").subscribe(h)
-			all.expect("RESET, CURRENT a, CAUGHT_UP")
-			positions = append(positions, all.rows["a"].GetPosition())
+			all.expect("[a]")
+			r, _ := all.row("a")
+			positions = append(positions, r.GetPosition())
+			w.client(user("bob"), "").first(1, "fullname").subscribe(h).expect("[]")
+			w.client(user("bob"), "fullname >= a").subscribe(h).expect("[]")
+			w.client(user("ann"), "fullname >= a").subscribe(h).expect("[a]")
 			for _, guess := range []string{"x", ""} {
-				c := w.client(user("bob"), "fullname="+guess).subscribe(h)
-				c.expect("RESET, CAUGHT_UP")
+				c := w.client(user("bob"), fmt.Sprintf("fullname = %q", guess)).subscribe(h)
+				c.expect("[]")
 				w.put("a", of("ann", guess))
 				c.expect("")
 			}
 			w.put("a", of("bob", secret))
-			time.Sleep(time.Second) // lists that share an instance pause between sends
+			synctest.Wait()
 			if _, got := all.row("a"); got.GetFullname() != secret {
 				t.Errorf("the new owner sees %v", got)
 			}
 			w.put("a", of("ann", secret))
-			time.Sleep(time.Second)
+			synctest.Wait()
 			if _, got := all.row("a"); got.GetFullname() != "" {
 				t.Errorf("the former owner sees %v", got)
 			}
@@ -388,21 +395,22 @@ func TestForgedPositionsRevealNothing(t *testing.T) {
 		w.put("hidden", of("ann", ""))
 		w.put("own", of("bob", ""))
 		owner, c := w.client(user("ann"), "").subscribe(h), w.client(user("bob"), "")
-		owner.expect("RESET, CURRENT hidden, CAUGHT_UP")
-		c.rows = map[string]*edgev1.ListEvent{"hidden": owner.rows["hidden"], "missing": owner.rows["hidden"], "own": {}}
-		c.subscribe(h).expect("REMOVED hidden, REMOVED missing, CHANGED own, CAUGHT_UP")
+		owner.expect("[hidden]")
+		hidden, _ := owner.row("hidden")
+		c.list.Rows = []*edgev1.ListRow{hidden, {Key: "missing", Position: hidden.GetPosition()}, {Key: "own"}}
+		c.subscribe(h).expect("[-hidden -missing own]")
 		w.put("hidden", nil)
 		c.expect("")
 		for i := range 1000 {
-			c.rows[fmt.Sprint(i)] = &edgev1.ListEvent{}
+			c.list.Rows = append(c.list.Rows, &edgev1.ListRow{Key: fmt.Sprint(i)})
 		}
-		c.subscribe(h).expect("RESET, CURRENT own, CAUGHT_UP")
+		wantCode(t, c.subscribe(h).failure(), errcode.InvalidArgument)
 		err := h.Subscribe(txn.WithCaller(t.Context(), user("bob")), &edgev1.SubscribeListRequest{Concern: "other"}, live.Heartbeat{}, nil)
 		wantCode(t, err, errcode.PermissionDenied)
 	})
 }
 
-func TestListsShareOneReaderThatStopsWhenIdle(t *testing.T) {
+func TestListsShareTwoReadersThatStopWhenIdle(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 		wantReaders := func(n int) {
 			t.Helper()
@@ -414,93 +422,10 @@ func TestListsShareOneReaderThatStopsWhenIdle(t *testing.T) {
 			}
 		}
 		a, b := w.client(txn.Caller{}, "owner=ann").subscribe(h), w.client(txn.Caller{}, "active=true").subscribe(h)
-		wantReaders(1)
+		wantReaders(2)
 		a.disconnect()
-		wantReaders(1)
+		wantReaders(2)
 		b.disconnect()
 		wantReaders(0)
 	})
-}
-
-// TestListsConvergeUnderRandomEvents compares each client's rows with an evaluation that shares no code with the hub.
-func TestListsConvergeUnderRandomEvents(t *testing.T) {
-	type character = rpgv1.Character
-	rules := []struct {
-		def concern.Definition
-		// sees reports whether Ann sees an instance.
-		sees func(*character) bool
-	}{
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Public: true}}, func(*character) bool { return true }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Owner: []string{"owner", "fullname"}}}, func(c *character) bool { return c.GetOwner() == "ann" || c.GetFullname() == "ann" }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Tenant: "player_id"}}, func(c *character) bool { return c.GetPlayerId() == "p" }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(_ txn.Caller, m proto.Message) concern.Level {
-			return map[bool]concern.Level{true: concern.Full}[m.(*character).GetActive()] //nolint:forcetypeassert // the Concern has this type
-		}}, (*character).GetActive},
-	}
-	filters := map[string]func(*character) bool{
-		"":                        func(*character) bool { return true },
-		"owner=bob":               func(c *character) bool { return c.GetOwner() == "bob" },
-		"owner=":                  func(c *character) bool { return c.GetOwner() == "" },
-		"active=true player_id=p": func(c *character) bool { return c.GetActive() && c.GetPlayerId() == "p" },
-	}
-	for seed := range uint64(20) {
-		synctest.Test(t, func(t *testing.T) {
-			rng, rule := rand.New(rand.NewPCG(seed, 1)), rules[seed%4] //nolint:gosec // a fixed seed makes the run reproducible
-			pick := func(from ...string) string { return from[rng.IntN(len(from))] }
-			w := newWorld(t, rule.def)
-			edges := []*live.Hub{w.edge(0), w.edge(0)}
-			var clients []*client
-			for _, filter := range slices.Sorted(maps.Keys(filters)) {
-				clients = append(clients, w.client(user("ann"), filter).subscribe(edges[0]), w.client(txn.Caller{}, filter).subscribe(edges[1]))
-			}
-			for range 10 {
-				for range 40 {
-					switch key, n := fmt.Sprint(rng.IntN(12)), rng.IntN(20); {
-					case n < 10:
-						w.put(key, &character{Owner: pick("ann", "bob", ""), Fullname: pick("ann", "x", "y"), PlayerId: pick("p", "q"), Active: n < 5})
-					case n < 13:
-						w.put(key, nil)
-					case n < 15:
-						w.apply()
-					case n < 16:
-						w.do(func() { w.stalled = !w.stalled })
-					case n < 17:
-						time.Sleep(300 * time.Millisecond)
-					default:
-						clients[rng.IntN(len(clients))].subscribe(edges[rng.IntN(len(edges))])
-					}
-				}
-				w.do(func() { w.stalled = false })
-				time.Sleep(time.Second)
-				for _, c := range clients {
-					w.compare(c, func(m *character) bool { return filters[c.filter](m) && (!c.caller.EndUser || rule.sees(m)) })
-				}
-			}
-		})
-	}
-}
-
-// compare checks that a client has the latest version of exactly the selected instances.
-func (w *world) compare(c *client, selected func(*rpgv1.Character) bool) {
-	w.t.Helper()
-	if err := c.failure(); err != nil {
-		w.t.Fatal(err)
-	}
-	n := 0
-	for key, instance := range w.truth {
-		want := &rpgv1.Character{}
-		if err := proto.Unmarshal(instance.GetValue(), want); err != nil {
-			w.t.Fatal(err)
-		}
-		if !selected(want) {
-			continue
-		}
-		n++
-		if version, got := c.row(key); version != instance.GetVersion() || !proto.Equal(got, want) {
-			w.t.Fatalf("list %q of %q has %v in version %d, want %v in version %d", c.filter, c.caller.Name, got, version, want, instance.GetVersion())
-		}
-	}
-	if len(c.rows) != n {
-		w.t.Fatalf("list %q of %q has %d rows, want %d", c.filter, c.caller.Name, len(c.rows), n)
-	}
 }

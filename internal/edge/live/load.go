@@ -2,12 +2,10 @@ package live
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
-	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -15,161 +13,159 @@ import (
 )
 
 const (
-	// loadBatch is the maximum number of lists that share one wait for the log.
-	loadBatch = 32
 	// loadQueries limits a tracker's concurrent queries, because a processor's loads may use the same connections.
 	loadQueries = 2
-	// maxScanned limits the rows that are read for one list, including those that a custom rule hides.
-	maxScanned = 10 * maxRows
+	// A load fails after between minHidden and twice as many rows that a custom rule hides. The limit is random, so
+	// that the failure does not reveal an exact count.
+	minHidden = 5000
 )
 
-// snapshot is a list as the database has it.
+// snapshot is the beginning of a list as the database has it.
 type snapshot struct {
-	list *list
-	rows []*row
-	at   storage.Position
-	err  error
+	// entries holds the members up to bound, except for those in the tail. If bound is nil, there are no others.
+	entries []entry
+	bound   pgtype.SortKey
+	at      storage.Position
+	// floor is the tail's floor before the query.
+	floor cut
 }
 
-// load starts or fails the given list, and others that are waiting.
-func (t *tracker) load(first *list) {
-	batch := []*snapshot{{list: first}}
-	for more := true; more && len(batch) < loadBatch; {
-		select {
-		case l := <-t.waiting:
-			batch = append(batch, &snapshot{list: l})
-		default:
-			more = false
-		}
+// load starts to fill a window from the database, unless that is under way. mu must be held.
+func (t *tracker) load(w *window) {
+	if w.loading || t.ctx.Err() != nil {
+		return
 	}
-	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout)
+	w.loading = true
+	t.loads.Go(func() {
+		if err := t.fill(w); err != nil {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			t.endWindow(w, err)
+		}
+	})
+}
+
+// fill replaces the entries of a window.
+func (t *tracker) fill(w *window) error {
+	queued, cancel := context.WithTimeout(w.ctx, admitTimeout)
 	defer cancel()
-	var queries errgroup.Group
-	queries.SetLimit(loadQueries)
-	for _, s := range batch {
-		queries.Go(func() error {
-			s.err = t.query(ctx, s)
-			return nil
-		})
+	if t.queries.Acquire(queued, 1) != nil {
+		return errQueued()
 	}
-	_ = queries.Wait() // each snapshot has its own error
-	err := t.catchUp(batch)
-	for _, s := range batch {
-		if s.err == nil {
-			s.err = err
-		}
-		t.start(s)
+	defer t.queries.Release(1)
+	s, err := t.scan(w)
+	if err != nil {
+		return err
 	}
+	at, err := t.cutOf(s.at)
+	if err != nil {
+		return err
+	}
+	if err := t.await(w.ctx, at); err != nil {
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	// The topic begins with only those changes of earlier generations that the database lacked at the switch.
+	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return s.at.CutNumber < g.GetCutNumber() })
+	if beforeSwitch || at < t.tail.floor || s.floor != t.tail.floor {
+		return txn.Errorf(errcode.Unavailable, "the database is too far behind the log for a live list of %s; try again, and run \"status\" if this persists",
+			t.concern.GetName())
+	}
+	if err := w.ctx.Err(); err != nil {
+		return err
+	}
+	t.merge(w, s)
+	return nil
 }
 
-// query reads a snapshot from the database.
-func (t *tracker) query(ctx context.Context, s *snapshot) (err error) {
-	l, scanned, size := s.list, 0, 0
-	tooLarge := func() bool { return scanned > maxScanned || len(s.rows) > maxRows || size > maxBytes }
-	s.at, err = t.hub.cfg.Database.ListAll(ctx, t.concern.GetName(), l.filter, t.hub.cfg.Rules, l.caller, func(key string, instance *rkcyv1.Instance) error {
+// scan reads rows until they fill the window. It omits those that the tail supersedes, and reads further instead.
+func (t *tracker) scan(w *window) (*snapshot, error) {
+	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout) // not w.ctx, because canceling a query costs its connection
+	defer cancel()
+	t.mu.Lock()
+	s := &snapshot{floor: t.tail.floor}
+	t.mu.Unlock()
+	var last pgtype.SortKey
+	count, size, hidden := 0, 0, minHidden+rand.N(minHidden) //nolint:gosec // jitter needs no secure randomness
+	// take adds a row to the snapshot, and sets its bound once it is full.
+	take := func(key string, instance *rkcyv1.Instance, rejected bool) error {
+		t.mu.Lock()
+		superseded := t.tail.has(key)
+		t.mu.Unlock()
+		if superseded {
+			return nil
+		}
 		r, err := t.decode(key, instance)
 		if err != nil {
 			return err
 		}
-		if l.includes(r) {
-			s.rows, size = append(s.rows, r), size+r.size
+		if !w.includes(r) {
+			hidden--
+			if hidden < 0 {
+				return errTooLarge()
+			}
+			return nil
 		}
-		if scanned++; tooLarge() {
-			return errTooLarge()
+		e := w.entryOf(r)
+		s.entries = append(s.entries, e)
+		if rejected { // it is out of order
+			return nil
+		}
+		if last != nil && w.within(e.sort, last) {
+			return txn.Errorf(errcode.Internal, "the database sorts %s %q differently from the edge", t.concern.GetName(), key)
+		}
+		last, count, size = e.sort, count+1, size+r.size
+		if count == w.capacity || size > maxBytes {
+			s.bound = last
 		}
 		return nil
+	}
+	var err, failure error
+	cfg := t.hub.cfg
+	s.at, err = cfg.Database.Scan(ctx, w.Selection, w.capacity, cfg.Rules, w.audience, func(key string, instance *rkcyv1.Instance, rejected bool) bool {
+		failure = take(key, instance, rejected)
+		return failure == nil && s.bound == nil
 	})
-	if tooLarge() { // the database may have wrapped the error
-		return errTooLarge()
-	}
-	return err
-}
-
-// catchUp waits until the tracker has passed every record that was in the log when the call began. It has then read
-// all changes that the given snapshots contain, or that another edge has sent.
-func (t *tracker) catchUp(batch []*snapshot) error {
-	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout)
-	defer cancel()
-	ends, err := t.feed.End(ctx)
-	if err == nil {
-		for _, s := range batch {
-			applied := t.applied(s.at)
-			for tp, end := range ends {
-				ends[tp] = max(end, applied[tp.Partition].Next) // a deposed leader can report a stale end offset
-			}
-		}
-		err = t.await(ctx, ends)
-	}
 	if err != nil {
-		return txn.Errorf(errcode.Unavailable, "cannot read the recent changes of %s; try again: %w", t.concern.GetName(), err)
+		return nil, err
 	}
-	return nil
+	return s, failure
 }
 
-// await waits until the tracker has reached the given offsets. If ctx ends before a partition has advanced at all, it
-// ends the tracker. The missing records may have been deleted, which the feed would learn only from a later record.
-func (t *tracker) await(ctx context.Context, ends txnlog.Offsets) error {
-	before := t.lagging(ends)
-	for len(t.lagging(ends)) > 0 {
-		select {
-		case <-t.progress:
-		case <-ctx.Done():
-			for tp, next := range t.lagging(ends) {
-				if next == before[tp] {
-					t.end(txn.Errorf(errcode.Unavailable, "cannot read record %d of partition %d of the changes of %s; resume the list", next, tp.Partition, t.concern.GetName()))
-				}
-			}
-			return context.Cause(ctx)
-		}
-	}
-	return nil
-}
-
-// lagging returns the tracker's offsets in the partitions in which it has not reached the given ones.
-func (t *tracker) lagging(ends txnlog.Offsets) txnlog.Offsets {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	out := txnlog.Offsets{}
-	for tp, end := range ends {
-		if next := t.cursors[tp.Partition].next; next < end {
-			out[tp] = next
-		}
-	}
-	return out
-}
-
-// start combines a snapshot with the tail, and adds its list to the index.
-func (t *tracker) start(s *snapshot) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if s.err == nil {
-		s.err = t.check(s.at)
-	}
-	if s.err != nil {
-		t.index.end(s.list, s.err)
-		return
-	}
-	rows := slices.DeleteFunc(s.rows, func(r *row) bool { return t.tail.has(r.key) })
+// merge sets the entries of a window from a snapshot and the tail. mu must be held.
+func (t *tracker) merge(w *window, s *snapshot) {
+	entries := slices.DeleteFunc(s.entries, func(e entry) bool { return t.tail.has(e.key) })
 	for _, c := range t.tail.changes {
-		if s.list.includes(c.row) {
-			rows = append(rows, c.row)
+		if w.includes(c.row) {
+			entries = append(entries, w.entryOf(c.row))
 		}
 	}
-	t.index.add(s.list, rows)
+	entries = slices.DeleteFunc(entries, func(e entry) bool { return !w.within(e.sort, s.bound) })
+	slices.SortFunc(entries, func(a, b entry) int { return w.Sorter.Compare(a.sort, b.sort) })
+	if len(entries) > w.capacity {
+		entries, s.bound = slices.Clone(entries[:w.capacity]), entries[w.capacity-1].sort
+	}
+	t.index.set(w, entries, s.bound)
+	w.loading = false
+	t.settle(w)
 }
 
-// check returns an error unless a database at the given position and the tail together have every change. mu must be
-// held.
-func (t *tracker) check(at storage.Position) error {
-	for p := range at.Applied {
-		if p.Concern == t.concern.GetName() && p.Generation > t.concern.GetGeneration() {
-			return t.errFollow(changefeed.ErrMoved)
-		}
+// settle publishes the entries of a window. If it has too few, it keeps its state and refills. mu must be held.
+func (t *tracker) settle(w *window) {
+	n, exceeded := w.fitting()
+	switch {
+	case exceeded && n <= w.need, w.limit == 0 && n > maxRows:
+		t.endWindow(w, errTooLarge())
+	case n < w.need && w.bound != nil:
+		w.current = false
+		t.load(w)
+	default:
+		t.index.truncate(w, max(n, 1))
+		w.publish()
 	}
-	// The topic begins with only those changes of earlier generations that the database lacked at the switch.
-	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return at.CutNumber < g.GetCutNumber() })
-	if beforeSwitch || !t.tail.continues(t.applied(at)) {
-		return txn.Errorf(errcode.Unavailable, "the database is too far behind the log to start a live list of %s; try again, and run \"status\" if this persists", t.concern.GetName())
-	}
-	return nil
+}
+
+func errQueued() error {
+	return txn.Errorf(errcode.Unavailable, "the list has waited %v for the database; try again", admitTimeout)
 }

@@ -1,29 +1,22 @@
 package live
 
-import "github.com/rocketcycle/rocketcycle/pkg/storage"
-
 // tail holds the last change of each instance that the database may lack.
 type tail struct {
 	changes map[string]change // by key
-	// floor is, for each partition, the highest sequence number of a change that has been dropped or was never read.
-	floor []uint64
+	// floor is the latest cut of which a change has been dropped or was never read.
+	floor cut
 	// bytes estimates the memory of the changes, and limit is its maximum.
 	bytes, limit int
 }
 
-// change is a row with its place in the log.
+// change is a row with the cut that it has arrived in.
 type change struct {
 	*row
-	partition int32
-	number    uint64
+	cut cut
 }
 
 // bytes estimates the memory of a change, whose message is larger than its encoding.
 func (c change) bytes() int { return 256 + len(c.key) + 3*c.size }
-
-func newTail(partitions int32, limit int) tail {
-	return tail{changes: map[string]change{}, floor: make([]uint64, partitions), limit: limit}
-}
 
 func (t *tail) has(key string) bool {
 	_, ok := t.changes[key]
@@ -36,35 +29,21 @@ func (t *tail) add(c change) {
 		t.bytes -= old.bytes()
 	}
 	t.changes[c.key] = c
-	if t.bytes += c.bytes(); t.bytes > t.limit {
-		t.drop(func(change) bool { return true })
+	t.bytes += c.bytes()
+	if t.bytes > t.limit {
+		t.trim(c.cut)
 	}
 }
 
-// trim drops the changes that a database has applied.
-func (t *tail) trim(applied []storage.AppliedOffset) {
-	t.drop(func(c change) bool { return c.number <= applied[c.partition].Number })
-}
-
-func (t *tail) drop(selected func(change) bool) {
-	kept := map[string]change{} // a map does not shrink, and each new list iterates over this one
+// trim drops the changes up to the given cut.
+func (t *tail) trim(upTo cut) {
+	kept := map[string]change{} // a map does not shrink, and each load iterates over this one
 	for key, c := range t.changes {
-		if !selected(c) {
+		if c.cut > upTo {
 			kept[key] = c
-			continue
+		} else {
+			t.floor, t.bytes = max(t.floor, c.cut), t.bytes-c.bytes()
 		}
-		t.floor[c.partition] = max(t.floor[c.partition], c.number)
-		t.bytes -= c.bytes()
 	}
 	t.changes = kept
-}
-
-// continues reports whether the tail has every instance that has changed after the given applied offsets.
-func (t *tail) continues(applied []storage.AppliedOffset) bool {
-	for p, floor := range t.floor {
-		if applied[p].Number < floor {
-			return false
-		}
-	}
-	return true
 }

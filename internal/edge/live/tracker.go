@@ -3,15 +3,15 @@ package live
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"sync"
 	"time"
 
+	weighted "golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -23,55 +23,49 @@ import (
 const (
 	// trimInterval is the interval at which a tracker drops the changes that the database has applied.
 	trimInterval = 500 * time.Millisecond
-	// loadTimeout bounds each query of the database, and the wait for the log after it.
+	// loadTimeout bounds each query of the database, and each wait for the log.
 	loadTimeout = 15 * time.Second
-	// pausePerList is the pause after a list has sent an instance, for each other list that contains the instance.
-	pausePerList = 500 * time.Microsecond
-	// maxPause limits that pause.
-	maxPause = time.Second
-	// turnsPerUser is the number of an end user's lists that may be waiting for a tracker, or loading, at the same time.
+	// turnsPerUser is the number of an end user's lists that may be starting at the same time.
 	turnsPerUser = 4
 )
 
-// tracker keeps the lists of one generation of a Concern up to date. It has two goroutines: run loads new lists and
-// trims the tail, and the other follows the change feed.
+// tracker keeps the windows of one generation of a Concern up to date. Its goroutine, run, trims the tail. Two others
+// follow the changes and the cut reports, and each load has one.
 type tracker struct {
 	hub         *Hub
 	concern     *rkcyv1.ConcernConfig
 	topic       string
 	newInstance func() proto.Message
-	// feed is set by run, before any list is loaded.
-	feed *changefeed.Feed
 
 	ctx context.Context //nolint:containedctx // it sets the lifetime of the tracker
 	// end stops the tracker. Its lists fail with the given error.
 	end context.CancelCauseFunc
-	// waiting passes new lists to run.
-	waiting chan *list
-	// turns keeps an end user who starts many lists from filling the queue of waiting lists.
+	// started is closed once run has set reports, cuts and the tail's floor.
+	started chan struct{}
+	reports *changefeed.Feed
+	// lastReport finds the end of the cut topic.
+	lastReport lookup
+	// turns keeps an end user who starts many lists from filling the queue of loads.
 	turns semaphore.Keyed[txn.Caller]
-	// progress is signaled after each batch of records.
-	progress chan struct{}
+	// queries has a permit for each running load. trim takes all of them.
+	queries *weighted.Weighted
+	loads   sync.WaitGroup
 
 	// users counts the subscriptions, and lastUsed is when one last ended. The hub's mutex guards both.
 	users    int
 	lastUsed time.Time
 
-	// mu guards the fields below, and the state of the lists.
-	mu      sync.Mutex
-	cursors []cursor // by partition
-	tail    tail
-	index   index
+	// mu guards the fields below, and the entries of the windows.
+	mu   sync.Mutex
+	cuts *cutter
+	// progress is closed and replaced after each cut.
+	progress chan struct{}
+	tail     tail
+	windows  map[query]*window
+	index    index
 }
 
-// cursor is the tracker's position in a partition.
-type cursor struct {
-	// next is the offset of the next record.
-	next  int64
-	order record.Sequence
-}
-
-// row is a state of an instance. It is immutable, and shared among lists.
+// row is a state of an instance. It is immutable, and shared among windows.
 type row struct {
 	key     string
 	version uint64
@@ -83,44 +77,117 @@ type row struct {
 
 func newTracker(h *Hub, c *rkcyv1.ConcernConfig, topic string, newInstance func() proto.Message) *tracker {
 	t := &tracker{
-		hub: h, concern: c, topic: topic, newInstance: newInstance, waiting: make(chan *list), progress: make(chan struct{}, 1),
-		cursors: make([]cursor, c.GetPartitions()), tail: newTail(c.GetPartitions(), h.cfg.TailBytes), index: newIndex(),
-		turns: semaphore.Keyed[txn.Caller]{Permits: turnsPerUser},
+		hub: h, concern: c, topic: topic, newInstance: newInstance, started: make(chan struct{}), progress: make(chan struct{}),
+		lastReport: lookup{turn: make(chan struct{}, 1)}, turns: semaphore.Keyed[txn.Caller]{Permits: turnsPerUser},
+		queries: weighted.NewWeighted(loadQueries), windows: map[query]*window{}, index: newIndex(),
+		tail: tail{changes: map[string]change{}, limit: h.cfg.TailBytes},
 	}
 	t.ctx, t.end = context.WithCancelCause(context.Background())
 	return t
 }
 
-// run follows the feed from the database's applied offsets on, and loads new lists until the tracker ends.
+// run follows the log from the database's position on, until the tracker ends.
 func (t *tracker) run() error {
 	at, err := t.position()
 	if err != nil {
 		return err
 	}
-	if t.feed, err = t.hub.feeds.Acquire(t.ctx, t.topic); err != nil {
+	if t.cuts, err = newCutter(t.concern, at); err != nil {
 		return t.errFollow(err)
 	}
-	defer t.feed.Release()
-	from := txnlog.Offsets{}
-	for p, applied := range t.applied(at) { // no list has been admitted yet, so mu is not needed
-		t.cursors[p].next, t.tail.floor[p] = applied.Next, applied.Number
-		t.cursors[p].order.Begin(applied.Number)
-		from[record.TopicPartition{Topic: t.topic, Partition: int32(p)}] = applied.Next //nolint:gosec // partition counts are int32
+	t.tail.floor = t.cuts.last
+	changes, err := t.hub.feeds.Acquire(t.ctx, t.topic)
+	if err != nil {
+		return t.errFollow(err)
 	}
-	t.hub.running.Go(func() { t.end(t.errFollow(t.feed.Follow(t.ctx, from, t.records))) })
+	defer changes.Release()
+	cutTopic := t.hub.feeds.CutTopic()
+	if t.reports, err = t.hub.feeds.Acquire(t.ctx, cutTopic); err != nil {
+		return t.errFollow(err)
+	}
+	defer t.reports.Release()
+	from := txnlog.Offsets{}
+	for _, tp := range record.Partitions(t.topic, t.concern.GetPartitions()) {
+		from[tp] = at.Applied[t.cuts.partition(tp.Partition)].Next
+	}
+	t.follow(t.reports, txnlog.Offsets{{Topic: cutTopic}: int64(t.cuts.last)}, t.cuts.addReport)
+	t.follow(changes, from, t.cuts.addChange)
+	close(t.started)
 	tick := time.NewTicker(trimInterval)
 	defer tick.Stop()
-	for t.ctx.Err() == nil {
+	for {
 		select {
-		case l := <-t.waiting:
-			t.load(l)
 		case <-tick.C:
 			t.trim()
 			t.hub.endIfIdle(t)
 		case <-t.ctx.Done():
+			return nil
 		}
 	}
+}
+
+// close ends the windows of a tracker that has ended, and waits for their loads.
+func (t *tracker) close() {
+	defer t.loads.Wait()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, w := range t.windows {
+		t.endWindow(w, context.Cause(t.ctx))
+	}
+}
+
+// follow starts to pass the records of a feed to the cutter, and to apply the cuts that they complete.
+func (t *tracker) follow(feed *changefeed.Feed, from txnlog.Offsets, add func(*record.Record) error) {
+	take := func(batch []*record.Record) (err error) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if t.ctx.Err() != nil {
+			return context.Cause(t.ctx)
+		}
+		defer func() {
+			if err != nil { // before the lock is released, because the windows may have part of a cut
+				t.end(t.errFollow(err))
+			}
+		}()
+		for _, r := range batch {
+			if err := add(r); err != nil {
+				return err
+			}
+		}
+		return t.cuts.advance(t.apply)
+	}
+	t.hub.running.Go(func() { t.end(t.errFollow(feed.Follow(t.ctx, from, take))) })
+}
+
+// apply passes the changes of a cut to the tail and the windows. mu must be held.
+func (t *tracker) apply(to cut, changes []*rkcyv1.Change) error {
+	changed := windowSet{}
+	for _, c := range changes {
+		r, err := t.decode(c.GetKey(), c.GetAfter())
+		if err != nil {
+			return err
+		}
+		t.tail.add(change{r, to})
+		t.index.dispatch(r, changed)
+	}
+	for w := range changed {
+		t.settle(w)
+	}
+	close(t.progress)
+	t.progress = make(chan struct{})
 	return nil
+}
+
+func (t *tracker) decode(key string, instance *rkcyv1.Instance) (*row, error) {
+	r := &row{key: key, version: instance.GetVersion(), size: len(instance.GetValue())}
+	if r.version == 0 {
+		return r, nil
+	}
+	r.message = t.newInstance()
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(instance.GetValue(), r.message); err != nil {
+		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be decoded: %w", t.concern.GetName(), key, err)
+	}
+	return r, nil
 }
 
 func (t *tracker) errFollow(err error) error {
@@ -140,17 +207,16 @@ func (t *tracker) position() (storage.Position, error) {
 	return at, nil
 }
 
-// applied returns a database's applied offsets in the tracker's topic, by partition.
-func (t *tracker) applied(at storage.Position) []storage.AppliedOffset {
-	out := make([]storage.AppliedOffset, t.concern.GetPartitions())
-	for p := range t.concern.GetPartitions() {
-		out[p] = at.Applied[storage.Partition{Concern: t.concern.GetName(), Generation: t.concern.GetGeneration(), Partition: p}]
+// cutOf returns the cut that a database has.
+func (t *tracker) cutOf(at storage.Position) (cut, error) {
+	f, err := frontier.Decode(at.Frontier)
+	if err != nil {
+		return 0, t.errFollow(err)
 	}
-	return out
+	return cut(f.Next()), nil
 }
 
-// trim drops the changes that the database has applied. It must not run while lists are being loaded, because their
-// snapshots may lack those changes.
+// trim drops the changes that the database has applied. It waits for running loads, which may lack those changes.
 func (t *tracker) trim() {
 	t.mu.Lock()
 	empty := len(t.tail.changes) == 0
@@ -158,117 +224,125 @@ func (t *tracker) trim() {
 	if empty {
 		return
 	}
-	if at, err := t.position(); err == nil { // running lists do not need the database
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.tail.trim(t.applied(at))
+	position, err := t.position()
+	if err != nil { // running lists need the database only to refill
+		return
 	}
-}
-
-// records passes the last change of each instance in a batch to the tail and the lists. It takes the lock only once.
-// Otherwise a busy edge would send each change to all its clients before it read the next, and never catch up.
-func (t *tracker) records(batch []*record.Record) error {
-	cursors := slices.Clone(t.cursors) // only this method changes them, and its calls do not overlap
-	var changes []change
-	last := map[string]*row{}
-	for _, r := range batch {
-		changed, err := t.take(&cursors[r.Partition], r)
-		if err != nil {
-			return fmt.Errorf("record %d of partition %d: %w", r.Offset, r.Partition, err)
-		}
-		if changed != nil {
-			changes, last[changed.key] = append(changes, change{changed, r.Partition, r.Sequence}), changed
-		}
+	at, err := t.cutOf(position)
+	if err != nil || t.queries.Acquire(t.ctx, loadQueries) != nil {
+		return
 	}
+	defer t.queries.Release(loadQueries)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.cursors = cursors
-	for _, c := range changes {
-		if last[c.key] == c.row {
-			t.tail.add(c)
-			t.index.dispatch(c.row)
+	t.tail.trim(at)
+}
+
+// await waits until the tracker has reached a cut. If it does not advance at all within loadTimeout, await ends it.
+// The missing records may have been deleted, which a feed would learn only from a later record.
+func (t *tracker) await(ctx context.Context, want cut) error {
+	for {
+		t.mu.Lock()
+		at, progress := t.cuts.last, t.progress
+		t.mu.Unlock()
+		if at >= want {
+			return nil
+		}
+		select {
+		case <-progress:
+		case <-time.After(loadTimeout):
+			t.end(txn.Errorf(errcode.Unavailable, "the recent changes of %s have not arrived; resume the list, and run \"status\" if this persists",
+				t.concern.GetName()))
+		case <-t.ctx.Done():
+			return context.Cause(t.ctx)
+		case <-ctx.Done():
+			return context.Cause(ctx)
 		}
 	}
-	signal(t.progress)
-	return nil
 }
 
-// take advances a cursor past a record. It returns nil if the record is not a new change of an instance.
-func (t *tracker) take(c *cursor, r *record.Record) (*row, error) {
-	c.next = r.Next()
-	if !c.order.Take(r) { // r is a duplicate, or has overtaken a missing change and will be sent again
-		return nil, nil //nolint:nilnil // nil means that there is no change
+// catchUp waits until the tracker has applied every report that was in the log when the call began. It has then seen
+// everything that another edge has sent.
+func (t *tracker) catchUp(ctx context.Context) error {
+	select {
+	case <-t.started:
+	case <-t.ctx.Done():
+		return context.Cause(t.ctx)
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	m, err := record.DecodeChange(r.Value)
-	if err != nil || m.GetKey() == "" { // internal records have no key
-		return nil, err
+	end, err := t.lastReport.get(ctx, t.reports)
+	if err != nil {
+		return txn.Errorf(errcode.Unavailable, "cannot read the recent changes of %s; try again: %w", t.concern.GetName(), err)
 	}
-	return t.decode(m.GetKey(), m.GetAfter())
+	return t.await(ctx, end)
 }
 
-func (t *tracker) decode(key string, instance *rkcyv1.Instance) (*row, error) {
-	r := &row{key: key, version: instance.GetVersion(), size: len(instance.GetValue())}
-	if r.version == 0 {
-		return r, nil
-	}
-	r.message = t.newInstance()
-	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(instance.GetValue(), r.message); err != nil {
-		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be decoded: %w", t.concern.GetName(), key, err)
-	}
-	return r, nil
-}
-
-// open waits until a list has been loaded, and returns its rows. The caller must call leave, even if open fails.
-func (t *tracker) open(ctx context.Context, l *list) ([]update, error) {
-	queued, cancel := context.WithTimeoutCause(ctx, admitTimeout, txn.Errorf(errcode.Unavailable, "the list has waited %v for the database; try again", admitTimeout))
+// open subscribes to the window with the query of fresh, which becomes that window if there is none. It returns a
+// state that is at least as recent as the call. If it succeeds, the caller must call leave.
+func (t *tracker) open(ctx context.Context, caller txn.Caller, fresh *window) (*window, *state, error) {
+	queued, cancel := context.WithTimeoutCause(ctx, admitTimeout, errQueued())
 	defer cancel()
-	if l.caller.EndUser {
-		release, err := t.turns.Acquire(queued, l.caller) // if the tracker ends, the lists that have a turn release it
+	if caller.EndUser {
+		release, err := t.turns.Acquire(queued, caller)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		defer release()
 	}
-	select {
-	case t.waiting <- l:
-	case <-t.ctx.Done():
-		return nil, context.Cause(t.ctx)
-	case <-queued.Done():
-		return nil, context.Cause(queued)
+	if err := t.catchUp(queued); err != nil {
+		return nil, nil, err
 	}
-	rows, _, err := t.next(ctx, l, Heartbeat{})
-	return rows, err
-}
-
-// next waits for a list's unsent updates, and returns them with the time to wait before the next call. The first
-// call returns all rows. If a heartbeat is due first, next sends it and returns no updates.
-func (t *tracker) next(ctx context.Context, l *list, beat Heartbeat) (updates []update, pause time.Duration, err error) {
+	w, s, current := t.join(fresh)
+	if current {
+		return w, s, nil
+	}
 	select {
-	case <-l.wake:
-	case <-beat.Due:
-		return nil, 0, beat.Send()
-	case <-t.ctx.Done():
-		return nil, 0, context.Cause(t.ctx)
+	case <-s.replaced:
+		return w, w.state.Load(), nil
 	case <-ctx.Done():
-		return nil, 0, context.Cause(ctx)
+		t.leave(w)
+		return nil, nil, context.Cause(ctx)
 	}
-	t.mu.Lock()
-	pending, err, others := l.pending, l.err, t.index.others(l)
-	l.pending = nil
-	t.mu.Unlock()
-	return inOrder(pending), min(time.Duration(others)*pausePerList, maxPause), err
 }
 
-func (t *tracker) leave(l *list) {
+func (t *tracker) join(fresh *window) (w *window, s *state, current bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.index.end(l, context.Canceled)
+	w = t.windows[fresh.query]
+	if w == nil {
+		w, t.windows[fresh.query] = fresh, fresh
+		w.ctx, w.cancel = context.WithCancel(t.ctx)
+		w.replace(&state{})
+		t.load(w)
+	}
+	w.subscribers++
+	s, current = w.state.Load(), w.current
+	if t.ctx.Err() != nil { // close may have run already
+		t.endWindow(w, context.Cause(t.ctx))
+	}
+	return w, s, current
 }
 
-// signal wakes the receiver of a channel of capacity 1, without blocking.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+func (t *tracker) leave(w *window) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	w.subscribers--
+	if w.subscribers == 0 {
+		t.endWindow(w, context.Canceled)
 	}
+}
+
+// endWindow makes the subscribers of a window fail with err. Later calls have no effect. mu must be held.
+func (t *tracker) endWindow(w *window, err error) {
+	if t.windows[w.query] != w {
+		return
+	}
+	if t.ctx.Err() != nil { // err may be only a consequence
+		err = context.Cause(t.ctx)
+	}
+	delete(t.windows, w.query)
+	t.index.remove(w)
+	w.cancel()
+	w.replace(&state{err: err})
 }

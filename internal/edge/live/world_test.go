@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -17,7 +18,10 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
@@ -25,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -32,6 +37,7 @@ import (
 const (
 	name       = "character"
 	partitions = 2
+	cutTopic   = "cut"
 )
 
 func newCharacter() proto.Message { return &rpgv1.Character{} }
@@ -46,10 +52,14 @@ type world struct {
 	// changed is closed and replaced whenever the log or the configuration changes.
 	changed chan struct{}
 	log     [partitions][]record.Record
+	reports []record.Record
+	// unresolved lists the attempts whose markers the log has lost. All changes have the zero transaction ID.
+	unresolved []*rkcyv1.Attempt
 	// first is the offset before which records have been deleted.
 	first int
-	// stalled is true while readers get no records.
+	// stalled is true while readers get no records, and slow names a storage partition for which that is the case.
 	stalled bool
+	slow    map[int32]bool
 	readers int
 	// deposed is true while the end offsets come from a former leader, which has no records.
 	deposed bool
@@ -64,6 +74,8 @@ type world struct {
 	afterQuery func()
 	// queryTime is the duration of a query.
 	queryTime time.Duration
+	// queries and scanned count the queries and the rows that they have returned.
+	queries, scanned int
 }
 
 func newWorld(t *testing.T, def concern.Definition) *world {
@@ -112,20 +124,50 @@ func (w *world) encode(m proto.Message) []byte {
 // put commits an instance, or its deletion if c is nil, and returns the record.
 func (w *world) put(key string, c *rpgv1.Character) (r record.Record) {
 	w.do(func() {
-		after := &rkcyv1.Instance{}
-		if c == nil {
-			delete(w.truth, key)
-		} else {
-			c.Id = key
-			after.Version, after.Value = w.truth[key].GetVersion()+1, w.encode(c)
-			w.truth[key] = after
-		}
-		p := record.PartitionFor([]byte(key), partitions)
-		w.numbers[p]++
-		r = record.Record{Partition: p, Sequence: w.numbers[p], Value: w.encode(&rkcyv1.Change{Key: key, After: after})}
-		w.append(r)
+		r = w.change(key, c)
+		w.report()
 	})
 	return r
+}
+
+// commit commits a transaction with several changes.
+func (w *world) commit(changes map[string]*rpgv1.Character) {
+	w.do(func() {
+		for _, key := range slices.Sorted(maps.Keys(changes)) {
+			w.change(key, changes[key])
+		}
+		w.report()
+	})
+}
+
+// change appends a change, which the next report covers. mu must be held.
+func (w *world) change(key string, c *rpgv1.Character) record.Record {
+	after := &rkcyv1.Instance{}
+	if c == nil {
+		delete(w.truth, key)
+	} else {
+		c.Id = key
+		after.Version, after.Value = w.truth[key].GetVersion()+1, w.encode(c)
+		w.truth[key] = after
+	}
+	p := record.PartitionFor([]byte(key), partitions)
+	w.numbers[p]++
+	change := &rkcyv1.Change{Key: key, After: after, CutNumber: uint64(max(len(w.reports)-1, 0))} //nolint:gosec // it is not negative
+	r := record.Record{Partition: p, Sequence: w.numbers[p], Value: w.encode(change)}
+	w.append(r)
+	return r
+}
+
+// report closes the current cut number. mu must be held.
+func (w *world) report() {
+	r := &rkcyv1.CutReport{CutNumber: uint64(len(w.reports))}
+	for p := range int32(partitions) {
+		r.Partitions = append(r.Partitions, &rkcyv1.PartitionReport{
+			Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p, Count: partitions, Changes: w.numbers[p],
+			Epoch: 1, Barrier: int64(len(w.reports)), Unresolved: &rkcyv1.Unresolved{Attempts: w.unresolved},
+		})
+	}
+	w.reports = append(w.reports, record.Record{Topic: cutTopic, Offset: int64(len(w.reports)), Value: w.encode(r)})
 }
 
 // append adds a record to the log. mu must be held.
@@ -138,7 +180,15 @@ func (w *world) append(r record.Record) {
 func (w *world) apply() {
 	w.do(func() {
 		w.rows = maps.Clone(w.truth)
-		w.position = storage.Position{CutNumber: w.position.CutNumber + 1, Applied: map[storage.Partition]storage.AppliedOffset{}}
+		f, err := frontier.Decode(w.position.Frontier)
+		for _, r := range w.reports[f.Next():] {
+			err = errors.Join(err, f.Add(r.Value))
+		}
+		state, encodeErr := f.Encode()
+		if err := errors.Join(err, encodeErr); err != nil {
+			w.t.Error(err)
+		}
+		w.position = storage.Position{CutNumber: f.CutNumber(), Frontier: state, Applied: map[storage.Partition]storage.AppliedOffset{}}
 		for p := range int32(partitions) {
 			of := storage.Partition{Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p}
 			w.position.Applied[of] = storage.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}
@@ -155,34 +205,44 @@ func (w *world) Position(context.Context) (storage.Position, error) {
 	return w.position, nil
 }
 
-// Selection parses a filter of the form "field=value field=value".
-func (w *world) Selection(_, filter string) (pgtype.Selection, error) {
-	s := pgtype.Selection{New: newCharacter}
-	for _, term := range strings.Fields(filter) {
-		field, value, _ := strings.Cut(term, "=")
-		path, err := pgtype.PathOf(newCharacter().ProtoReflect().Descriptor(), field)
-		if err != nil {
-			return s, err
-		}
-		e, err := pgtype.NewEquality(path, value)
-		if err != nil {
-			return s, err
-		}
-		s.Equalities = append(s.Equalities, e)
+func (w *world) Selection(concern, filter, orderBy string, _ *access.Rules, _ txn.Caller) (pgtype.Selection, error) {
+	s, md := pgtype.Selection{Concern: concern, Where: filter, OrderBy: orderBy, New: newCharacter}, newCharacter().ProtoReflect().Descriptor()
+	order, err := pgtype.OrderOf(md, orderBy, []*rkcyv1.Column{{Name: "id", Type: pgtype.Text}})
+	if err == nil {
+		s.Sorter, err = pgtype.NewSorter(md, order)
 	}
-	return s, nil
+	if err == nil {
+		s.Filter, err = pgtype.NewFilter(md, filter)
+	}
+	return s, err
 }
 
-// ListAll ignores the filter and the rule, so the hub must apply both.
-func (w *world) ListAll(_ context.Context, _, _ string, _ *access.Rules, _ txn.Caller, each func(string, *rkcyv1.Instance) error) (storage.Position, error) {
+// Scan ignores the filter and the rule, so the hub must apply both. It treats the key "7" as a rejected change.
+func (w *world) Scan(
+	_ context.Context, s pgtype.Selection, _ int, _ *access.Rules, _ txn.Caller, each func(string, *rkcyv1.Instance, bool) bool,
+) (storage.Position, error) {
 	w.mu.Lock()
-	rows, at, then, duration := w.rows, w.position, w.afterQuery, w.queryTime
-	w.afterQuery = nil
+	rows, at, then, duration, down := w.rows, w.position, w.afterQuery, w.queryTime, w.down
+	w.afterQuery, w.queries = nil, w.queries+1
 	w.mu.Unlock()
+	if down {
+		return at, txn.Errorf(errcode.Unavailable, "connection refused")
+	}
 	time.Sleep(duration)
+	sortKeys := map[string]pgtype.SortKey{}
 	for key, instance := range rows {
-		if err := each(key, instance); err != nil {
-			return at, fmt.Errorf("query: %w", err)
+		sortKeys[key] = s.Sorter.Key(key, w.decode(instance).ProtoReflect())
+	}
+	if rows["7"] != nil {
+		each("7", rows["7"], true)
+		delete(sortKeys, "7")
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(sortKeys), func(a, b string) int { return s.Sorter.Compare(sortKeys[a], sortKeys[b]) }) {
+		w.mu.Lock()
+		w.scanned++
+		w.mu.Unlock()
+		if !each(key, rows[key], false) {
+			break
 		}
 	}
 	if then != nil {
@@ -191,13 +251,31 @@ func (w *world) ListAll(_ context.Context, _, _ string, _ *access.Rules, _ txn.C
 	return at, nil
 }
 
+func (w *world) decode(instance interface{ GetValue() []byte }) *rpgv1.Character {
+	c := &rpgv1.Character{}
+	if err := proto.Unmarshal(instance.GetValue(), c); err != nil {
+		w.t.Error(err)
+	}
+	return c
+}
+
+// records returns the records of a partition. mu must be held.
+func (w *world) records(tp record.TopicPartition) []record.Record {
+	if tp.Topic == cutTopic {
+		return w.reports
+	}
+	return w.log[tp.Partition]
+}
+
 // topic returns the current storage topic. mu must be held.
 func (w *world) topic() string { return topology.NewNames(w.config).StorageTopic(name) }
 
 func (w *world) Layout() *txnlog.Layout {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return txnlog.NewLayout(txnlog.Topic{Name: w.topic(), Kind: txnlog.KindStorage, Partitions: partitions})
+	layout := txnlog.NewLayout(txnlog.Topic{Name: w.topic(), Kind: txnlog.KindStorage, Partitions: partitions})
+	layout.CutTopic = cutTopic
+	return layout
 }
 
 func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
@@ -205,7 +283,7 @@ func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offs
 	defer w.mu.Unlock()
 	ends := txnlog.Offsets{}
 	for _, tp := range tps {
-		if ends[tp] = int64(len(w.log[tp.Partition])); w.deposed {
+		if ends[tp] = int64(len(w.records(tp))); w.deposed {
 			ends[tp] = 0
 		}
 	}
@@ -219,7 +297,7 @@ func (w *world) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.O
 }
 
 func (w *world) Read(ctx context.Context, from, _ txnlog.Offsets, fn func([]record.Record) error) error {
-	return w.read(ctx, from, fn, func() bool { return !w.stalled })
+	return w.read(ctx, from, fn, func() bool { return !w.stalled && len(w.slow) == 0 })
 }
 
 // read calls fn with the records as they arrive, until done, which it calls with mu held, returns true.
@@ -228,8 +306,12 @@ func (w *world) read(ctx context.Context, from txnlog.Offsets, fn func([]record.
 		var batch []record.Record
 		w.mu.Lock()
 		for tp, next := range from {
-			if records := w.log[tp.Partition]; !w.stalled && tp.Topic == w.topic() {
-				batch = append(batch, records[min(max(int(next), w.first), len(records)):]...)
+			isReport := tp.Topic == cutTopic
+			if records := w.records(tp); !w.stalled && (isReport || tp.Topic == w.topic() && !w.slow[tp.Partition]) {
+				if !isReport {
+					next = max(next, int64(w.first))
+				}
+				batch = append(batch, records[min(int(next), len(records)):]...)
 				from[tp] = int64(len(records))
 			}
 		}
@@ -246,19 +328,22 @@ func (w *world) read(ctx context.Context, from txnlog.Offsets, fn func([]record.
 	return nil
 }
 
-// client keeps the rows of a live list, and checks that each event is valid for them.
+// client keeps the rows of a live list.
 type client struct {
 	t      *testing.T
 	caller txn.Caller
-	filter string
+	in     *edgev1.SubscribeListRequest
 	cancel context.CancelFunc
 	// heartbeat is the interval between heartbeats, or 0 for none.
 	heartbeat time.Duration
+	// check, if set, is called after each update.
+	check func([]*edgev1.ListRow)
 
 	mu   sync.Mutex
-	rows map[string]*edgev1.ListEvent
-	// events lists the events since the last call of expect.
-	events []string
+	list listcopy.List
+	// updates describes the updates since the last call of expect, and events holds all events.
+	updates []string
+	events  []*gateway.Prepared
 	// blocked, if not nil, keeps the client from reading until it is closed.
 	blocked chan struct{}
 	// err is the result of the last stream, or nil while it runs.
@@ -266,27 +351,31 @@ type client struct {
 }
 
 func (w *world) client(caller txn.Caller, filter string) *client {
-	return &client{t: w.t, caller: caller, filter: filter, cancel: func() {}, rows: map[string]*edgev1.ListEvent{}}
+	return &client{t: w.t, caller: caller, in: &edgev1.SubscribeListRequest{Concern: name, Filter: filter}, cancel: func() {}}
+}
+
+// first sets the order and the limit.
+func (c *client) first(limit uint32, orderBy string) *client {
+	c.in.Limit, c.in.OrderBy = limit, orderBy
+	return c
 }
 
 // subscribe ends the current stream, and resumes at the given edge.
 func (c *client) subscribe(h *live.Hub) *client {
 	c.disconnect()
-	in := &edgev1.SubscribeListRequest{Concern: name, Filter: c.filter, After: map[string]string{}}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for key, e := range c.rows {
-		in.After[key] = e.GetPosition()
-	}
+	in := proto.CloneOf(c.in)
+	in.After = c.list.Resume()
 	ctx, cancel := context.WithCancel(txn.WithCaller(c.t.Context(), c.caller))
 	beat := live.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
-		return c.receive(ctx, &edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT})
+		return c.receive(ctx, gateway.Prepare(&edgev1.ListEvent{Heartbeat: true}))
 	}}
 	done := make(chan struct{})
 	c.cancel, c.err = func() { cancel(); <-done }, nil
 	go func() {
 		defer close(done)
-		err := h.Subscribe(ctx, in, beat, func(e *edgev1.ListEvent) error { return c.receive(ctx, e) })
+		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*gateway.Prepared)) }) //nolint:forcetypeassert // the hub sends this type
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.err = err
@@ -305,7 +394,7 @@ func (c *client) block() (resume func()) {
 	return func() { close(blocked) }
 }
 
-func (c *client) receive(ctx context.Context, e *edgev1.ListEvent) error {
+func (c *client) receive(ctx context.Context, event *gateway.Prepared) error {
 	c.mu.Lock()
 	blocked := c.blocked
 	c.mu.Unlock()
@@ -318,32 +407,39 @@ func (c *client) receive(ctx context.Context, e *edgev1.ListEvent) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.events = append(c.events, strings.TrimSpace(fmt.Sprint(e.GetKind(), " ", e.GetKey())))
-	kind, has := e.GetKind(), c.rows[e.GetKey()] != nil
-	if has != (kind == edgev1.ListEvent_CHANGED || kind == edgev1.ListEvent_REMOVED) {
-		c.t.Errorf("got %v, although it is %t that the client has the row", e, has)
+	e, _ := event.Message().(*edgev1.ListEvent)
+	if e.GetHeartbeat() {
+		c.updates = append(c.updates, "heartbeat")
 	}
-	switch {
-	case kind == edgev1.ListEvent_RESET:
-		clear(c.rows)
-	case kind == edgev1.ListEvent_REMOVED:
-		delete(c.rows, e.GetKey())
-	case e.GetKey() != "":
-		c.rows[e.GetKey()] = e
+	c.events = append(c.events, event)
+	update, err := c.list.Apply(e)
+	if update == nil {
+		return err
+	}
+	var changes []string
+	for _, key := range update.GetRemoved() {
+		changes = append(changes, "-"+key)
+	}
+	for _, r := range update.GetRows() {
+		changes = append(changes, r.GetKey())
+	}
+	c.updates = append(c.updates, fmt.Sprint(changes))
+	if c.check != nil {
+		c.check(c.list.Rows)
 	}
 	return nil
 }
 
-// expect waits until the edges are idle, and checks the events since its last call.
+// expect waits until the edges are idle, and checks the updates since its last call. "[-a b]" removes a and sets b.
 func (c *client) expect(want string) {
 	c.t.Helper()
 	synctest.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if got := strings.Join(c.events, ", "); got != want || c.err != nil {
-		c.t.Fatalf("got the events %q and the error %v, want %q", got, c.err, want)
+	if got := strings.Join(c.updates, " "); got != want || c.err != nil {
+		c.t.Fatalf("got the updates %q and the error %v, want %q", got, c.err, want)
 	}
-	c.events = nil
+	c.updates = nil
 }
 
 // failure waits until the edges are idle, and returns the error that has ended the stream.
@@ -354,14 +450,14 @@ func (c *client) failure() error {
 	return c.err
 }
 
-// row returns the version and the instance of a row.
-func (c *client) row(key string) (uint64, *rpgv1.Character) {
+// row returns a row and its instance.
+func (c *client) row(key string) (*edgev1.ListRow, *rpgv1.Character) {
 	c.t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	out := &rpgv1.Character{}
-	if err := c.rows[key].GetInstance().UnmarshalTo(out); err != nil {
-		c.t.Fatalf("row %s: %v", key, err)
+	i, out := slices.IndexFunc(c.list.Rows, func(r *edgev1.ListRow) bool { return r.GetKey() == key }), &rpgv1.Character{}
+	if i < 0 || c.list.Rows[i].GetInstance().UnmarshalTo(out) != nil {
+		c.t.Fatalf("no valid row %s in %v", key, c.list.Rows)
 	}
-	return c.rows[key].GetVersion(), out
+	return c.list.Rows[i], out
 }

@@ -29,11 +29,16 @@ func (d emptyDatabase) Position(context.Context) (storage.Position, error) {
 	return storage.Position{}, d.err
 }
 
-func (emptyDatabase) Selection(string, string) (pgtype.Selection, error) {
-	return pgtype.Selection{New: func() proto.Message { return &rkcyv1.Empty{} }}, nil
+func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Caller) (s pgtype.Selection, err error) {
+	s = pgtype.Selection{Concern: concern, New: func() proto.Message { return &rkcyv1.Empty{} }}
+	md := s.New().ProtoReflect().Descriptor()
+	if s.Filter, err = pgtype.NewFilter(md, ""); err == nil {
+		s.Sorter, err = pgtype.NewSorter(md, []pgtype.Order{{Path: pgtype.Path{Name: "key", In: "key"}}})
+	}
+	return s, err
 }
 
-func (d emptyDatabase) ListAll(context.Context, string, string, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance) error) (storage.Position, error) {
+func (d emptyDatabase) Scan(context.Context, pgtype.Selection, int, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error) {
 	return storage.Position{}, d.err
 }
 
@@ -54,13 +59,18 @@ func newShared(t *testing.T, db emptyDatabase) shared {
 	})}
 }
 
-// write appends a record with the Kafka key "k", and waits until it is published. key is the key of its change.
-func (s shared) write(key string, version uint64) {
-	raw, err := proto.Marshal(&rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Version: version}})
-	if err != nil {
-		s.t.Fatal(err)
+// write appends a change of the key "k" and a report for it, and waits until it is published. Versions must be
+// consecutive, because they also serve as sequence numbers.
+func (s shared) write(version uint64) {
+	encode := func(m proto.Message) []byte {
+		raw, err := proto.Marshal(m)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		return raw
 	}
-	s.log.append(changes, []byte("k"), raw)
+	s.log.number(changes, []byte("k"), encode(&rkcyv1.Change{Key: "k", After: &rkcyv1.Instance{Version: version}}), version)
+	s.log.append(reports, nil, encode(&rkcyv1.CutReport{CutNumber: version - 1, Partitions: []*rkcyv1.PartitionReport{{Concern: "a", Changes: version}}}))
 	time.Sleep(time.Second)
 }
 
@@ -83,7 +93,9 @@ func (s shared) list() (want func(...string)) {
 			var got string
 			select {
 			case e := <-events:
-				got = fmt.Sprint(e.GetKind(), " ", e.GetVersion())
+				for _, r := range e.GetRows() {
+					got += fmt.Sprint("version ", r.GetVersion())
+				}
 			case err := <-done:
 				got = strings.TrimPrefix(txn.CodeOf(err).String(), "CODE_")
 			}
@@ -98,15 +110,14 @@ func TestSubscriptionsAndListsShareOneReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShared(t, emptyDatabase{})
 		w := s.subscribe()
-		s.write("k", 1)
+		s.write(1)
 		w.want("CHANGED 1")
 		want := s.list() // it needs a change that the feed has passed
-		want("RESET 0", "CURRENT 1", "CAUGHT_UP 0")
-		s.write("", 7) // an internal record
-		s.write("k", 2)
+		want("version 1")
+		s.write(2)
 		w.want("CHANGED 2")
-		want("CHANGED 2")
-		if n := s.log.count(&s.log.follows); n != 1 {
+		want("version 2")
+		if n := s.log.count(&s.log.follows); n != 2 { // the other reads the cut topic
 			t.Errorf("the edge has started %d readers", n)
 		}
 	})
@@ -118,7 +129,7 @@ func TestSubscriptionStartsWhileDatabaseIsDown(t *testing.T) {
 		s.list()("UNAVAILABLE")
 		w := s.subscribe()
 		s.list()("UNAVAILABLE")
-		s.write("k", 1)
+		s.write(1)
 		w.want("CHANGED 1")
 	})
 }
@@ -126,17 +137,17 @@ func TestSubscriptionStartsWhileDatabaseIsDown(t *testing.T) {
 func TestBacklogOfListDoesNotDelaySubscription(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShared(t, emptyDatabase{})
-		s.write("k", 1)
-		s.log.endless = 1
+		s.write(1)
+		s.log.endless = 2 // for the changes and the reports
 		want := s.list()
 		began, w := time.Now(), s.subscribe()
-		s.write("k", 2)
+		s.write(2)
 		if w.want("CHANGED 2"); time.Since(began) > time.Second {
 			t.Errorf("the change took %v", time.Since(began))
 		}
 		want("UNAVAILABLE")
 		w.want("HEARTBEAT 0")
-		s.write("k", 3)
+		s.write(3)
 		w.want("CHANGED 3")
 	})
 }
@@ -144,12 +155,12 @@ func TestBacklogOfListDoesNotDelaySubscription(t *testing.T) {
 func TestListGetsChangesWrittenWhileItCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShared(t, emptyDatabase{})
-		s.write("k", 1)
+		s.write(1)
 		s.log.afterRead = func() {
 			time.Sleep(time.Second)
-			s.write("k", 2)
+			s.write(2)
 		}
-		s.list()("RESET 0", "CURRENT 1", "CAUGHT_UP 0", "CHANGED 2")
+		s.list()("version 1", "version 2")
 	})
 }
 
@@ -160,11 +171,11 @@ func TestSubscriptionEndsIfRecordsWereDeleted(t *testing.T) {
 		s.log.mu.Lock()
 		s.log.first[changes] = 1
 		s.log.mu.Unlock()
-		s.write("k", 1)
-		s.write("k", 2)
+		s.write(1)
+		s.write(2)
 		w.ends(codes.Unavailable, "UNAVAILABLE")
 		w = s.subscribe()
-		s.write("k", 3)
+		s.write(3)
 		w.want("CHANGED 3")
 	})
 }

@@ -13,7 +13,7 @@ func (s *Service) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.Server
 		return err
 	}
 	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
-		return out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT})
+		return out.Send(&edgev1.ListEvent{Heartbeat: true})
 	})
-	return h.lists.Subscribe(out.Context(), in, beat, out.Send)
+	return h.lists.Subscribe(out.Context(), in, beat, out.SendMsg)
 }

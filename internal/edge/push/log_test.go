@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-var changes = record.TopicPartition{Topic: "a.storage"}
+var changes, reports = record.TopicPartition{Topic: "a.storage"}, record.TopicPartition{Topic: "cut"}
 
 // fakeLog is an in-memory log.
 type fakeLog struct {
@@ -184,7 +184,7 @@ func (l *fakeLog) Layout() *txnlog.Layout {
 	defer l.mu.Unlock()
 	if l.layouts[l.layout] != l.moved {
 		l.layout = txnlog.NewLayout(txnlog.Topic{Name: l.storage.Topic, Kind: txnlog.KindStorage, Partitions: 1})
-		l.layouts[l.layout] = l.moved
+		l.layout.CutTopic, l.layouts[l.layout] = reports.Topic, l.moved
 	}
 	return l.layout
 }

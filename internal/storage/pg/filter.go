@@ -1,10 +1,13 @@
 package pg
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -12,6 +15,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
+
+// citext is the type of case-insensitive text.
+const citext = "public.citext"
 
 // kept returns the column that stores a path. It fails if a custom mapping stores the field
 // elsewhere.
@@ -23,30 +29,23 @@ func (t *table) kept(p pgtype.Path) (storage.Column, error) {
 	return t.mapping.Columns[at], nil
 }
 
-// filter compiles a filter expression into an SQL condition. The grammar is a subset of AIP-160.
+// filter compiles a filter into an SQL condition.
 type filter struct {
-	table  *table
-	tokens []token
-	args   []any
+	table *table
+	args  []any
 	// equal holds the fields that the filter fixes to a single value, and others the remaining
 	// compared fields. Both are candidates for an index.
 	equal, others []field
 	// named holds every field that the filter mentions.
 	named []field
-	depth int
 }
 
-type token struct {
-	text string
-	// word is true for an unquoted token that is not an operator. prefix is true if the token ended
-	// in an asterisk.
-	word, quoted, prefix bool
+// field is a field referenced by a filter.
+type field struct {
+	pgtype.Path
+	// literal is the value with which the filter compares the field, if it does.
+	literal string
 }
-
-const (
-	maxFilterBytes = 8 << 10
-	maxFilterDepth = 50
-)
 
 func errFilter(format string, args ...any) *txn.Error {
 	return txn.Errorf(errcode.InvalidArgument, "filter: "+format, args...).With(errdetail.Field, "filter")
@@ -54,153 +53,155 @@ func errFilter(format string, args ...any) *txn.Error {
 
 // parse returns the SQL condition for a filter, or "" if the filter is empty.
 func (f *filter) parse(text string) (string, error) {
-	if len(text) > maxFilterBytes {
-		return "", errFilter("it has %d bytes; at most %d are allowed", len(text), maxFilterBytes)
+	c, err := pgtype.ParseFilter(f.table.mapping.New().ProtoReflect().Descriptor(), text)
+	if err != nil {
+		return "", errFilter("%w", err)
 	}
-	var err error
-	if f.tokens, err = tokenize(text); err != nil || len(f.tokens) == 0 {
-		return "", err
+	if strings.TrimSpace(text) == "" {
+		return "", nil
 	}
-	out, err := f.expression(false)
-	if err == nil && len(f.tokens) > 0 {
-		err = errFilter("AND or OR is missing before %q", f.tokens[0].text)
-	}
-	return out, err
-}
-
-func tokenize(s string) (out []token, err error) {
-	const signs = "()=!<>:"
-	for s = strings.TrimSpace(s); s != ""; s = strings.TrimLeft(s, " \t\r\n") {
-		switch c := s[0]; {
-		case c == '"' || c == '\'':
-			var b strings.Builder
-			i, prefix := 1, false
-			for ; i < len(s) && s[i] != c; i++ {
-				if prefix = s[i] == '*'; s[i] == '\\' && i+1 < len(s) {
-					i++
-				}
-				b.WriteByte(s[i])
-			}
-			if i >= len(s) {
-				return nil, errFilter("a quotation mark is missing after %s", s)
-			}
-			t := token{text: b.String(), quoted: true}
-			if prefix {
-				t.text, t.prefix = strings.TrimSuffix(t.text, "*"), true
-			}
-			out, s = append(out, t), s[i+1:]
-		case strings.IndexByte(signs, c) >= 0:
-			n := 1
-			if len(s) > 1 && s[1] == '=' && strings.IndexByte("!<>", c) >= 0 {
-				n = 2
-			}
-			out, s = append(out, token{text: s[:n]}), s[n:]
-		default:
-			n := strings.IndexAny(s, signs+" \t\r\n\"'")
-			if n < 0 {
-				n = len(s)
-			}
-			t := token{text: s[:n], word: true}
-			if t.prefix = strings.HasSuffix(t.text, "*"); t.prefix {
-				t.text = strings.TrimSuffix(t.text, "*")
-			}
-			out, s = append(out, t), s[n:]
+	sql := f.compile(c)
+	for _, at := range f.named {
+		if _, err := f.table.kept(at.Path); err != nil {
+			return "", errFilter("%w", err)
 		}
 	}
-	return out, nil
+	return sql, nil
 }
 
-// next consumes the next token if it is the given keyword or operator.
-func (f *filter) next(text string) bool {
-	if len(f.tokens) == 0 || f.tokens[0].quoted || f.tokens[0].prefix || f.tokens[0].text != text {
-		return false
+func (f *filter) compile(c pgtype.Condition) string {
+	at := field{c.Path, c.Literal}
+	if at.Field != nil {
+		f.named = append(f.named, at)
 	}
-	f.tokens = f.tokens[1:]
-	return true
+	var sql string
+	switch c.Operator {
+	case pgtype.And, pgtype.Or:
+		return f.join(c)
+	case pgtype.Null:
+		f.others = append(f.others, at)
+		if c.Not {
+			return at.Bare + " IS NOT NULL"
+		}
+		return at.Bare + " IS NULL"
+	case pgtype.Prefix:
+		return f.begins(at, c.Value, c.Not)
+	case pgtype.Nonzero:
+		sql = at.isSet()
+	case pgtype.Contains:
+		sql = f.contains(at, c.Value)
+	default:
+		sql = f.compare(at, c.Operator, c.Value)
+	}
+	if c.Not {
+		return "(" + sql + ") IS NOT TRUE"
+	}
+	return sql
 }
 
-// expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
-// tightly in AIP-160. If their argument is true, both return the negated condition. Negation is
-// pushed down to the comparisons, each of which says what it means for NULL.
-func (f *filter) expression(not bool) (string, error) { return f.joined("AND", not, f.factor) }
-func (f *filter) factor(not bool) (string, error)     { return f.joined("OR", not, f.term) }
-
-func (f *filter) joined(word string, not bool, part func(bool) (string, error)) (string, error) {
-	sql, opposite := " "+word+" ", map[string]string{"AND": " OR ", "OR": " AND "}
-	if not {
-		sql = opposite[word]
+// join compiles a conjunction or a disjunction.
+func (f *filter) join(c pgtype.Condition) string {
+	if len(c.Terms) == 0 {
+		return strconv.FormatBool(c.Operator == pgtype.And)
 	}
-	equal := len(f.equal)
-	var parts []string
-	for {
-		p, err := part(not)
-		if err != nil {
-			return "", err
-		}
-		if parts = append(parts, p); !f.next(word) {
-			break
-		}
+	equal, parts := len(f.equal), make([]string, len(c.Terms))
+	for i, term := range c.Terms {
+		parts[i] = f.compile(term)
 	}
-	if len(parts) == 1 {
-		return parts[0], nil
-	}
-	if sql == " OR " { // a disjunction does not fix any field to one value
+	if c.Operator == pgtype.Or { // a disjunction does not fix any field to one value
 		f.others = append(f.others, f.equal[equal:]...)
 		f.equal = f.equal[:equal]
 	}
-	return "(" + strings.Join(parts, sql) + ")", nil
+	return "(" + strings.Join(parts, " "+c.Operator+" ") + ")"
 }
 
-func (f *filter) term(not bool) (string, error) {
-	if f.depth++; f.depth > maxFilterDepth {
-		return "", errFilter("it nests deeper than %d", maxFilterDepth)
+// indexed returns the SQL expression for the field in the form in which an index contains it, so that the planner
+// can use the index. compared must be true if the field is compared for equality. A top-level field is then the
+// plain column; in all other cases, the expression replaces NULL with the type's zero value, if there is one.
+func (f field) indexed(compared bool) string {
+	if compared && f.Whole() {
+		return f.Bare
 	}
-	defer func() { f.depth-- }()
-	switch {
-	case f.next("NOT"):
-		return f.term(!not)
-	case f.next("("):
-		out, err := f.expression(not)
-		if err == nil && !f.next(")") {
-			err = errFilter("a parenthesis is not closed")
-		}
-		return out, err
-	}
-	return f.restriction(not)
+	return f.SQL
 }
 
-func (f *filter) restriction(not bool) (string, error) {
-	if len(f.tokens) < 3 || !f.tokens[0].word || f.tokens[0].prefix || f.tokens[1].word || f.tokens[1].quoted || !f.tokens[2].word && !f.tokens[2].quoted {
-		have := "its end"
-		if len(f.tokens) > 0 {
-			have = strconv.Quote(f.tokens[0].text)
-		}
-		return "", errFilter(`at %s: a comparison is missing, such as name = "Brock"`, have)
+// isZero reports whether a value may equal the value that replaces NULL.
+func (f field) isZero(text string) bool {
+	if f.Zero == "0" {
+		return strings.Trim(text, "0.") == ""
 	}
-	name, operator, value := f.tokens[0].text, f.tokens[1].text, f.tokens[2]
-	f.tokens = f.tokens[3:]
-	fields, err := f.table.fields(name)
-	f.named = append(f.named, fields...)
-	switch {
-	case err != nil:
-		return "", errFilter("%w", err)
-	case operator != ":" && opposites[operator] == "":
-		return "", errFilter("%s %s: unknown operator; use one of = != < <= > >= :", name, operator)
-	case len(fields) > 1:
-		return f.hasKey(fields, operator, value, not)
-	case operator == ":":
-		return f.has(fields[0], value, not)
+	return strings.TrimRight(text, " ") == strings.Trim(f.Zero, "'") // character(n) ignores trailing spaces
+}
+
+// compare compiles a comparison.
+func (f *filter) compare(at field, operator, text string) string {
+	sql, typ := at.SQL, at.Type
+	if typ == pgtype.Smallint {
+		typ = pgtype.Integer // the range of the field
 	}
-	if err := fields[0].Ordered(); err != nil {
-		return "", errFilter("%w; use : to search for a list element", err)
+	if operator != "=" {
+		f.others = append(f.others, at)
+	} else if f.equal = append(f.equal, at); !at.isZero(text) { // a nonzero value needs no COALESCE, so a plain column index applies
+		sql = at.indexed(true)
+	}
+	sql = fmt.Sprintf("%s %s %s", sql, operator, f.arg(text, typ))
+	if at.Unset && (operator == "!=" || operator[0] == '<') {
+		sql = fmt.Sprintf("(%s OR %s IS NULL)", sql, at.Bare)
+	}
+	return sql
+}
+
+// begins compiles a prefix match.
+func (f *filter) begins(at field, prefix string, not bool) string {
+	sql, like := at.SQL, "LIKE"
+	if castType(at.Type) == "bpchar" {
+		sql += "::text" // removes the padding
 	}
 	if not {
-		operator = opposites[operator]
+		like = "NOT LIKE"
 	}
-	if value.prefix {
-		return f.begins(fields[0], operator, value)
+	f.others = append(f.others, at)
+	pattern := strings.NewReplacer(`\`, `\\`, `%`, `\%`, `_`, `\_`).Replace(prefix) + "%"
+	return fmt.Sprintf("%s %s %s", sql, like, f.arg(pattern, pgtype.Text))
+}
+
+// isSet returns the condition that a field without explicit presence differs from its zero value. The condition may be
+// NULL instead of false.
+func (f field) isSet() string {
+	switch kind := f.Field.Kind(); {
+	case f.Field.IsList() || f.Field.IsMap():
+		return f.Bare + " NOT IN ('[]', '{}')"
+	case kind == protoreflect.BoolKind:
+		return f.Bare
+	case kind == protoreflect.BytesKind && f.Whole():
+		return "length(" + f.Bare + ") > 0"
+	case kind == protoreflect.BytesKind: // JSON omits an empty value
+		return strings.Replace(f.Bare, "::bytea", "", 1) + " IS NOT NULL"
+	case kind == protoreflect.StringKind:
+		return f.Bare + "::text <> ''"
 	}
-	return f.compare(fields[0], operator, value.text)
+	return f.Bare + " <> 0"
+}
+
+// contains returns the condition that a list or an array has an element. The condition may be NULL instead of false.
+func (f *filter) contains(at field, text string) string {
+	f.others = append(f.others, at)
+	if typ, isArray := strings.CutSuffix(at.Type, "[]"); isArray {
+		return fmt.Sprintf("%s @> ARRAY[%s]", at.Bare, f.arg(text, typ))
+	}
+	// Protobuf's JSON quotes strings, 64-bit integers and numbers that are not finite.
+	switch at.Field.Kind() {
+	case protoreflect.FloatKind, protoreflect.DoubleKind:
+		if text != "NaN" && !strings.HasSuffix(text, "Infinity") {
+			break
+		}
+		fallthrough
+	case protoreflect.StringKind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.Sint64Kind, protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
+		raw, _ := json.Marshal(text) // marshaling a string cannot fail
+		text = string(raw)
+	default:
+	}
+	return at.Bare + " @> " + f.arg("["+text+"]", pgtype.JSONB)
 }
 
 // arg adds a query parameter, sent as text, and returns its placeholder.

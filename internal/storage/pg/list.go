@@ -140,6 +140,11 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	if err := q.parseOrder(in.OrderBy); err != nil {
 		return nil, err
 	}
+	for i, o := range q.orders {
+		if slices.Contains(in.bytewise, o.In) {
+			q.orders[i].SQL = "(" + o.SQL + ` COLLATE "C")`
+		}
+	}
 	if in.Caller.EndUser {
 		allowed, err := q.restrict(in.Rules, in.Caller)
 		if err != nil {
@@ -190,9 +195,13 @@ func (q *listQuery) parseOrder(text string) (err error) {
 		_, err = q.kept(q.orders[i].Path)
 	}
 	if err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "order_by: %w", err).With(errdetail.Field, "order_by")
+		return errOrder(err)
 	}
 	return nil
+}
+
+func errOrder(err error) error {
+	return txn.Errorf(errcode.InvalidArgument, "order_by: %w", err).With(errdetail.Field, "order_by")
 }
 
 // pageToken identifies the last row of a page.

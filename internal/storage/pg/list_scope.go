@@ -127,17 +127,20 @@ func within(p pgtype.Path, fields []protoreflect.FieldDescriptor) bool {
 // ruleField resolves an owner or tenant field. ok is false if the field has no column of its own, as in some custom
 // mappings and in composite keys.
 func (q *listQuery) ruleField(fd protoreflect.FieldDescriptor) (at field, ok bool) {
-	fields, err := q.fields(string(fd.Name()))
-	if err != nil || len(fields) != 1 || fields[0].Ordered() != nil {
+	path, err := pgtype.PathOf(fd.ContainingMessage(), string(fd.Name()))
+	if err == nil {
+		_, err = q.kept(path)
+	}
+	if err != nil || path.Ordered() != nil {
 		q.scope.inexact = true
 		return at, false
 	}
-	return fields[0], true
+	return field{Path: path}, true
 }
 
 // matches returns the condition that an owner or tenant field has the given value.
 func (q *listQuery) matches(at field, value string) string {
-	text, err := at.value(value)
+	text, err := at.Literal(value)
 	if value == "" || err != nil { // no row can hold the value
 		return "false"
 	}

@@ -2,6 +2,7 @@ package pg
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -14,76 +15,57 @@ import (
 )
 
 const (
-	selectCutNumber   = `SELECT COALESCE(max(cut_number), 0) FROM ` + positionTable
+	selectFrontier    = `SELECT COALESCE(max(cut_number), 0), (SELECT frontier FROM ` + positionTable + `) FROM ` + positionTable
 	selectAllRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1`
+
+	// maxLiveComparisons limits the filter of a live list, because an edge evaluates it for each change.
+	maxLiveComparisons = 16
 )
 
-// Selection parses the filter of a live list, which consists of equalities joined by AND. It does not access the
-// database.
-func (t *Target) Selection(concern, text string) (pgtype.Selection, error) {
-	tbl, err := t.tableOf(concern)
+// Selection parses the filter and the sort order of a live list, and checks that the caller may use them. It does not
+// access the database.
+func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
+	tbl, err := t.tableOf(in.Concern)
 	if err != nil {
-		return pgtype.Selection{}, err
-	}
-	if shared, _ := tbl.mapping.Shared(); shared {
-		return pgtype.Selection{}, txn.Errorf(errcode.FailedPrecondition,
-			"%s has no live lists, because other programs change table %s without the log; poll List instead", concern, nameOf(tbl.mapping))
-	}
-	if _, err := tbl.query(ListRequest{Concern: concern, Filter: text}); err != nil {
-		return pgtype.Selection{}, err
-	}
-	f, s := filter{table: tbl}, pgtype.Selection{New: tbl.mapping.New}
-	if f.tokens, err = tokenize(text); err != nil {
 		return s, err
 	}
-	for len(f.tokens) > 0 {
-		e, err := f.equality(len(s.Equalities) == 0)
-		if err != nil {
-			return s, err
-		}
-		// Repetitions would let one filter slow down all lists, because a feed evaluates it for each change.
-		if slices.ContainsFunc(s.Equalities, func(other pgtype.Equality) bool { return other.Operand == e.Operand }) {
-			return s, errFilter("%s is compared twice; a live list allows one comparison per field", e.Field.Name())
-		}
-		s.Equalities = append(s.Equalities, e)
+	if shared, _ := tbl.mapping.Shared(); shared {
+		return s, txn.Errorf(errcode.FailedPrecondition,
+			"%s has no live lists, because other programs change table %s without the log; poll List instead", in.Concern, nameOf(tbl.mapping))
+	}
+	q, err := tbl.query(in)
+	if err != nil {
+		return s, err
+	}
+	if n := max(len(q.filter.named), len(q.orders)); n > maxLiveComparisons {
+		return s, errFilter("a live list allows %d comparisons and as many sort fields, not %d", maxLiveComparisons, n)
+	}
+	s = pgtype.Selection{Concern: in.Concern, Where: in.Filter, OrderBy: in.OrderBy, New: tbl.mapping.New}
+	md := s.New().ProtoReflect().Descriptor()
+	if s.Filter, err = pgtype.NewFilter(md, in.Filter); err != nil {
+		return s, errFilter("%w", err)
+	}
+	if s.Sorter, err = pgtype.NewSorter(md, q.orders); err != nil {
+		return s, errOrder(err)
 	}
 	return s, nil
 }
 
-// equality consumes an equality and, unless it is the first, the preceding AND.
-func (f *filter) equality(first bool) (e pgtype.Equality, err error) {
-	if !first && !f.next("AND") || len(f.tokens) < 3 || f.tokens[1].text != "=" || f.tokens[1].quoted || f.tokens[2].prefix {
-		return e, errFilter(`at %q: a live list allows only equalities joined by AND, such as owner = "alice" AND active = true`, f.tokens[0].text)
-	}
-	name, value := f.tokens[0].text, f.tokens[2].text
-	f.tokens = f.tokens[3:]
-	fields, err := f.table.fields(name)
-	if err != nil {
-		return e, errFilter("%w", err)
-	}
-	if len(fields) > 1 {
-		return e, errFilter("%s has several parts; in a live list, compare a part instead, such as %s", name, fields[0].Name)
-	}
-	if value != "" { // the empty string also stands for an unset field
-		if value, err = fields[0].value(value); err != nil {
-			return e, errFilter("%w", err)
-		}
-	}
-	if e, err = pgtype.NewEquality(fields[0].Path, value); err != nil {
-		return e, errFilter("%w; a live list compares only top-level fields that hold text, a UUID, an integer, a boolean or an enum", err)
-	}
-	return e, nil
-}
-
-// ListAll calls each for the instances on all pages of a list, from one state of the database, and returns the cut
-// number and the Concern's applied offsets in that state. Rejected changes supersede their rows. The database cannot
-// filter these changes, so each also receives those that do not belong to the list. For an end user, the instances
-// are not masked, and may include invisible ones. ListAll stops if each fails.
-func (t *Target) ListAll(ctx context.Context, in ListRequest, each func(key string, instance *rkcyv1.Instance) error) (storage.Position, error) {
-	at := storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}}
+// Scan calls each for the instances of a live list, which s describes, until each returns false. It reads them from one
+// state of the database, in pages of in.PageSize, and returns the cut number and the frontier of that state.
+//
+// The instances come in the order of s.Sorter, except for rejected changes. These come first, and supersede their rows.
+// The database cannot filter them, so each also receives those that do not belong to the list. For an end user, the
+// instances are not masked, and may include invisible ones.
+func (t *Target) Scan(
+	ctx context.Context, in ListRequest, s pgtype.Selection, each func(key string, instance *rkcyv1.Instance, rejected bool) bool,
+) (at storage.Position, err error) {
 	tbl, err := t.tableOf(in.Concern)
 	if err != nil {
 		return at, err
+	}
+	if in.bytewise, err = t.collations.check(ctx, t.pool, tbl, s); err != nil {
+		return at, listError(in, err)
 	}
 	q, _, err := tbl.plan(ctx, t, in)
 	if err != nil {
@@ -91,44 +73,41 @@ func (t *Target) ListAll(ctx context.Context, in ListRequest, each func(key stri
 	}
 	var rejected map[string]*rkcyv1.Instance
 	work := q.preamble(t)
-	work.Queue(selectCutNumber).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber) })
-	work.Queue(selectAppliedOffsets+` AND concern = $1`, in.Concern).Query(func(rows pgx.Rows) error { return collectApplied(rows, at.Applied) })
+	work.Queue(selectFrontier).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber, &at.Frontier) })
 	work.Queue(selectAllRejected, in.Concern).Query(func(rows pgx.Rows) (err error) {
 		rejected, err = collectRejected(rows)
 		return err
 	})
 	err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		for ; ; work = (&pgx.Batch{}) {
-			page, err := q.read(ctx, tx, work)
-			if err != nil {
-				return err
-			}
-			for _, i := range page.Instances {
-				if _, superseded := rejected[i.Key]; superseded {
-					continue
-				}
-				if err := each(i.Key, i.Instance); err != nil {
-					return err
-				}
-			}
-			if in.PageToken = page.Next; page.Next == "" {
+		page, err := q.read(ctx, tx, work)
+		if err != nil {
+			return err
+		}
+		for _, key := range slices.Sorted(maps.Keys(rejected)) {
+			if instance := rejected[key]; instance.GetVersion() > 0 && !each(key, instance, true) {
 				return nil
 			}
+		}
+		for {
+			for _, i := range page.Instances {
+				if _, superseded := rejected[i.Key]; !superseded && !each(i.Key, i.Instance, false) {
+					return nil
+				}
+			}
+			if page.Next == "" {
+				return nil
+			}
+			in.PageToken, in.PageSize = page.Next, max(in.PageSize, refillRows)
 			if q, err = tbl.query(in); err != nil {
+				return err
+			}
+			if page, err = q.read(ctx, tx, &pgx.Batch{}); err != nil {
 				return err
 			}
 		}
 	})
 	if err != nil {
 		return at, listError(in, err)
-	}
-	for key, instance := range rejected {
-		if instance.GetVersion() == 0 {
-			continue
-		}
-		if err := each(key, instance); err != nil {
-			return at, err
-		}
 	}
 	return at, nil
 }

@@ -11,96 +11,136 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// wantSameSelection checks that a filter selects the same instances in memory as in SQL, and returns their number.
-func wantSameSelection(t *testing.T, target *Target, concern, filter string) int {
+// inMemory evaluates a live list on all instances in memory, and returns their keys.
+func inMemory(t *testing.T, target *Target, s pgtype.Selection) (out []string) {
 	t.Helper()
-	s, err := target.Selection(concern, filter)
+	page, err := target.List(t.Context(), ListRequest{Concern: s.Concern, PageSize: MaxPageSize})
 	if err != nil {
-		t.Fatalf("%s: %v", filter, err)
-	}
-	var got []string
-	if _, err := target.ListAll(t.Context(), ListRequest{Concern: concern, PageSize: 7}, func(key string, instance *rkcyv1.Instance) error {
-		m := s.New()
-		err := proto.Unmarshal(instance.GetValue(), m)
-		if s.Matches(m.ProtoReflect()) {
-			got = append(got, key)
-		}
-		return err
-	}); err != nil {
 		t.Fatal(err)
 	}
-	if want := keys(t, target, ListRequest{Concern: concern, Filter: filter}); !slices.Equal(got, want) {
-		t.Errorf("%s selects %q in memory, and %q in SQL", filter, got, want)
+	sortKeys := map[string]pgtype.SortKey{}
+	for _, i := range page.Instances {
+		m := s.New()
+		if err := proto.Unmarshal(i.GetValue(), m); err != nil {
+			t.Fatal(err)
+		}
+		if s.Filter.Matches(m.ProtoReflect()) {
+			out, sortKeys[i.Key] = append(out, i.Key), s.Sorter.Key(i.Key, m.ProtoReflect())
+			for _, e := range s.Filter.Equalities {
+				if got := e.Value(m.ProtoReflect()); got != e.Want {
+					t.Errorf("%s matches %s, although its %s is %#v instead of %#v", i.Key, s.Where, e.Name, got, e.Want)
+				}
+			}
+		}
 	}
-	return len(got)
+	slices.SortFunc(out, func(a, b string) int { return s.Sorter.Compare(sortKeys[a], sortKeys[b]) })
+	return out
+}
+
+// wantSameInMemory checks that a live list has the same rows in memory as in SQL, and returns their keys.
+func wantSameInMemory(t *testing.T, target *Target, in ListRequest) (want []string, _ error) {
+	t.Helper()
+	s, err := target.Selection(in)
+	if err != nil {
+		return nil, err
+	}
+	in.PageSize = 7
+	if _, err := target.Scan(t.Context(), in, s, func(key string, _ *rkcyv1.Instance, _ bool) bool {
+		want = append(want, key)
+		return true
+	}); err != nil {
+		return nil, err
+	}
+	if got := inMemory(t, target, s); !slices.Equal(got, want) {
+		t.Errorf("%s by %s selects %q in memory, and %q in SQL", in.Filter, in.OrderBy, got, want)
+	}
+	return want, nil
 }
 
 func TestSelectionAgreesWithSQLOnColumnTypes(t *testing.T) {
 	columns := modelColumns()
 	var mapped, defined []string
 	for _, c := range columns {
-		mapped, defined = append(mapped, c.name+" "+c.typ), append(defined, c.name+" "+strings.TrimSuffix(strings.TrimSuffix(c.typ, " null"), " key"))
+		definition := c.name + " " + strings.TrimSuffix(strings.TrimSuffix(c.typ, " null"), " key")
+		if c.fold != nil {
+			definition += ` COLLATE "C"`
+		}
+		mapped, defined = append(mapped, c.name+" "+c.typ), append(defined, definition)
 	}
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
 		"CREATE EXTENSION citext; CREATE SCHEMA app; CREATE TYPE app.mood AS ENUM ('low', 'mid', 'high'); CREATE TABLE task ("+strings.Join(defined, ", ")+", tags text[], PRIMARY KEY (region, id))",
 		existing(t, "task", append(mapped, "tags text[] null")...))
-	randomRows(t, rand.New(rand.NewPCG(1, 1)), target, columns) //nolint:gosec // a fixed seed makes the run reproducible
-	spellings := map[string][]string{"region": {"+02"}, "code": {"a ", " "}, "name": {"a ", " "}, "owner": {"00000000-0000-0000-0000-00000000000A"}}
-	for _, c := range columns {
-		if !slices.Contains([]string{"region", "id", "title", "name", "code", "owner", "mood", "pieces", "urgent"}, c.name) {
-			if _, err := target.Selection("task", fmt.Sprintf("%s = %q", c.name, c.stored[0])); txn.CodeOf(err) != errcode.InvalidArgument {
-				t.Errorf("a column of type %s gave %v", c.typ, err)
+	for seed := range seeds(2, 20) {
+		rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
+		rows := randomRows(t, rng, target, columns)
+		for range 150 {
+			in := ListRequest{Concern: "task"}
+			in.Filter, _ = randomFilter(rng, columns, rows, rng.IntN(3))
+			in.OrderBy, _ = randomOrder(rng, columns)
+			refusable := strings.Contains(in.Filter+in.OrderBy, "nick") || strings.Contains(in.Filter, "tags:")
+			if _, err := wantSameInMemory(t, target, in); err != nil && (!refusable || txn.CodeOf(err) != errcode.InvalidArgument) {
+				t.Fatalf("%s by %s: %v", in.Filter, in.OrderBy, err)
 			}
-			continue
-		}
-		selected := 0
-		for _, literal := range slices.Concat(c.stored, c.literals, spellings[c.name]) {
-			selected += wantSameSelection(t, target, "task", c.name+" = "+strings.ReplaceAll(fmt.Sprintf("%q", literal), "*", `\*`))
-		}
-		if selected == 0 {
-			t.Errorf("no filter on %s selects a row", c.name)
 		}
 	}
 }
 
-func TestSelectionAllowsOnlyEqualities(t *testing.T) {
+func TestSelectionAgreesWithSQLOnFieldKinds(t *testing.T) {
 	k := storagetest.NewKind()
 	target := listable(t,
-		storagetest.Put(k.Thing("a", map[string]any{"user": "u", "big": int64(-5), "flag": true, "huge": uint64(9), "color": protoreflect.EnumNumber(7), "maybe_int": int32(0)}), 1),
-		storagetest.Put(k.Thing("b", map[string]any{"user": "u", "maybe_int": int32(3), "maybe_text": "t"}), 1),
+		storagetest.Put(k.Thing("a", map[string]any{
+			"user": "u", "big": int64(-5), "flag": true, "huge": uint64(9), "color": protoreflect.EnumNumber(7), "maybe_int": int32(0), "part": part(k, "x", 7),
+		}), 1),
+		storagetest.Put(k.Thing("b", map[string]any{"user": "u", "huge": uint64(1 << 63), "maybe_int": int32(3), "maybe_text": "t", "part": part(k, "\x00", 9)}), 1),
 		storagetest.Put(k.Thing("c", nil), 1))
-	for filter, want := range map[string]int{
-		"": 3, "id = a": 1, "user = u": 2, `user = ""`: 1, "user = u AND flag = false": 1, "big = -05": 1, "huge = 09": 1,
-		"color = COLOR_RED": 1, "color = 0": 2, "maybe_int = 0": 2, `maybe_text = ""`: 2,
+	for query, want := range map[string]string{
+		";": "abc", "id = a;": "a", `user != "";id desc`: "ba", "user = u* AND flag = false;": "b", "big <= -05;": "a", "huge > 08;huge desc": "ba",
+		"color = COLOR_RED;": "a", ";color desc, flag": "abc", "maybe_int = 0;": "ac", "maybe_int:*;": "ab", `maybe_text = "";`: "ac", "NOT part:*;": "c",
+		"part.n > 0;": "a", ";part.n desc": "acb", // SQL does not see inside the part of b
 	} {
-		if got := wantSameSelection(t, target, "thing", filter); got != want {
-			t.Errorf("%s selects %d instances, want %d", filter, got, want)
+		filter, orderBy, _ := strings.Cut(query, ";")
+		if got, err := wantSameInMemory(t, target, ListRequest{Concern: "thing", Filter: filter, OrderBy: orderBy}); err != nil || strings.Join(got, "") != want {
+			t.Errorf("%s selects %q, %v; want %s", query, got, err, want)
 		}
 	}
-	for _, filter := range []string{
-		"user != u", "user = u OR flag = true", "NOT user = u", "(user = u)", "user = u AND NOT flag = true", "user = u*", "words:a", "part.n = 7",
-		"double = 1", "nothing = 1", "big = x", `big = ""`, "user =", "user = u AND", "user = u AND user = u",
-	} {
-		if _, err := target.Selection("thing", filter); txn.CodeOf(err) != errcode.InvalidArgument {
+	for _, filter := range []string{"words:a", "user:*", "nothing = 1", "big = x", strings.Repeat("big != 1 AND ", maxLiveComparisons) + "big != 1"} {
+		if _, err := target.Selection(ListRequest{Concern: "thing", Filter: filter}); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: got %v", filter, err)
 		}
 	}
 }
 
-func TestListAllReadsOneStateWithItsRejectedChanges(t *testing.T) {
+func TestLiveListRefusesOtherCollationsExceptForTheKey(t *testing.T) {
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE COLLATION words (provider = icu, locale = 'en');
+CREATE COLLATION caseless (provider = icu, locale = 'en-u-ks-level2', deterministic = false);
+CREATE TABLE word (id text COLLATE words PRIMARY KEY, plain text COLLATE "C", english text COLLATE words, loose text COLLATE caseless);
+INSERT INTO word SELECT w, w, w, w FROM unnest('{a,B,c,D,e,F,g,H,é}'::text[]) AS w`,
+		existing(t, "word", "id text key", "plain text null", "english text null", "loose text null"))
+	for query, want := range map[string]string{
+		";": "BDFHacegé", ";id desc": "égecaHFDB", "plain > a;plain": "cegé", "english != a AND english = c*;": "c",
+		";english": "", "english > a;": "", "id > a;": "", "loose != a;": "",
+	} {
+		filter, orderBy, _ := strings.Cut(query, ";")
+		got, err := wantSameInMemory(t, target, ListRequest{Concern: "word", Filter: filter, OrderBy: orderBy})
+		if strings.Join(got, "") != want || want == "" && txn.CodeOf(err) != errcode.FailedPrecondition {
+			t.Errorf("%s selects %q, %v; want %q", query, got, err, want)
+		}
+	}
+}
+
+func TestScanReadsOneStateWithItsRejectedChanges(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, `ALTER TABLE first ADD CHECK ("user" <> 'bad')`)
-	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
 	apply := func(from uint64, changes ...*rkcyv1.Change) {
 		u := update(from, storagetest.First, changes...)
-		u.To.Applied = map[storage.Partition]storage.AppliedOffset{partition: {Next: 7, Number: from + 10}}
+		u.To.Frontier = []byte(fmt.Sprint("after ", from))
 		if err := target.Apply(t.Context(), u); err != nil {
 			t.Fatal(err)
 		}
@@ -108,13 +148,18 @@ func TestListAllReadsOneStateWithItsRejectedChanges(t *testing.T) {
 	apply(0, named(k, "a", "u"), named(k, "b", "u"), named(k, "c", "u"), named(k, "d", "v"))
 	apply(1, storagetest.Put(k.Thing("b", map[string]any{"user": "bad"}), 2))
 	var got []string
-	at, err := target.ListAll(t.Context(), ListRequest{Concern: storagetest.First, Filter: "user = u", PageSize: 1}, func(key string, instance *rkcyv1.Instance) error {
-		if got = append(got, fmt.Sprint(key, instance.GetVersion())); len(got) == 1 {
+	in := ListRequest{Concern: storagetest.First, Filter: "user = u", PageSize: 1}
+	s, err := target.Selection(in)
+	if err != nil {
+		t.Fatal(err)
+	}
+	at, err := target.Scan(t.Context(), in, s, func(key string, instance *rkcyv1.Instance, rejected bool) bool {
+		if got = append(got, fmt.Sprint(key, instance.GetVersion(), rejected)); len(got) == 1 {
 			apply(2, storagetest.Delete("c"))
 		}
-		return nil
+		return true
 	})
-	if err != nil || !slices.Equal(got, []string{"a1", "c1", "b2"}) || at.CutNumber != 2 || at.Applied[partition] != (storage.AppliedOffset{Next: 7, Number: 11}) {
+	if err != nil || !slices.Equal(got, []string{"b2 true", "a1 false", "c1 false"}) || at.CutNumber != 2 || string(at.Frontier) != "after 1" {
 		t.Errorf("got %q at %+v, %v", got, at, err)
 	}
 }

@@ -20,6 +20,9 @@ type ListRequest struct {
 	// that Rules lets it see.
 	Caller txn.Caller
 	Rules  *access.Rules
+
+	// bytewise names the key columns that are sorted with the collation "C" instead of their own.
+	bytewise []string
 }
 
 // The default and the maximum for ListRequest.PageSize.

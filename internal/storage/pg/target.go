@@ -34,6 +34,8 @@ type Target struct {
 	tables  map[string]*table
 	breaker breaker
 	scans   scans
+	// collations is used by live lists.
+	collations collations
 	// keyScans limits the calls of ScanKeys and ScanInstanceKeys to a quarter of the connections. Each can take minutes,
 	// and every worker makes them after a takeover, when loads need the pool most.
 	keyScans *semaphore.Weighted

@@ -63,10 +63,10 @@ type Target interface {
 	Require(cutNumber uint64)
 	// List returns a page of instances from the database's current state.
 	List(ctx context.Context, in pg.ListRequest) (*pg.Page, error)
-	// Selection parses the filter of a live list.
-	Selection(concern, filter string) (pgtype.Selection, error)
-	// ListAll reads all pages of a list from one state of the database, and returns the position of that state.
-	ListAll(ctx context.Context, in pg.ListRequest, each func(key string, instance *rkcyv1.Instance) error) (storage.Position, error)
+	// Selection parses the filter and the sort order of a live list.
+	Selection(in pg.ListRequest) (pgtype.Selection, error)
+	// Scan reads a live list from one state of the database, and returns the position of that state.
+	Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error)
 	// Read calls fn in a read-only transaction. If complete is true, it fails if the database has
 	// rejected rows.
 	Read(ctx context.Context, complete bool, fn func(postgres.Tx) error) error

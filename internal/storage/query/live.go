@@ -19,17 +19,19 @@ type Live struct {
 	Slow bool
 }
 
-// Selection parses the filter of a live list.
-func (l Live) Selection(concern, filter string) (pgtype.Selection, error) {
+// Selection calls pg.Target.Selection.
+func (l Live) Selection(concern, filter, orderBy string, rules *access.Rules, caller txn.Caller) (pgtype.Selection, error) {
 	if l.Target == nil {
 		return pgtype.Selection{}, ErrNoDatabase()
 	}
-	return l.Target.Selection(concern, filter)
+	return l.Target.Selection(pg.ListRequest{Concern: concern, Filter: filter, OrderBy: orderBy, Caller: caller, Rules: rules})
 }
 
-// ListAll calls pg.Target.ListAll.
-func (l Live) ListAll(
-	ctx context.Context, concern, filter string, rules *access.Rules, caller txn.Caller, each func(key string, instance *rkcyv1.Instance) error,
+// Scan calls pg.Target.Scan.
+func (l Live) Scan(
+	ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
+	each func(string, *rkcyv1.Instance, bool) bool,
 ) (storage.Position, error) {
-	return l.Target.ListAll(ctx, pg.ListRequest{Concern: concern, Filter: filter, PageSize: pg.MaxPageSize, Slow: l.Slow, Caller: caller, Rules: rules}, each)
+	in := pg.ListRequest{Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Slow: l.Slow, Caller: caller, Rules: rules}
+	return l.Target.Scan(ctx, in, s, each)
 }

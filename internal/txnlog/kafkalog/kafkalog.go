@@ -85,7 +85,7 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
 		}
 	}
 	layout := txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetResponsePartitions()})...)
-	layout.Retired = retired
+	layout.Retired, layout.CutTopic = retired, names.CutTopic()
 	return layout
 }
 

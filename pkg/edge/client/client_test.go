@@ -473,8 +473,11 @@ func TestSubscribeResumes(t *testing.T) {
 
 func TestSubscribeListResumesWithItsRows(t *testing.T) {
 	streams := [][]*edgev1.ListEvent{
-		{{Kind: edgev1.ListEvent_RESET}, {Kind: edgev1.ListEvent_CURRENT, Key: "a", Position: "1"}, {Kind: edgev1.ListEvent_CURRENT, Key: "b", Position: "2"}},
-		{{Kind: edgev1.ListEvent_REMOVED, Key: "a"}, {Kind: edgev1.ListEvent_CHANGED, Key: "b", Position: "3"}, {Kind: edgev1.ListEvent_CAUGHT_UP}},
+		{
+			{Rows: []*edgev1.ListRow{{Key: "b", Position: "2"}}, More: true}, {Heartbeat: true}, {Rows: []*edgev1.ListRow{{Key: "a", Index: 1, Position: "1"}}},
+			{Removed: []string{"b"}, More: true}, // the stream ends within this update
+		},
+		{{Rows: []*edgev1.ListRow{{Key: "c", Index: 1, Position: "4"}, {Key: "b", Index: 2, Position: "3"}}}, {Removed: []string{"a"}}},
 	}
 	asked := make(chan string, len(streams)+1)
 	g := &game{list: func(in *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
@@ -487,15 +490,18 @@ func TestSubscribeListResumesWithItsRows(t *testing.T) {
 		}
 		return status.Error(codes.Unavailable, "the edge stops")
 	}}
-	in, events := &edgev1.SubscribeListRequest{Concern: "player", After: map[string]string{"old": "0"}}, 0
-	err := connect(t, serve(t, g)).SubscribeList(t.Context(), in, func(*edgev1.ListEvent) error {
-		events++
+	in, states := &edgev1.SubscribeListRequest{Concern: "player"}, ""
+	err := connect(t, serve(t, g)).SubscribeList(t.Context(), in, func(rows []*edgev1.ListRow) error {
+		for _, r := range rows {
+			states += fmt.Sprint(r.GetIndex(), r.GetKey())
+		}
+		states += ";"
 		return nil
 	})
-	if status.Code(err) != codes.ResourceExhausted || events != 6 || len(in.GetAfter()) != 1 {
-		t.Fatalf("got %v after %d events, and the request is now %v", err, events, in)
+	if status.Code(err) != codes.ResourceExhausted || states != "0b1a;0a1c2b;0c1b;" || in.GetAfter() != nil {
+		t.Fatalf("got %v after the states %s, and the request is now %v", err, states, in)
 	}
-	if got, want := []string{<-asked, <-asked, <-asked}, []string{"map[old:0]", "map[a:1 b:2]", "map[b:3]"}; !slices.Equal(got, want) {
+	if got, want := []string{<-asked, <-asked, <-asked}, []string{"map[]", "map[a:1 b:2]", "map[b:3 c:4]"}; !slices.Equal(got, want) {
 		t.Errorf("the requests have the positions %q, want %q", got, want)
 	}
 }

@@ -2,13 +2,11 @@ package client_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"testing"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/types/known/anypb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -63,24 +61,17 @@ func ExampleClient_SubscribeList() {
 	}
 	defer c.Close()
 
-	rows := map[string]*anypb.Any{}
-	err = c.SubscribeList(ctx, &edgev1.SubscribeListRequest{Concern: "character", Filter: `owner = "alice"`}, func(e *edgev1.ListEvent) error {
-		switch e.GetKind() {
-		case edgev1.ListEvent_RESET:
-			clear(rows)
-		case edgev1.ListEvent_CURRENT, edgev1.ListEvent_ADDED, edgev1.ListEvent_CHANGED:
-			rows[e.GetKey()] = e.GetInstance()
-		case edgev1.ListEvent_REMOVED:
-			delete(rows, e.GetKey())
-		default:
-			fmt.Println("characters:", len(rows))
+	top := &edgev1.SubscribeListRequest{Concern: "character", Filter: "active = true", OrderBy: "currency.gold desc", Limit: 10}
+	err = c.SubscribeList(ctx, top, func(rows []*edgev1.ListRow) error {
+		for i, row := range rows {
+			fmt.Println(i+1, row.GetKey())
 		}
 		return nil
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	// Output: characters: 0
+	// Output: 1 brock
 }
 
 // exampleEdge starts a fake edge for the examples.
@@ -89,7 +80,7 @@ func exampleEdge() (addr string, stop func()) {
 		return &adminv1.TransactionStatus{State: adminv1.TransactionStatus_STATE_COMMITTED}, nil
 	}}
 	g.list = func(_ *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
-		return errors.Join(out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_RESET}), out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP}))
+		return out.Send(&edgev1.ListEvent{Rows: []*edgev1.ListRow{{Key: "brock"}}})
 	}
 	r := serve(&exampleTB{}, g)
 	return r.GRPCAddr(), r.stop

@@ -273,7 +273,7 @@ func TestStreamsLeaveProxyPage(t *testing.T) {
 	if status.Code(err) != codes.Unavailable {
 		t.Errorf("a plain stream: got %v, want Unavailable", err)
 	}
-	if err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func(*edgev1.ListEvent) error { return nil }); err != nil {
+	if err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func([]*edgev1.ListRow) error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if a, b, c := <-s.arrivals, <-s.arrivals, <-s.arrivals; a.edge == b.edge || b.edge == c.edge {

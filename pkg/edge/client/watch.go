@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -47,26 +48,22 @@ func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn 
 	}
 }
 
-// SubscribeList calls fn with the rows of a live list and then with each change, until ctx ends or fn returns an
-// error. If the edge fails, SubscribeList resumes on another: fn then receives the changes that it has missed,
-// followed by another CAUGHT_UP.
-func (c *Client) SubscribeList(ctx context.Context, in *edgev1.SubscribeListRequest, fn func(*edgev1.ListEvent) error) error {
+// SubscribeList calls fn with the rows of a live list, in order, and again after each update, until ctx ends or fn
+// returns an error. The rows reflect whole transactions. fn may keep them, but must not modify them. If the edge fails,
+// SubscribeList resumes on another, and calls fn even if nothing has changed. It ignores in.After.
+func (c *Client) SubscribeList(ctx context.Context, in *edgev1.SubscribeListRequest, fn func([]*edgev1.ListRow) error) error {
 	in = proto.CloneOf(in)
-	if in.After == nil {
-		in.After = map[string]string{}
+	var list listcopy.List
+	open := func(push edgev1.PushServiceClient, ctx context.Context, in *edgev1.SubscribeListRequest, opts ...grpc.CallOption,
+	) (grpc.ServerStreamingClient[edgev1.ListEvent], error) {
+		in.After = list.Resume()
+		return push.SubscribeList(ctx, in, opts...)
 	}
-	return follow(ctx, c, edgev1.PushServiceClient.SubscribeList, in, in.GetHeartbeatMs(), func(e *edgev1.ListEvent) error {
-		switch {
-		case e.GetKind() == edgev1.ListEvent_HEARTBEAT:
-			return nil
-		case e.GetKind() == edgev1.ListEvent_RESET:
-			clear(in.GetAfter())
-		case e.GetKind() == edgev1.ListEvent_REMOVED:
-			delete(in.GetAfter(), e.GetKey())
-		case e.GetPosition() != "":
-			in.After[e.GetKey()] = e.GetPosition()
+	return follow(ctx, c, open, in, in.GetHeartbeatMs(), func(e *edgev1.ListEvent) error {
+		if update, err := list.Apply(e); update == nil {
+			return err
 		}
-		return fn(e)
+		return fn(list.Rows)
 	})
 }
 
@@ -81,7 +78,7 @@ type streamMethod[In, Event any] func(edgev1.PushServiceClient, context.Context,
 var errSilent = status.Error(codes.Unavailable, "the stream has no heartbeats")
 
 // follow opens a stream, passes its events to the handle function, and reopens the stream after
-// failures. The handle function must store the position from which to resume in the request (in).
+// failures. Either open or handle must store the position from which to resume in the request (in).
 func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error) error {
 	if err := c.enter(); err != nil {
 		return err

@@ -65,7 +65,7 @@ func TestSubscribeReportsEachStateOnce(t *testing.T) {
 
 func TestListOutlivesItsTokens(t *testing.T) {
 	type stream = played[edgev1.ListEvent]
-	beat, caughtUp := &edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT}, &edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP}
+	beat, caughtUp := &edgev1.ListEvent{Heartbeat: true}, &edgev1.ListEvent{}
 	g := &game{list: play[edgev1.SubscribeListRequest](
 		stream{[]*edgev1.ListEvent{caughtUp, beat}, codes.Unauthenticated}, // the token expires
 		stream{nil, codes.Unavailable},                                     // the edge cannot check the next one yet
@@ -81,7 +81,7 @@ func TestListOutlivesItsTokens(t *testing.T) {
 		return "token", nil
 	}}, serve(t, g))
 	n := 0
-	err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func(*edgev1.ListEvent) error { n++; return nil })
+	err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func([]*edgev1.ListRow) error { n++; return nil })
 	if status.Code(err) != codes.Unauthenticated || n != 2 || tokens != 6 {
 		t.Errorf("got %v after %d events and %d calls of Token, want Unauthenticated after 2 and 6", err, n, tokens)
 	}
@@ -95,9 +95,9 @@ func TestListLeavesEdgeWithoutHeartbeats(t *testing.T) {
 		g.list = func(_ *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
 			cutOff.CompareAndSwap(nil, g)
 			if cutOff.Load() != g {
-				return out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_ADDED})
+				return out.Send(&edgev1.ListEvent{Rows: []*edgev1.ListRow{{Key: "a"}}})
 			}
-			_ = out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP})
+			_ = out.Send(&edgev1.ListEvent{})
 			<-out.Context().Done()
 			return out.Context().Err()
 		}
@@ -105,12 +105,12 @@ func TestListLeavesEdgeWithoutHeartbeats(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	var last edgev1.ListEvent_Kind
-	err := connect(t, newEdge(), newEdge()).SubscribeList(ctx, &edgev1.SubscribeListRequest{HeartbeatMs: 1}, func(e *edgev1.ListEvent) error {
-		last = e.GetKind()
+	var last []*edgev1.ListRow
+	err := connect(t, newEdge(), newEdge()).SubscribeList(ctx, &edgev1.SubscribeListRequest{HeartbeatMs: 1}, func(rows []*edgev1.ListRow) error {
+		last = rows
 		return nil
 	})
-	if err != nil || last != edgev1.ListEvent_ADDED {
+	if err != nil || len(last) != 1 {
 		t.Errorf("got %v after %v, want the event of the other edge", err, last)
 	}
 }

@@ -35,10 +35,12 @@ func errLists() error {
 func (memory) List(context.Context, pg.ListRequest) (*pg.Page, error) { return nil, errLists() }
 
 // Selection implements node.Target.
-func (memory) Selection(_, _ string) (pgtype.Selection, error) { return pgtype.Selection{}, errLists() }
+func (memory) Selection(pg.ListRequest) (pgtype.Selection, error) {
+	return pgtype.Selection{}, errLists()
+}
 
-// ListAll implements node.Target.
-func (memory) ListAll(context.Context, pg.ListRequest, func(string, *rkcyv1.Instance) error) (storage.Position, error) {
+// Scan implements node.Target.
+func (memory) Scan(context.Context, pg.ListRequest, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error) {
 	return storage.Position{}, errLists()
 }
 
@@ -97,12 +99,12 @@ func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 	return o.Target.List(ctx, in)
 }
 
-// ListAll implements node.Target.
-func (o outage) ListAll(ctx context.Context, in pg.ListRequest, each func(string, *rkcyv1.Instance) error) (storage.Position, error) {
+// Scan implements node.Target.
+func (o outage) Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error) {
 	if err := o.check(); err != nil {
 		return storage.Position{}, err
 	}
-	return o.Target.ListAll(ctx, in, each)
+	return o.Target.Scan(ctx, in, s, each)
 }
 
 // Read implements node.Target.

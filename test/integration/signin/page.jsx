@@ -30,7 +30,7 @@ function connect(id) {
 }
 
 function Characters({ id, edge, owner }) {
-  const { state, rows, error } = useLiveList(edge, CharacterSchema, { owner });
+  const { state, rows, error } = useLiveList(edge, CharacterSchema, { filter: { owner } });
   const names = rows.map((row) => row.value.fullname).sort().join(" ");
   useEffect(() => void seen[id].mounts++, [id]);
   useLayoutEffect(() => void seen[id].shown.push({ state, names }), [id, state, names]);

@@ -4,7 +4,7 @@ import { useInstance, useLiveList } from "@rocketcycle/client/react";
 import { CharacterSchema } from "./gen/rpg/v1/model_pb.js";
 
 export function Characters({ edge, user }: { edge: EdgeClient; user: string }) {
-  const { state, rows } = useLiveList(edge, CharacterSchema, { owner: user });
+  const { state, rows } = useLiveList(edge, CharacterSchema, { filter: { owner: user } });
   return <ul className={state}>{rows.map(({ key, value }) => <li key={key}>{value.fullname}</li>)}</ul>;
 }
 

@@ -26,9 +26,9 @@ export class Game {
   }
 
   start(): void {
-    const characters = this.#edge.liveList(CharacterSchema, { owner: this.#user });
-    const received = this.#edge.liveList(OfferSchema, { recipient: this.#user });
-    const sent = this.#edge.liveList(OfferSchema, { sender: this.#user });
+    const characters = this.#edge.liveList(CharacterSchema, { filter: { owner: this.#user } });
+    const received = this.#edge.liveList(OfferSchema, { filter: { recipient: this.#user } });
+    const sent = this.#edge.liveList(OfferSchema, { filter: { sender: this.#user } });
 
     const showCharacters = keyed(byId("characters"), (row: Row<Character>) => this.#characterCard(row.value));
     const showReceived = keyed(byId("received"), (row: Row<Offer>) => this.#offerCard(row.value, true));
@@ -65,7 +65,7 @@ export class Game {
   /** Offers the characters of another user as choices. They arrive without their private fields. */
   #followPartner(owner: string): void {
     this.#partner?.close();
-    this.#partner = owner ? this.#edge.liveList(CharacterSchema, { owner }) : undefined;
+    this.#partner = owner ? this.#edge.liveList(CharacterSchema, { filter: { owner } }) : undefined;
     showChoices("to", []);
     this.#partner?.subscribe(({ state, rows }) => state === "closed" || showChoices("to", rows));
   }

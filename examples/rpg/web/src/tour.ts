@@ -39,7 +39,7 @@ try {
   }
 }
 
-const mine = edge.liveList(CharacterSchema, { owner: user });
+const mine = edge.liveList(CharacterSchema, { filter: { owner: user } });
 mine.subscribe(({ state, rows }) => {
   console.log(state, rows.map((row) => row.value.fullname).sort());
 });

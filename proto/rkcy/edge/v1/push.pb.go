@@ -134,80 +134,6 @@ func (InstanceEvent_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1, 0}
 }
 
-type ListEvent_Kind int32
-
-const (
-	ListEvent_KIND_UNSPECIFIED ListEvent_Kind = 0
-	// Discard all rows. This is the first event if SubscribeListRequest.after is empty, or has more
-	// entries than a list can have rows.
-	ListEvent_RESET ListEvent_Kind = 1
-	// A row of the list at the start of the subscription.
-	ListEvent_CURRENT ListEvent_Kind = 2
-	// The client now has the whole list. Each stream sends this once.
-	ListEvent_CAUGHT_UP ListEvent_Kind = 3
-	// An instance has entered the list.
-	ListEvent_ADDED ListEvent_Kind = 4
-	// An instance in the list has changed. Its version may be lower than before, if it was deleted
-	// and created again.
-	ListEvent_CHANGED ListEvent_Kind = 5
-	// An instance has left the list: it was deleted, no longer matches the filter, or is no longer
-	// visible to the caller. Only the key is set.
-	ListEvent_REMOVED ListEvent_Kind = 6
-	// The stream is alive. No other field is set.
-	ListEvent_HEARTBEAT ListEvent_Kind = 7
-)
-
-// Enum value maps for ListEvent_Kind.
-var (
-	ListEvent_Kind_name = map[int32]string{
-		0: "KIND_UNSPECIFIED",
-		1: "RESET",
-		2: "CURRENT",
-		3: "CAUGHT_UP",
-		4: "ADDED",
-		5: "CHANGED",
-		6: "REMOVED",
-		7: "HEARTBEAT",
-	}
-	ListEvent_Kind_value = map[string]int32{
-		"KIND_UNSPECIFIED": 0,
-		"RESET":            1,
-		"CURRENT":          2,
-		"CAUGHT_UP":        3,
-		"ADDED":            4,
-		"CHANGED":          5,
-		"REMOVED":          6,
-		"HEARTBEAT":        7,
-	}
-)
-
-func (x ListEvent_Kind) Enum() *ListEvent_Kind {
-	p := new(ListEvent_Kind)
-	*p = x
-	return p
-}
-
-func (x ListEvent_Kind) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (ListEvent_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_edge_v1_push_proto_enumTypes[2].Descriptor()
-}
-
-func (ListEvent_Kind) Type() protoreflect.EnumType {
-	return &file_rkcy_edge_v1_push_proto_enumTypes[2]
-}
-
-func (x ListEvent_Kind) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use ListEvent_Kind.Descriptor instead.
-func (ListEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3, 0}
-}
-
 type SubscribeRequest struct {
 	state   protoimpl.MessageState   `protogen:"open.v1"`
 	Concern string                   `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
@@ -389,19 +315,21 @@ func (x *InstanceEvent) GetMissed() uint64 {
 type SubscribeListRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Equality on an indexed field, in the syntax of ListRequest.filter, such as: owner = "alice".
-	// Further equalities can be added with AND. An empty filter selects every instance that the
-	// caller may see. A list that has, or grows to, more than 1000 rows or 4 MiB fails with
-	// RESOURCE_EXHAUSTED and the reason LIST_TOO_LARGE.
+	// A filter as in ListRequest, with at most 16 comparisons, such as: side = SELL AND price < 100.
+	// An empty filter selects every instance that the caller may see.
 	Filter string `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// The rows that the client already has: for each key, the position of its last event. The stream
-	// then starts with the differences from the current list. A client maintains this map like its
-	// rows: it clears the map on RESET, deletes the key on REMOVED, and sets it on CURRENT, ADDED and
-	// CHANGED. Positions are valid at every edge, and do not expire. If the map is empty, the stream
-	// starts with RESET.
-	After map[string]string `protobuf:"bytes,3,rep,name=after,proto3" json:"after,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The interval between HEARTBEAT events, limited to the range 250 to 15,000. Default 15,000.
-	HeartbeatMs   uint32 `protobuf:"varint,4,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	// A sort order as in ListRequest, such as: score desc. Ties are ordered by key, which is also the
+	// default order.
+	OrderBy string `protobuf:"bytes,3,opt,name=order_by,json=orderBy,proto3" json:"order_by,omitempty"`
+	// The list has only this many of the first instances, at most 1000. If it is 0, the list has all.
+	// A list that has, or grows to, more than 1000 rows or 4 MiB fails with RESOURCE_EXHAUSTED and the
+	// reason LIST_TOO_LARGE.
+	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// To resume a list: the position of each row that the client has, by key. The first update then
+	// applies to those rows. Positions are valid at every edge, and do not expire.
+	After map[string]string `protobuf:"bytes,5,rep,name=after,proto3" json:"after,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The interval between heartbeats, limited to the range 250 to 15,000. Default 15,000.
+	HeartbeatMs   uint32 `protobuf:"varint,6,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -450,6 +378,20 @@ func (x *SubscribeListRequest) GetFilter() string {
 	return ""
 }
 
+func (x *SubscribeListRequest) GetOrderBy() string {
+	if x != nil {
+		return x.OrderBy
+	}
+	return ""
+}
+
+func (x *SubscribeListRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
 func (x *SubscribeListRequest) GetAfter() map[string]string {
 	if x != nil {
 		return x.After
@@ -464,22 +406,23 @@ func (x *SubscribeListRequest) GetHeartbeatMs() uint32 {
 	return 0
 }
 
-// ListEvent is a change to a live list. A new stream starts with RESET, a CURRENT event for each
-// row, and CAUGHT_UP. A resumed stream starts with the ADDED, CHANGED and REMOVED events that bring
-// the client's rows up to date, and CAUGHT_UP. Both continue with ADDED, CHANGED and REMOVED.
-// A client that falls behind receives only the latest state of each row.
+// ListEvent is an update of a live list, a part of one, or a heartbeat. To apply an update, first
+// delete the rows whose keys it has in removed or in rows. Then insert each of its rows at its index.
+//
+// The first update of a stream brings the client's rows up to date, and may be empty. A client that
+// falls behind receives one update for all that it has missed.
 type ListEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Kind  ListEvent_Kind         `protobuf:"varint,1,opt,name=kind,proto3,enum=rkcy.edge.v1.ListEvent_Kind" json:"kind,omitempty"`
-	// Key of the instance; empty for RESET and CAUGHT_UP.
-	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// For CURRENT, ADDED and CHANGED: identifies this state of the row. To resume, pass it in
-	// SubscribeListRequest.after under the row's key.
-	Position string `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"`
-	// For CURRENT, ADDED and CHANGED: the version of the instance.
-	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
-	// For CURRENT, ADDED and CHANGED: the instance, without the fields that the caller may not see.
-	Instance      *anypb.Any `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The keys of the instances that have left the list: they were deleted, no longer match the filter,
+	// are no longer visible to the caller, or have moved beyond the limit.
+	Removed []string `protobuf:"bytes,1,rep,name=removed,proto3" json:"removed,omitempty"`
+	// The rows that have entered the list or have changed, by ascending index.
+	Rows []*ListRow `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	// The update is large, and continues in the next event. Concatenate its events, and discard them
+	// if the stream ends before the last.
+	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	// The stream is alive. The event is not an update, and no other field is set.
+	Heartbeat     bool `protobuf:"varint,4,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -514,35 +457,110 @@ func (*ListEvent) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *ListEvent) GetKind() ListEvent_Kind {
+func (x *ListEvent) GetRemoved() []string {
 	if x != nil {
-		return x.Kind
+		return x.Removed
 	}
-	return ListEvent_KIND_UNSPECIFIED
+	return nil
 }
 
-func (x *ListEvent) GetKey() string {
+func (x *ListEvent) GetRows() []*ListRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *ListEvent) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *ListEvent) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
+}
+
+// ListRow is a row of a live list.
+type ListRow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The place of the row in the list after the update, from 0.
+	Index uint32 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	// Identifies this state of the row, for SubscribeListRequest.after.
+	Position string `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"`
+	// The version of the instance. It may be lower than before, if the instance was deleted and created
+	// again.
+	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	// The instance, without the fields that the caller may not see.
+	Instance      *anypb.Any `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRow) Reset() {
+	*x = ListRow{}
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRow) ProtoMessage() {}
+
+func (x *ListRow) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRow.ProtoReflect.Descriptor instead.
+func (*ListRow) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ListRow) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *ListEvent) GetPosition() string {
+func (x *ListRow) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *ListRow) GetPosition() string {
 	if x != nil {
 		return x.Position
 	}
 	return ""
 }
 
-func (x *ListEvent) GetVersion() uint64 {
+func (x *ListRow) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *ListEvent) GetInstance() *anypb.Any {
+func (x *ListRow) GetInstance() *anypb.Any {
 	if x != nil {
 		return x.Instance
 	}
@@ -576,31 +594,29 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\aCURRENT\x10\x01\x12\v\n" +
 	"\aCHANGED\x10\x02\x12\a\n" +
 	"\x03GAP\x10\x03\x12\r\n" +
-	"\tHEARTBEAT\x10\x04\"\xea\x01\n" +
+	"\tHEARTBEAT\x10\x04\"\x9b\x02\n" +
 	"\x14SubscribeListRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
-	"\x06filter\x18\x02 \x01(\tR\x06filter\x12C\n" +
-	"\x05after\x18\x03 \x03(\v2-.rkcy.edge.v1.SubscribeListRequest.AfterEntryR\x05after\x12!\n" +
-	"\fheartbeat_ms\x18\x04 \x01(\rR\vheartbeatMs\x1a8\n" +
+	"\x06filter\x18\x02 \x01(\tR\x06filter\x12\x19\n" +
+	"\border_by\x18\x03 \x01(\tR\aorderBy\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\x12C\n" +
+	"\x05after\x18\x05 \x03(\v2-.rkcy.edge.v1.SubscribeListRequest.AfterEntryR\x05after\x12!\n" +
+	"\fheartbeat_ms\x18\x06 \x01(\rR\vheartbeatMs\x1a8\n" +
 	"\n" +
 	"AfterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x02\n" +
-	"\tListEvent\x120\n" +
-	"\x04kind\x18\x01 \x01(\x0e2\x1c.rkcy.edge.v1.ListEvent.KindR\x04kind\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1a\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\tListEvent\x12\x18\n" +
+	"\aremoved\x18\x01 \x03(\tR\aremoved\x12)\n" +
+	"\x04rows\x18\x02 \x03(\v2\x15.rkcy.edge.v1.ListRowR\x04rows\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12\x1c\n" +
+	"\theartbeat\x18\x04 \x01(\bR\theartbeat\"\x99\x01\n" +
+	"\aListRow\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\rR\x05index\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance\"w\n" +
-	"\x04Kind\x12\x14\n" +
-	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
-	"\x05RESET\x10\x01\x12\v\n" +
-	"\aCURRENT\x10\x02\x12\r\n" +
-	"\tCAUGHT_UP\x10\x03\x12\t\n" +
-	"\x05ADDED\x10\x04\x12\v\n" +
-	"\aCHANGED\x10\x05\x12\v\n" +
-	"\aREMOVED\x10\x06\x12\r\n" +
-	"\tHEARTBEAT\x10\a2\x8d\x02\n" +
+	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\x8d\x02\n" +
 	"\vPushService\x12\x7f\n" +
 	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"3\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02%\x12#/v1/instances/{concern}/{key}:watch0\x01\x12}\n" +
 	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"-\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/instances/{concern}:watch0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
@@ -617,16 +633,16 @@ func file_rkcy_edge_v1_push_proto_rawDescGZIP() []byte {
 	return file_rkcy_edge_v1_push_proto_rawDescData
 }
 
-var file_rkcy_edge_v1_push_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_rkcy_edge_v1_push_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_rkcy_edge_v1_push_proto_goTypes = []any{
 	(SubscribeRequest_Content)(0), // 0: rkcy.edge.v1.SubscribeRequest.Content
 	(InstanceEvent_Kind)(0),       // 1: rkcy.edge.v1.InstanceEvent.Kind
-	(ListEvent_Kind)(0),           // 2: rkcy.edge.v1.ListEvent.Kind
-	(*SubscribeRequest)(nil),      // 3: rkcy.edge.v1.SubscribeRequest
-	(*InstanceEvent)(nil),         // 4: rkcy.edge.v1.InstanceEvent
-	(*SubscribeListRequest)(nil),  // 5: rkcy.edge.v1.SubscribeListRequest
-	(*ListEvent)(nil),             // 6: rkcy.edge.v1.ListEvent
+	(*SubscribeRequest)(nil),      // 2: rkcy.edge.v1.SubscribeRequest
+	(*InstanceEvent)(nil),         // 3: rkcy.edge.v1.InstanceEvent
+	(*SubscribeListRequest)(nil),  // 4: rkcy.edge.v1.SubscribeListRequest
+	(*ListEvent)(nil),             // 5: rkcy.edge.v1.ListEvent
+	(*ListRow)(nil),               // 6: rkcy.edge.v1.ListRow
 	nil,                           // 7: rkcy.edge.v1.SubscribeListRequest.AfterEntry
 	(*anypb.Any)(nil),             // 8: google.protobuf.Any
 	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
@@ -637,12 +653,12 @@ var file_rkcy_edge_v1_push_proto_depIdxs = []int32{
 	8, // 2: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
 	9, // 3: rkcy.edge.v1.InstanceEvent.time:type_name -> google.protobuf.Timestamp
 	7, // 4: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	2, // 5: rkcy.edge.v1.ListEvent.kind:type_name -> rkcy.edge.v1.ListEvent.Kind
-	8, // 6: rkcy.edge.v1.ListEvent.instance:type_name -> google.protobuf.Any
-	3, // 7: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
-	5, // 8: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
-	4, // 9: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
-	6, // 10: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
+	6, // 5: rkcy.edge.v1.ListEvent.rows:type_name -> rkcy.edge.v1.ListRow
+	8, // 6: rkcy.edge.v1.ListRow.instance:type_name -> google.protobuf.Any
+	2, // 7: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
+	4, // 8: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
+	3, // 9: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
+	5, // 10: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
 	9, // [9:11] is the sub-list for method output_type
 	7, // [7:9] is the sub-list for method input_type
 	7, // [7:7] is the sub-list for extension type_name
@@ -661,8 +677,8 @@ func file_rkcy_edge_v1_push_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_push_proto_rawDesc), len(file_rkcy_edge_v1_push_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   5,
+			NumEnums:      2,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

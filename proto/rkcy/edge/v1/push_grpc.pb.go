@@ -32,15 +32,15 @@ const (
 // PushService streams the changes to instances and to lists of them. A disconnected
 // client can resume on any edge from the position of its last event.
 //
-// Once a stream has started, it carries a HEARTBEAT event every 15 s, so that proxies keep it open
+// Once a stream has started, it carries a heartbeat every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceClient interface {
 	// Streams the current state of an instance, and then each change. A client that falls behind
 	// receives the number of skipped changes, followed by the latest one. For an end user, the stream
 	// ends when the instance is deleted, becomes invisible, or no longer belongs to that user.
 	Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[InstanceEvent], error)
-	// Streams the instances of a Concern that match a filter, and then each change to that list.
-	// Applying the events in order to a map from keys to instances yields the current list.
+	// Streams the instances of a Concern that match a filter, in order, and then each change to that
+	// list. The changes of a transaction arrive in one update.
 	SubscribeList(ctx context.Context, in *SubscribeListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListEvent], error)
 }
 
@@ -97,15 +97,15 @@ type PushService_SubscribeListClient = grpc.ServerStreamingClient[ListEvent]
 // PushService streams the changes to instances and to lists of them. A disconnected
 // client can resume on any edge from the position of its last event.
 //
-// Once a stream has started, it carries a HEARTBEAT event every 15 s, so that proxies keep it open
+// Once a stream has started, it carries a heartbeat every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceServer interface {
 	// Streams the current state of an instance, and then each change. A client that falls behind
 	// receives the number of skipped changes, followed by the latest one. For an end user, the stream
 	// ends when the instance is deleted, becomes invisible, or no longer belongs to that user.
 	Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[InstanceEvent]) error
-	// Streams the instances of a Concern that match a filter, and then each change to that list.
-	// Applying the events in order to a map from keys to instances yields the current list.
+	// Streams the instances of a Concern that match a filter, in order, and then each change to that
+	// list. The changes of a transaction arrive in one update.
 	SubscribeList(*SubscribeListRequest, grpc.ServerStreamingServer[ListEvent]) error
 	mustEmbedUnimplementedPushServiceServer()
 }

@@ -1,0 +1,132 @@
+package live
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxWaiting limits the bytes of the changes that wait for their cut.
+const maxWaiting = 64 << 20
+
+// cut identifies the latest complete cut according to the reports before an offset of the cut topic, by that offset.
+// Unlike a cut number, it also distinguishes the states before and after an operator has resolved a lock.
+type cut int64
+
+// cutter groups the changes of one generation of a Concern into cuts, as a storage worker does for all Concerns. See
+// docs/design/cuts.md.
+type cutter struct {
+	concern   *rkcyv1.ConcernConfig
+	frontier  *frontier.Frontier
+	collector *frontier.Collector
+	// last is the last cut that has been applied, and next is the one being collected. They are equal if there is none.
+	last, next cut
+}
+
+// newCutter returns a cutter that begins at the position of a database.
+func newCutter(concern *rkcyv1.ConcernConfig, at storage.Position) (*cutter, error) {
+	f, err := frontier.Decode(at.Frontier)
+	if err != nil {
+		return nil, err
+	}
+	return &cutter{concern, f, frontier.NewCollector(at, maxWaiting), cut(f.Next()), cut(f.Next())}, nil
+}
+
+func (c *cutter) partition(p int32) storage.Partition {
+	return storage.Partition{Concern: c.concern.GetName(), Generation: c.concern.GetGeneration(), Partition: p}
+}
+
+func (c *cutter) addReport(r *record.Record) error { return c.frontier.Add(r.Value) }
+
+func (c *cutter) addChange(r *record.Record) error {
+	_, err := c.collector.Add(c.partition(r.Partition), r)
+	return err
+}
+
+// advance calls apply with each cut that has become complete, and the last change of each instance in it. It skips
+// to the latest report, so an overloaded edge skips states instead of falling behind.
+func (c *cutter) advance(apply func(cut, []*rkcyv1.Change) error) error {
+	for {
+		missing, err := c.check()
+		if missing || err != nil {
+			return err
+		}
+		if c.next > c.last && c.collector.Tear() == nil { // a torn cut is extended until it is whole
+			if err := apply(c.next, c.finish()); err != nil {
+				return err
+			}
+			c.last = c.next
+		}
+		if c.next == cut(c.frontier.Next()) {
+			return nil
+		}
+		c.next = cut(c.frontier.Next())
+		c.collector.Begin(c.frontier)
+	}
+}
+
+// check reports whether changes of the next cut have yet to arrive.
+func (c *cutter) check() (missing bool, err error) {
+	if c.collector.Overflowed() || c.collector.Bytes() > maxWaiting {
+		return false, fmt.Errorf("more than %d MiB of changes wait for their transactions to be complete", maxWaiting>>20)
+	}
+	for p := range c.frontier.Changes() {
+		if p.Concern == c.concern.GetName() && p.Generation > c.concern.GetGeneration() {
+			return false, changefeed.ErrMoved
+		}
+	}
+	for _, p := range c.collector.Missing() {
+		missing = missing || p == c.partition(p.Partition)
+	}
+	return missing, c.collector.Err()
+}
+
+func (c *cutter) finish() (changes []*rkcyv1.Change) {
+	batches, _ := c.collector.Finish()
+	for _, b := range batches {
+		for _, change := range b.Changes {
+			if change.GetKey() != "" { // internal records have no key
+				changes = append(changes, change)
+			}
+		}
+	}
+	return changes
+}
+
+// lookup finds the end of the cut topic. Concurrent callers share a request that began after their calls.
+type lookup struct {
+	// begun counts the requests.
+	begun atomic.Uint64
+	// turn guards the fields below. end is the result of the request with the given number.
+	turn   chan struct{}
+	number uint64
+	end    cut
+}
+
+func (l *lookup) get(ctx context.Context, reports *changefeed.Feed) (cut, error) {
+	before := l.begun.Load()
+	select {
+	case l.turn <- struct{}{}:
+	case <-ctx.Done():
+		return 0, context.Cause(ctx)
+	}
+	defer func() { <-l.turn }()
+	if l.number > before {
+		return l.end, nil
+	}
+	number := l.begun.Add(1)
+	ends, err := reports.End(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for _, end := range ends { // there is one partition
+		l.number, l.end = number, cut(end)
+	}
+	return l.end, nil
+}

@@ -1,0 +1,175 @@
+package live
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"maps"
+	"slices"
+	"sync"
+	"weak"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+const (
+	// positionBytes is the length of the hash in a position.
+	positionBytes = 12
+	// partBytes is the size of the rows above which an update continues in another event.
+	partBytes = 256 << 10
+)
+
+// state is the list of a window at one cut. It is safe for concurrent use.
+type state struct {
+	// number counts the states of a window. State 0 has no rows, and precedes the first load.
+	number uint64
+	rows   []*row
+	// err is set if the window has ended.
+	err error
+	// replaced is closed when there is a later state.
+	replaced chan struct{}
+
+	mu sync.Mutex
+	// updates caches the results of since, by the number of the earlier state.
+	updates map[uint64][]*part
+}
+
+// part is one event of an update. All subscribers that go from one state to another share the parts of that update.
+type part struct {
+	removed []string
+	rows    []placed
+	more    bool
+
+	mu sync.Mutex
+	// event is the part as the window's audience sees it. It is weak so that a quiet window retains no encoded rows.
+	event weak.Pointer[gateway.Prepared]
+}
+
+// placed is a row with its index in a state.
+type placed struct {
+	*row
+	index uint32
+}
+
+// since returns the update from an earlier state to s.
+func (s *state) since(earlier *state) []*part {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if parts := s.updates[earlier.number]; parts != nil {
+		return parts
+	}
+	had := make(map[string]*row, len(earlier.rows))
+	for _, r := range earlier.rows {
+		had[r.key] = r
+	}
+	if s.updates == nil {
+		s.updates = map[uint64][]*part{}
+	}
+	s.updates[earlier.number] = diff(had, s.rows, func(old, r *row) bool { return old == r })
+	return s.updates[earlier.number]
+}
+
+// diff returns the update that leads to the given rows. It has at least one part. had describes the earlier rows by
+// key, and is consumed. same reports whether a row is unchanged.
+func diff[T any](had map[string]T, rows []*row, same func(T, *row) bool) []*part {
+	parts, size := []*part{{}}, 0
+	for i, r := range rows {
+		old, known := had[r.key]
+		delete(had, r.key)
+		if known && same(old, r) {
+			continue
+		}
+		last := parts[len(parts)-1]
+		if size > 0 && size+r.size > partBytes {
+			last.more, last, size = true, &part{}, 0
+			parts = append(parts, last)
+		}
+		last.rows, size = append(last.rows, placed{r, uint32(i)}), size+r.size //nolint:gosec // a list has at most maxRows rows
+	}
+	parts[0].removed = slices.Sorted(maps.Keys(had))
+	return parts
+}
+
+// viewer turns the states of a window into events for one subscriber.
+type viewer struct {
+	concern string
+	rules   *access.Rules
+	caller  txn.Caller
+	window  *window
+}
+
+// resume returns the update for a client that has the rows with the given positions.
+func (v viewer) resume(after map[string]string, s *state) []*part {
+	if len(after) == 0 {
+		return s.since(&state{})
+	}
+	return diff(after, s.rows, func(position string, r *row) bool {
+		described, err := v.describe(placed{row: r})
+		return err == nil && described.GetPosition() == position // encode reports the error
+	})
+}
+
+// send sends the events of an update.
+func (v viewer) send(update []*part, send func(any) error) error {
+	for _, p := range update {
+		e, err := v.event(p)
+		if err != nil {
+			return err
+		}
+		if err := send(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// event returns the event of a part. It is shared, unless the caller sees more of its rows than the audience does.
+func (v viewer) event(p *part) (*gateway.Prepared, error) {
+	w := v.window
+	if v.caller.EndUser && v.caller != w.audience && len(w.rule.Private) > 0 &&
+		slices.ContainsFunc(p.rows, func(r placed) bool { return w.rule.Level(v.caller, r.message) == access.Full }) {
+		return v.encode(p)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e := p.event.Value(); e != nil {
+		return e, nil
+	}
+	v.caller = w.audience
+	e, err := v.encode(p)
+	p.event = weak.Make(e)
+	return e, err
+}
+
+func (v viewer) encode(p *part) (*gateway.Prepared, error) {
+	e := &edgev1.ListEvent{Removed: p.removed, More: p.more}
+	for _, r := range p.rows {
+		described, err := v.describe(r)
+		if err != nil {
+			return nil, err
+		}
+		e.Rows = append(e.Rows, described)
+	}
+	return gateway.Prepare(e), nil
+}
+
+// describe returns a row as the caller sees it. Its position depends only on that, so it reveals no private field.
+func (v viewer) describe(r placed) (_ *edgev1.ListRow, err error) {
+	var value []byte
+	if v.caller.EndUser {
+		value, _ = v.rules.View(v.caller, v.concern, r.message) // the window has checked the level
+	} else if value, err = (proto.MarshalOptions{Deterministic: true}).Marshal(r.message); err != nil {
+		return nil, err
+	}
+	sum := sha256.Sum256(append(binary.AppendUvarint(nil, r.version), value...))
+	return &edgev1.ListRow{
+		Key: r.key, Index: r.index, Position: base64.RawURLEncoding.EncodeToString(sum[:positionBytes]), Version: r.version,
+		Instance: &anypb.Any{TypeUrl: "type.googleapis.com/" + string(proto.MessageName(r.message)), Value: value},
+	}, nil
+}

@@ -1,0 +1,161 @@
+package live
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+const (
+	// maxRows and maxBytes are the limits of one list.
+	maxRows  = 1000
+	maxBytes = 4 << 20
+	// minReserve is the number of rows that a window keeps beyond its limit, in addition to a quarter of that limit.
+	minReserve = 32
+)
+
+// query identifies a window. Subscribers with equal queries share it.
+type query struct {
+	filter, orderBy string
+	limit           int
+	// audience is the caller, without the fields that cannot affect which instances the list has.
+	audience txn.Caller
+}
+
+// window holds the first instances that match a query, in order.
+type window struct {
+	query
+	pgtype.Selection
+	rule *access.Rule
+	// level is the level at which the audience must see a member. It is Full if the filter or the order has a private
+	// field, whose value the list would otherwise reveal.
+	level access.Level
+	// need is the number of entries that determine the list, and capacity is the number that the window keeps.
+	need, capacity int
+	// state is the list as of the last cut for which the window had enough entries.
+	state atomic.Pointer[state]
+
+	// ctx is done once the window has ended.
+	ctx    context.Context //nolint:containedctx // it sets the lifetime of the window
+	cancel context.CancelFunc
+
+	// The tracker's mutex guards the remaining fields.
+
+	subscribers int
+	// entries holds all members up to and including bound, as of the tracker's cut. If bound is nil, there are no others.
+	entries []entry
+	bound   pgtype.SortKey
+	// current is true if state is as of the tracker's cut.
+	current bool
+	// loading is true while a load is waiting or running.
+	loading bool
+}
+
+// entry is a member of a window.
+type entry struct {
+	*row
+	sort pgtype.SortKey
+}
+
+// newWindow returns the window that a caller needs, without any entries.
+func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Caller) *window {
+	w := &window{query: query{s.Where, s.OrderBy, limit, caller}, Selection: s, rule: rules.Concern(s.Concern), level: access.Shared}
+	w.need, w.capacity = limit, limit+limit/4+minReserve
+	if limit == 0 { // one more row than a list may have proves that it is too large
+		w.need, w.capacity = maxRows+1, maxRows+1
+	}
+	if slices.ContainsFunc(s.Filter.Paths, w.isPrivate) ||
+		slices.ContainsFunc(s.Sorter.Order, func(o pgtype.Order) bool { return w.isPrivate(o.Path) }) {
+		w.level = access.Full
+	}
+	switch {
+	case !caller.EndUser:
+		w.audience = txn.Caller{}
+	case w.rule.Custom, w.rule.OwnersOnly(), w.level == access.Full, rules.Nests(s.New()):
+	case w.rule.Tenant != nil:
+		w.audience = txn.Caller{EndUser: true, Tenant: caller.Tenant}
+	default:
+		w.audience = txn.Caller{EndUser: true}
+	}
+	return w
+}
+
+func (w *window) isPrivate(p pgtype.Path) bool {
+	top, _, _ := strings.Cut(p.Name, ".")
+	return slices.ContainsFunc(w.rule.Private, func(fd protoreflect.FieldDescriptor) bool { return string(fd.Name()) == top })
+}
+
+// includes reports whether a row is a member.
+func (w *window) includes(r *row) bool {
+	return r.message != nil && w.Filter.Matches(r.message.ProtoReflect()) && w.rule.Level(w.audience, r.message) >= w.level
+}
+
+func (w *window) entryOf(r *row) entry {
+	return entry{r, w.Sorter.Key(r.key, r.message.ProtoReflect())}
+}
+
+// within reports whether a sort key is not beyond a bound, which may be nil.
+func (w *window) within(key, bound pgtype.SortKey) bool {
+	return bound == nil || w.Sorter.Compare(key, bound) <= 0
+}
+
+// search returns the index at which entries has, or would have, a sort key.
+func (w *window) search(key pgtype.SortKey) int {
+	i, _ := slices.BinarySearchFunc(w.entries, key, func(e entry, key pgtype.SortKey) int { return w.Sorter.Compare(e.sort, key) })
+	return i
+}
+
+// fitting returns the number of entries up to and including the first that exceeds maxBytes, and whether there is one.
+func (w *window) fitting() (n int, exceeded bool) {
+	size := 0
+	for i, e := range w.entries {
+		size += e.size
+		if size > maxBytes {
+			return i + 1, true
+		}
+	}
+	return len(w.entries), false
+}
+
+// publish makes the first entries the window's state.
+func (w *window) publish() {
+	rows := make([]*row, min(len(w.entries), w.need))
+	for i := range rows {
+		rows[i] = w.entries[i].row
+	}
+	if !w.current || !slices.Equal(rows, w.state.Load().rows) { // new subscribers wait for a current state
+		w.replace(&state{rows: rows})
+	}
+	w.current = true
+}
+
+// replace sets the state, and wakes the subscribers.
+func (w *window) replace(next *state) {
+	next.replaced = make(chan struct{})
+	last := w.state.Load()
+	if last != nil {
+		next.number = last.number + 1
+		defer close(last.replaced)
+	}
+	w.state.Store(next)
+}
+
+func errTooLarge() error {
+	st := status.Newf(codes.ResourceExhausted, "the list exceeds the limit of %d rows or %d MiB for a live list; use a lower limit or a narrower filter",
+		maxRows, maxBytes>>20)
+	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: errreason.ListTooLarge, Domain: errreason.Domain}); err == nil {
+		st = detailed
+	}
+	return st.Err()
+}

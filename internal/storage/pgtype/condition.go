@@ -1,0 +1,379 @@
+package pgtype
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// Condition is a parsed filter, or a part of one. The grammar is a subset of AIP-160. Package pg compiles a Condition
+// to SQL, and Filter evaluates it in memory.
+type Condition struct {
+	// Operator is one of the constants below, or one of = != < <= > >=.
+	Operator string
+	// Terms holds the operands of And and Or. Without terms, And is true and Or is false.
+	Terms []Condition
+	// Path is the field that the condition names. Its Field is nil if there is none.
+	Path Path
+	// Value is the literal in PostgreSQL's input format, and Literal is its text in the filter.
+	Value, Literal string
+	// Not negates Null, Nonzero, Prefix and Contains.
+	Not bool
+}
+
+// The operators other than comparisons.
+const (
+	And = "AND"
+	Or  = "OR"
+	// Null tests whether a field is unset.
+	Null = "IS NULL"
+	// Nonzero tests whether a field without explicit presence differs from its zero value.
+	Nonzero = ":*"
+	// Prefix tests whether text begins with the value.
+	Prefix = "*"
+	// Contains tests whether a list or an array has the value as an element.
+	Contains = ":"
+)
+
+const (
+	maxFilterBytes = 8 << 10
+	maxFilterDepth = 50
+)
+
+var (
+	opposites = map[string]string{"=": "!=", "!=": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<", And: Or, Or: And}
+
+	// belowMicrosecond matches a time that lies between two of PostgreSQL's.
+	belowMicrosecond = regexp.MustCompile(`:\d\d[.,]\d{6}\d*[1-9]`)
+	typeModifier     = regexp.MustCompile(`\(.*\)`)
+)
+
+// ParseFilter parses a filter on the fields of a Concern's message. The empty filter yields And without terms.
+func ParseFilter(md protoreflect.MessageDescriptor, text string) (Condition, error) {
+	if len(text) > maxFilterBytes {
+		return Condition{}, fmt.Errorf("it has %d bytes; at most %d are allowed", len(text), maxFilterBytes)
+	}
+	tokens, err := filterTokens(text)
+	if err != nil || len(tokens) == 0 {
+		return Condition{Operator: And}, err
+	}
+	f := &filterParser{message: md, tokens: tokens}
+	c, err := f.expression(false)
+	if err == nil && len(f.tokens) > 0 {
+		err = fmt.Errorf("AND or OR is missing before %q", f.tokens[0].text)
+	}
+	return c, err
+}
+
+type filterParser struct {
+	message protoreflect.MessageDescriptor
+	tokens  []filterToken
+	depth   int
+}
+
+type filterToken struct {
+	text string
+	// word is true for an unquoted token that is not an operator. prefix is true if the token ended
+	// in an asterisk.
+	word, quoted, prefix bool
+}
+
+func filterTokens(s string) (out []filterToken, err error) {
+	const signs = "()=!<>:"
+	for s = strings.TrimSpace(s); s != ""; s = strings.TrimLeft(s, " \t\r\n") {
+		switch c := s[0]; {
+		case c == '"' || c == '\'':
+			var b strings.Builder
+			i, prefix := 1, false
+			for ; i < len(s) && s[i] != c; i++ {
+				if prefix = s[i] == '*'; s[i] == '\\' && i+1 < len(s) {
+					i++
+				}
+				b.WriteByte(s[i])
+			}
+			if i >= len(s) {
+				return nil, fmt.Errorf("a quotation mark is missing after %s", s)
+			}
+			t := filterToken{text: b.String(), quoted: true}
+			if prefix {
+				t.text, t.prefix = strings.TrimSuffix(t.text, "*"), true
+			}
+			out, s = append(out, t), s[i+1:]
+		case strings.IndexByte(signs, c) >= 0:
+			n := 1
+			if len(s) > 1 && s[1] == '=' && strings.IndexByte("!<>", c) >= 0 {
+				n = 2
+			}
+			out, s = append(out, filterToken{text: s[:n]}), s[n:]
+		default:
+			n := strings.IndexAny(s, signs+" \t\r\n\"'")
+			if n < 0 {
+				n = len(s)
+			}
+			t := filterToken{text: s[:n], word: true}
+			if t.prefix = strings.HasSuffix(t.text, "*"); t.prefix {
+				t.text = strings.TrimSuffix(t.text, "*")
+			}
+			out, s = append(out, t), s[n:]
+		}
+	}
+	return out, nil
+}
+
+// next consumes the next token if it is the given keyword or operator.
+func (f *filterParser) next(text string) bool {
+	if len(f.tokens) == 0 || f.tokens[0].quoted || f.tokens[0].prefix || f.tokens[0].text != text {
+		return false
+	}
+	f.tokens = f.tokens[1:]
+	return true
+}
+
+// expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
+// tightly in AIP-160. If their argument is true, both return the negated condition. Negation is
+// pushed down to the comparisons, each of which says what it means for NULL.
+func (f *filterParser) expression(not bool) (Condition, error) { return f.joined(And, not, f.factor) }
+func (f *filterParser) factor(not bool) (Condition, error)     { return f.joined(Or, not, f.term) }
+
+func (f *filterParser) joined(word string, not bool, part func(bool) (Condition, error)) (Condition, error) {
+	c := Condition{Operator: negated(word, not)}
+	for more := true; more; more = f.next(word) {
+		term, err := part(not)
+		if err != nil {
+			return c, err
+		}
+		c.Terms = append(c.Terms, term)
+	}
+	if len(c.Terms) == 1 {
+		return c.Terms[0], nil
+	}
+	return c, nil
+}
+
+func negated(operator string, not bool) string {
+	if not {
+		return opposites[operator]
+	}
+	return operator
+}
+
+func (f *filterParser) term(not bool) (Condition, error) {
+	f.depth++
+	defer func() { f.depth-- }()
+	switch {
+	case f.depth > maxFilterDepth:
+		return Condition{}, fmt.Errorf("it nests deeper than %d", maxFilterDepth)
+	case f.next("NOT"):
+		return f.term(!not)
+	case f.next("("):
+		c, err := f.expression(not)
+		if err == nil && !f.next(")") {
+			err = errors.New("a parenthesis is not closed")
+		}
+		return c, err
+	}
+	return f.restriction(not)
+}
+
+func (f *filterParser) restriction(not bool) (none Condition, _ error) {
+	t := f.tokens
+	if len(t) < 3 || !t[0].word || t[0].prefix || t[1].word || t[1].quoted || !t[2].word && !t[2].quoted {
+		have := "its end"
+		if len(t) > 0 {
+			have = strconv.Quote(t[0].text)
+		}
+		return none, fmt.Errorf(`at %s: a comparison is missing, such as name = "Brock"`, have)
+	}
+	name, operator, value := t[0].text, t[1].text, t[2]
+	f.tokens = t[3:]
+	paths, err := PathsOf(f.message, name)
+	switch {
+	case err != nil:
+		return none, err
+	case operator != ":" && opposites[operator] == "":
+		return none, fmt.Errorf("%s %s: unknown operator; use one of = != < <= > >= :", name, operator)
+	case len(paths) > 1:
+		return compareKey(paths, negated(operator, not), value)
+	case operator == ":":
+		return paths[0].has(value, not)
+	}
+	if err := paths[0].Ordered(); err != nil {
+		return none, fmt.Errorf("%w; use : to search for a list element", err)
+	}
+	if value.prefix {
+		return paths[0].begins(negated(operator, not), value.text)
+	}
+	return paths[0].compare(negated(operator, not), value.text)
+}
+
+// constant returns a condition on the path that has the same result for all instances.
+func (p Path) constant(result bool) Condition {
+	return Condition{Operator: negated(Or, result), Path: p}
+}
+
+// compare returns a comparison.
+func (p Path) compare(operator, literal string) (Condition, error) {
+	if literal == "" && !p.IsText() && (p.Unset || p.Zero == "'-infinity'") {
+		// The empty string stands for an unset field, which precedes all values.
+		if operator == "<" || operator == ">=" {
+			return p.constant(operator == ">="), nil
+		}
+		return Condition{Operator: Null, Path: p, Not: operator == "!=" || operator == ">"}, nil
+	}
+	value, err := p.Literal(literal)
+	if strings.HasPrefix(p.Type, "time") && belowMicrosecond.MatchString(literal) { // value is the preceding microsecond
+		if operator == "=" || operator == "!=" {
+			return p.constant(operator == "!="), err
+		}
+		operator = map[byte]string{'<': "<=", '>': ">"}[operator[0]]
+	}
+	return Condition{Operator: operator, Path: p, Value: value, Literal: literal}, err
+}
+
+// compareKey returns a comparison with a whole composite key.
+func compareKey(parts []Path, operator string, value filterToken) (Condition, error) {
+	name, c := parts[0].Field.Name(), Condition{Operator: negated(And, operator == "!=")}
+	if operator != "=" && operator != "!=" || value.prefix {
+		return c, fmt.Errorf("%s has several parts, so it allows only = and != with a whole key; compare a part instead, such as %s",
+			name, parts[0].Name)
+	}
+	literals, err := txn.SplitKey(value.text, len(parts))
+	if err != nil {
+		return c, fmt.Errorf("%s: %w", name, err)
+	}
+	for i, part := range parts {
+		term, err := part.compare(operator, literals[i])
+		if err != nil {
+			return c, err
+		}
+		c.Terms = append(c.Terms, term)
+	}
+	return c, nil
+}
+
+// begins returns a prefix match.
+func (p Path) begins(operator, prefix string) (Condition, error) {
+	c := Condition{Operator: Prefix, Path: p, Value: prefix, Not: operator == "!="}
+	if !p.IsText() || operator != "=" && operator != "!=" {
+		return c, fmt.Errorf("%s, %s*: an asterisk requires = or != and a text field", p.Name, prefix)
+	}
+	if checkText(prefix) != nil {
+		return c, fmt.Errorf("%s: no column can hold %q, because it contains a NUL character or invalid UTF-8", p.Name, prefix)
+	}
+	return c, nil
+}
+
+// has returns the condition of the ":" operator, which tests for a list element or, with "*", for a set field.
+func (p Path) has(value filterToken, not bool) (c Condition, err error) {
+	element := p
+	typ, isArray := strings.CutSuffix(p.Type, "[]")
+	switch {
+	case value.text == "" && value.prefix && p.Field.HasPresence():
+		return Condition{Operator: Null, Path: p, Not: !not}, nil
+	case value.text == "" && value.prefix:
+		return Condition{Operator: Nonzero, Path: p, Not: not}, nil
+	case value.prefix:
+		return c, fmt.Errorf(`%s:%s*: a list cannot be searched for a prefix; write \* in quotes for an asterisk`, p.Name, value.text)
+	case isArray:
+		element.Type = typ
+	case !p.Field.IsList() || p.Field.Message() != nil || p.Type != JSONB:
+		return c, fmt.Errorf("%s: %q: the field is not a list of scalars; use : to search such a list, or :* to test whether a field is set",
+			p.Name, value.text)
+	case p.Field.Kind() == protoreflect.BytesKind:
+		return c, fmt.Errorf("%s: lists of bytes cannot be searched", p.Name)
+	}
+	text, err := element.Literal(value.text)
+	return Condition{Operator: Contains, Path: p, Value: text, Not: not}, err
+}
+
+// unlimited returns the type whose Form accepts the values of typ with any length and precision.
+func unlimited(typ string) string {
+	typ = typeModifier.ReplaceAllString(typ, "")
+	if rest, ok := strings.CutPrefix(typ, "character"); ok {
+		return Text + strings.TrimPrefix(rest, " varying")
+	}
+	return typ
+}
+
+// IsText reports whether the path has a string type.
+func (p Path) IsText() bool {
+	return slices.Contains([]string{Text, "public.citext"}, unlimited(p.Type))
+}
+
+// Literal validates a filter literal and converts it to PostgreSQL input format.
+func (p Path) Literal(text string) (string, error) {
+	fail := func(want string) (string, error) { return "", fmt.Errorf("%s: %q is %s", p.Name, text, want) }
+	// A literal may be longer or more precise than the column's values.
+	if form, err := FormOf(unlimited(p.Type), nil); err == nil && p.Whole() && Textual(p.Field) {
+		out, err := form(text)
+		if err != nil && unlimited(p.Type) == Timestamp { // responses show such a time as if it were in UTC
+			zoned, _ := FormOf(TimestampTZ, nil)
+			if utc, zonedErr := zoned(text); zonedErr == nil {
+				out, err = strings.TrimSuffix(utc, "Z"), nil
+			}
+		}
+		if err != nil {
+			return fail("not valid for this field: " + err.Error())
+		}
+		return out, nil
+	}
+	switch p.Field.Kind() {
+	case protoreflect.StringKind:
+		if checkText(text) != nil {
+			return fail("not valid text")
+		}
+	case protoreflect.BoolKind:
+		if text != "true" && text != "false" {
+			return fail("neither true nor false")
+		}
+	case protoreflect.EnumKind:
+		if v := p.Field.Enum().Values().ByName(protoreflect.Name(text)); v != nil {
+			return strconv.Itoa(int(v.Number())), nil
+		}
+		n, err := strconv.ParseInt(text, 10, 32)
+		if err != nil {
+			return fail("not a value of " + string(p.Field.Enum().Name()))
+		}
+		return strconv.FormatInt(n, 10), nil
+	case protoreflect.FloatKind, protoreflect.DoubleKind:
+		bits := 64
+		if p.Field.Kind() == protoreflect.FloatKind {
+			bits = 32
+		}
+		switch n, err := strconv.ParseFloat(text, bits); {
+		case err != nil:
+			return fail("not a number in the field's range")
+		case n == 0:
+			return "0", nil
+		case math.IsInf(n, 0): // as in protobuf's JSON
+			return strings.TrimPrefix(fmt.Sprint(n), "+") + "inity", nil
+		default:
+			return strconv.FormatFloat(n, 'g', -1, bits), nil
+		}
+	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
+		n, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			return fail("not an unsigned integer")
+		}
+		return strconv.FormatUint(n, 10), nil
+	default:
+		bits := 64
+		if p.Type == Integer || p.Type == Smallint {
+			bits = 32
+		}
+		n, err := strconv.ParseInt(text, 10, bits)
+		if err != nil {
+			return fail("not an integer in the field's range")
+		}
+		return strconv.FormatInt(n, 10), nil
+	}
+	return text, nil
+}

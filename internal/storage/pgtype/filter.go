@@ -1,0 +1,156 @@
+package pgtype
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// Selection describes a list whose filter and sort order can be evaluated in memory.
+type Selection struct {
+	// Concern, Where and OrderBy are the fields of the request.
+	Concern, Where, OrderBy string
+	// New returns an empty instance.
+	New    func() proto.Message
+	Filter *Filter
+	Sorter *Sorter
+}
+
+// Filter evaluates a filter on instances in memory, with the same result as in SQL, provided that text has the
+// collation "C". It is safe for concurrent use.
+type Filter struct {
+	// Paths lists the field of each comparison.
+	Paths []Path
+	// Ranges lists the fields that are compared with < <= > or >=.
+	Ranges []Path
+	// Equalities lists conditions that every matching instance meets.
+	Equalities []Equality
+
+	matches predicate
+}
+
+type predicate = func(protoreflect.Message) bool
+
+// Equality is the condition that Operand.Value returns a value, which can be the key of a map.
+type Equality struct {
+	*Operand
+	Want any
+}
+
+// NewFilter parses a filter on the fields of a Concern's message. It fails if only PostgreSQL can evaluate it.
+func NewFilter(md protoreflect.MessageDescriptor, text string) (*Filter, error) {
+	c, err := ParseFilter(md, text)
+	if err != nil {
+		return nil, err
+	}
+	f := &Filter{}
+	f.matches, err = f.compile(md, c, true)
+	return f, err
+}
+
+// Matches evaluates the filter on an instance that Fit has normalized.
+func (f *Filter) Matches(m protoreflect.Message) bool { return f.matches(m) }
+
+// compile returns the predicate of a condition. required is true if every matching instance meets the condition.
+func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, required bool) (predicate, error) {
+	if c.Path.Field != nil {
+		f.Paths = append(f.Paths, c.Path)
+	}
+	switch c.Operator {
+	case And, Or:
+		terms, or := make([]predicate, len(c.Terms)), c.Operator == Or
+		for i, term := range c.Terms {
+			var err error
+			if terms[i], err = f.compile(md, term, required && !or); err != nil {
+				return nil, err
+			}
+		}
+		return func(m protoreflect.Message) bool {
+			return slices.ContainsFunc(terms, func(term predicate) bool { return term(m) == or }) == or
+		}, nil
+	case Nonzero, Contains:
+		return nil, fmt.Errorf("%s: only List can search a list or test for a zero value with \":\"; use a comparison", c.Path.Name)
+	}
+	o := newOperand(md, c.Path)
+	if c.Operator == Null {
+		return func(m protoreflect.Message) bool { return o.read(m).IsValid() == c.Not }, nil
+	}
+	if err := o.checkComparable(); err != nil {
+		return nil, err
+	}
+	if c.Operator == Prefix {
+		return func(m protoreflect.Message) bool {
+			text, _ := o.Value(m).(string)
+			return strings.HasPrefix(text, c.Value) != c.Not
+		}, nil
+	}
+	want, err := o.parse(c.Value)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.Path.Name, err)
+	}
+	switch {
+	case c.Operator == "=" && required && o.field.domain != domainFloat: // NaN cannot be the key of a map
+		f.Equalities = append(f.Equalities, Equality{o, want})
+	case c.Operator[0] == '<' || c.Operator[0] == '>':
+		f.Ranges = append(f.Ranges, c.Path)
+	}
+	accepts := map[string][3]bool{ // for less, equal and greater
+		"=": {false, true, false}, "!=": {true, false, true},
+		"<": {true, false, false}, "<=": {true, true, false}, ">": {false, false, true}, ">=": {false, true, true},
+	}[c.Operator]
+	return func(m protoreflect.Message) bool { return accepts[1+compareOperands(o.Value(m), want)] }, nil
+}
+
+// Sorter compares instances in memory as a sort order does in SQL, provided that text has the collation "C". It is
+// safe for concurrent use.
+type Sorter struct {
+	// Order holds the terms of the sort order, which end with the key columns.
+	Order []Order
+	// operands has nil for a key column that no field describes.
+	operands []*Operand
+}
+
+// SortKey is the place of an instance in a sort order.
+type SortKey []any
+
+// NewSorter returns a Sorter for a result of OrderOf. It fails if only PostgreSQL can compare one of the fields.
+func NewSorter(md protoreflect.MessageDescriptor, order []Order) (*Sorter, error) {
+	s := &Sorter{Order: order}
+	for _, term := range order {
+		o := newOperand(md, term.Path)
+		if err := o.checkComparable(); err != nil {
+			return nil, err
+		}
+		s.operands = append(s.operands, o)
+	}
+	return s, nil
+}
+
+// Key returns the sort key of an instance that Fit has normalized.
+func (s *Sorter) Key(key string, m protoreflect.Message) SortKey {
+	values := make(SortKey, len(s.operands))
+	for i, o := range s.operands {
+		if o == nil {
+			values[i] = key
+		} else {
+			values[i] = o.Value(m)
+		}
+	}
+	return values
+}
+
+// Compare returns -1 if a precedes b, 1 if it follows b, and 0 if they are equal.
+func (s *Sorter) Compare(a, b SortKey) int {
+	for i := range s.Order {
+		switch order := compareOperands(a[i], b[i]); {
+		case order != 0 && s.Order[i].Desc:
+			return -order
+		case order != 0:
+			return order
+		}
+	}
+	return 0
+}
