@@ -189,8 +189,8 @@ func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
 	k.free()
 }
 
-// Constraint steps cannot take a transaction over MaxSteps.
-func TestUniqueValuesHaveBounds(t *testing.T) {
+// Constraint steps do not count toward MaxSteps.
+func TestAddedStepsAreNotCalls(t *testing.T) {
 	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	id := k.submit(func(tx txn.Tx) (proto.Message, error) {
@@ -200,10 +200,8 @@ func TestUniqueValuesHaveBounds(t *testing.T) {
 		return &list{}, nil
 	})
 	k.rest()
-	if m := k.ended(id, errcode.InvalidArgument).GetError().GetMessage(); !strings.Contains(m, fmt.Sprint(txnlimit.MaxSteps)) {
-		t.Errorf("unexpected error message %q", m)
-	}
-	k.taken("anna=p1")
+	k.ended(id, 0)
+	k.run(errcode.AlreadyExists, create("parent", "p2", fmt.Sprint("n", txnlimit.MaxSteps/2), ""))
 	k.free()
 }
 

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // childIndex is the name of an index that lists the children of each parent in the order of their names.
@@ -19,7 +21,7 @@ func (k *relationRig) withIndex() {
 	child := relationDefinitions()[1]
 	index := concern.Index{Name: childIndex, Value: parentOf, Order: func(m proto.Message) []byte { return []byte(nameOf(m)) }}
 	child.Indexes = []concern.Index{index}
-	k.define(child, index.Definition("child"))
+	k.define(child, index.Definition(child))
 }
 
 // scanAfter returns a function that calls steps without waiting for them, and returns a scan of the index.
@@ -28,7 +30,7 @@ func scanAfter(parent string, limit uint32, descending bool, steps ...txn.TypedS
 		for _, s := range steps {
 			txn.Call(tx, s)
 		}
-		keys, err := txn.Call(tx, concern.Scan(childIndex, parent, limit, descending)).Get()
+		keys, err := txn.Call(tx, concern.Scan(childIndex, parent, &rkcyv1.IndexScan{Limit: cmp.Or(limit, 100), Descending: descending})).Get()
 		return &list{Paths: keys.GetKeys()}, err
 	}
 }
@@ -62,7 +64,7 @@ func TestScanSeesOwnWrites(t *testing.T) {
 				if _, err := scanAfter("p", 0, false)(tx); err != nil {
 					return nil, err
 				}
-				before := txn.Call(tx, concern.Scan(childIndex, "p", 0, false))
+				before := txn.Call(tx, concern.Scan(childIndex, "p", &rkcyv1.IndexScan{Limit: 100}))
 				after, err := scanAfter("p", 0, false, create("child", "c4", "a", "p"))(tx)
 				if err != nil {
 					return nil, err
@@ -113,19 +115,65 @@ func TestScanSeesNoPhantoms(t *testing.T) {
 	k.free()
 }
 
-// A full list rejects further instances, but can still shrink.
-func TestFullIndexListRejectsInsert(t *testing.T) {
+// Long names make a deep tree. Each transaction starts with empty caches, and waits for the pages one after another.
+func TestPagesLoadOnDemand(t *testing.T) {
 	inBothLayouts(t, func(k *relationRig) {
 		k.withIndex()
-		long := strings.Repeat("x", sizeLimits{defaultRecordBytes}.instance()*2/7)
-		for i := range 3 {
-			k.run(0, create("child", fmt.Sprint("c", i), long, "p"))
+		var steps []txn.TypedStep[*person]
+		var keys []string
+		for i := range 40 {
+			keys = append(keys, fmt.Sprintf("c%02d", i))
+			steps = append(steps, create("child", keys[i], strings.Repeat("x", 900)+keys[i], "p"))
 		}
-		if e := k.run(errcode.ResourceExhausted, create("child", "c3", long, "p")).GetError(); !strings.Contains(e.GetMessage(), childIndex) {
-			k.t.Errorf("the error does not name the index: %v", e)
+		k.wantKeys(k.submit(scanAfter("p", 0, false, steps...)), strings.Join(keys, " "))
+		for ; len(keys) > 0; keys = keys[2:] {
+			k.persist()
+			k.takeOver(k.concerns...)
+			k.wantKeys(k.submit(scanAfter("p", 0, false, remove("child", keys[1]), remove("child", keys[0]))), strings.Join(keys[2:], " "))
 		}
-		k.run(errcode.NotFound, do("child", "c3", txn.CommandRead, &person{}))
-		k.wantKeys(k.submit(scanAfter("p", 0, false, remove("child", "c0"), create("child", "c3", long, "p"))), "c1 c2 c3")
+		k.persist()
+		for at := range k.database {
+			if strings.HasPrefix(at, childIndex) {
+				k.t.Errorf("the list is empty, but the database has %s", at)
+			}
+		}
+		k.free()
+	})
+}
+
+func TestLongSortKeyIsRejected(t *testing.T) {
+	k := newRelationRig(t, false)
+	k.withIndex()
+	if e := k.run(errcode.InvalidArgument, create("child", "c", strings.Repeat("x", 1025), "p")).GetError(); !strings.Contains(e.GetMessage(), childIndex) {
+		t.Errorf("the error does not name the index: %v", e)
+	}
+	k.run(0, create("child", "c", strings.Repeat("x", 1024), "p"))
+}
+
+// A lookup sees the unique values that its transaction has taken and released, although their steps are deferred.
+func TestLookupSeesOwnWrites(t *testing.T) {
+	inBothLayouts(t, func(k *relationRig) {
+		k.run(0, create("parent", "p1", "anna", ""))
+		k.wantKeys(k.submit(func(tx txn.Tx) (proto.Message, error) {
+			found := &list{}
+			for _, steps := range [][]txn.TypedStep[*person]{
+				nil, {rename("parent", "p1", "bert")}, {create("parent", "p2", "anna", "")}, {remove("parent", "p2"), rename("parent", "p1", "anna")},
+			} {
+				for _, s := range steps {
+					txn.Call(tx, s)
+				}
+				for _, name := range []string{"anna", "bert"} {
+					read := func(key string) txn.TypedStep[*person] { return do("parent", key, txn.CommandRead, &person{}) }
+					p, err := concern.Lookup(tx, "parent_name", name, read, nameOf)
+					if err != nil && txn.CodeOf(err) != errcode.NotFound {
+						return nil, err
+					}
+					found.Paths = append(found.Paths, cmp.Or(p.GetKey(), "-"))
+				}
+			}
+			return found, nil
+		}), "p1 - - p1 p2 p1 p1 -")
+		k.taken("anna=p1")
 		k.free()
 	})
 }

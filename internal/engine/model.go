@@ -14,7 +14,7 @@ func (c *Concern) writes(v *rkcyv1.Visit) (write bool, err error) {
 	if protocol.IsCommand(v) {
 		steps = []*rkcyv1.Step{target}
 	} else {
-		write = protocol.ExpectsWrite(v, target)
+		write = protocol.ExpectsWrite(v, target) || isPage(target) && target.GetAccess() == rkcyv1.Access_ACCESS_WRITE
 	}
 	for _, step := range steps {
 		if step != target && (step.GetResult() != nil || !protocol.SameInstance(step, target)) {

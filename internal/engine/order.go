@@ -134,11 +134,11 @@ func (env *environment) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.St
 }
 
 // postpones reports whether the first call on a hot instance should stay outstanding, because the run will be
-// suspended for a colder instance and would leave the hot one locked. The target is never postponed, so a wrong hint
-// cannot stop the transaction.
+// suspended for a colder instance and would leave the hot one locked. The target is never postponed, nor is the call
+// that has waited for it if it is a page, so a wrong hint cannot stop the transaction.
 func (r *run) postpones(s *rkcyv1.Step) bool {
 	heat := heatOf(r.v, s)
-	if heat == 0 {
+	if heat == 0 || isPage(r.target) {
 		return false
 	}
 	hints, hot := hintsOf(r.v)

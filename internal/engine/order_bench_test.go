@@ -12,7 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -23,7 +23,7 @@ import (
 func newOrders() *benchApp {
 	random := rand.New(rand.NewPCG(1, 2))
 	text := func(n int) *string { return new(strings.Repeat("x", n)) }
-	open := pb.NewNewOrderRow(nil).Indexes[0]
+	open, pages := pb.NewNewOrderRow(nil).Indexes[0], map[string]proto.Message{}
 	return &benchApp{
 		concerns: logic.Concerns(), functions: pb.NewTpcc(logic.Service{}).Functions,
 		created: []string{pb.OrderConcern, pb.OrderLineConcern, pb.NewOrderRowConcern, pb.NewOrder(logic.Order{}).Indexes[0].Name},
@@ -50,7 +50,10 @@ func newOrders() *benchApp {
 					SDist_01: d, SDist_02: d, SDist_03: d, SDist_04: d, SDist_05: d, SDist_06: d, SDist_07: d, SDist_08: d, SDist_09: d, SDist_10: d,
 				}
 			case open.Name:
-				return openOrders(open, key)
+				if root := indextree.RootOf(key); pages[root] == nil {
+					openOrders(pages, open, root)
+				}
+				return pages[key]
 			}
 			return nil
 		},
@@ -64,13 +67,27 @@ func newOrders() *benchApp {
 	}
 }
 
-func openOrders(index concern.Index, district string) *rkcyv1.IndexList {
-	list := &rkcyv1.IndexList{Value: district}
+// openOrders adds the pages of a district's list.
+func openOrders(pages map[string]proto.Message, index concern.Index, district string) {
 	for id := 2101; id <= 3000; id++ {
 		row := &pb.NewOrderRow{Id: district + "/" + strconv.Itoa(id)}
-		list.Entries = indexlist.Append(list.GetEntries(), index.Order(row), row.GetId())
+		insert(pages, index, row, row.GetId())
 	}
-	return list
+}
+
+// insert adds an instance to the pages of an index.
+func insert(pages map[string]proto.Message, index concern.Index, instance proto.Message, key string) {
+	value, order := index.Position(instance)
+	written, err := indextree.List{Root: value, Read: func(key string) ([]byte, error) {
+		page, _ := pages[key].(*rkcyv1.IndexPage)
+		return page.GetEntries(), nil
+	}}.Insert(indextree.Entry{Order: order, Key: []byte(key)})
+	if err != nil {
+		panic(err)
+	}
+	for _, p := range written {
+		pages[p.Key] = &rkcyv1.IndexPage{Value: p.Key, Entries: p.Content}
+	}
 }
 
 // BenchmarkNewOrder measures the work of one engine for a TPC-C new order. Run it with a fixed count, such as

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -98,7 +98,7 @@ func (k *relationRig) withRelation() {
 	all, index := relationDefinitions(), concern.Index{Name: childrenIndex, Value: parentOf}
 	all[1].Indexes = []concern.Index{index}
 	all[1].References = []concern.Reference{{Concern: "parent", Key: parentOf, Index: childrenIndex}}
-	k.define(all[0].WithReferrers(all), all[1], index.Definition("child"))
+	k.define(all[0].WithReferrers(all), all[1], index.Definition(all[1]))
 }
 
 // inBothLayouts runs a test twice: with an engine for each Concern, so that visits go through the
@@ -348,7 +348,7 @@ func register(set function.Set, saga bool, run body) txn.TypedStep[*list] {
 // addTo returns a function that creates a child, unless its parent has mostChildren already.
 func addTo(parent, key, name string) body {
 	return func(tx txn.Tx) (proto.Message, error) {
-		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, 0, false)).Get()
+		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, &rkcyv1.IndexScan{Limit: 100})).Get()
 		if err != nil {
 			return nil, err
 		}
@@ -436,7 +436,7 @@ func (k *relationRig) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 func (k *relationRig) knows(parent, want string) {
 	k.t.Helper()
 	k.wantKeys(k.submit(func(tx txn.Tx) (proto.Message, error) {
-		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, 0, false)).Get()
+		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, &rkcyv1.IndexScan{Limit: 100})).Get()
 		return &list{Paths: children.GetKeys()}, err
 	}), want)
 }
@@ -489,9 +489,11 @@ func (k *relationRig) consistent() {
 				want[parent] = append(want[parent], key)
 			}
 		case childrenIndex:
-			l := &rkcyv1.IndexList{}
+			l := &rkcyv1.IndexPage{}
 			k.must(proto.Unmarshal(k.database[at].GetValue(), l))
-			got[key] = indexlist.Keys(l.GetEntries(), 0, false)
+			for e := range indextree.Entries(l.GetEntries()) { // the lists have only one page
+				got[key] = append(got[key], string(e.Key))
+			}
 		}
 	}
 	if !maps.EqualFunc(got, want, slices.Equal) {

@@ -232,7 +232,7 @@ func TestRelationWithinAConcern(t *testing.T) {
 		child, index := relationDefinitions()[1], concern.Index{Name: childrenIndex, Value: parentOf}
 		child.Indexes = []concern.Index{index}
 		child.References = []concern.Reference{{Concern: "child", Key: parentOf, Index: childrenIndex}}
-		k.define(child.WithReferrers([]concern.Definition{child}), index.Definition("child"))
+		k.define(child.WithReferrers([]concern.Definition{child}), index.Definition(child))
 		k.run(0, create("child", "c1", "x", "c1"))
 		k.run(0, create("child", "c2", "y", "c1"))
 		k.knows("c1", "c1 c2")

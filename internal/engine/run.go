@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -89,6 +88,8 @@ type entry struct {
 	part *partition
 	// blocked is set once a call could not run. Later calls on the instance must then wait too.
 	blocked bool
+	// awaited names the page for which the first blocked call waits, or is nil.
+	awaited *rkcyv1.Step
 	// write is set if the instance needs an exclusive lock.
 	write bool
 
@@ -288,7 +289,7 @@ func (r *run) Take(s *rkcyv1.Step) (result proto.Message) {
 // mustWaitForIndex reports whether s reads an index that an outstanding call may change. The steps that update
 // the index exist only once that call has run, and must precede s.
 func (r *run) mustWaitForIndex(s *rkcyv1.Step) bool {
-	if r.outstanding == 0 || s.GetCommand() != protocol.CommandScan {
+	if r.outstanding == 0 || s.GetCommand() != txn.CommandScan && s.GetCommand() != txn.CommandLookup {
 		return false
 	}
 	// An engine that serves neither the index nor the indexed Concern has to wait for every write.
@@ -311,9 +312,6 @@ func (r *run) add(s *rkcyv1.Step, now bool) *txn.Error {
 }
 
 func (r *run) record(s *rkcyv1.Step) *txn.Error {
-	if len(r.v.GetSteps()) >= txnlimit.MaxSteps {
-		return txn.Errorf(errcode.InvalidArgument, "the transaction has more than %d steps, including those added for constraints and indexes; split it", txnlimit.MaxSteps)
-	}
 	r.v.Steps = append(r.v.Steps, s)
 	r.outstanding++
 	return r.grow(protocol.StepSize(s))
@@ -375,9 +373,16 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		r.open(e)
 	}
 	before, size := protocol.StepSize(s), r.sizeOfChange(e)
-	added, err := r.x.runner.run(r.v, e, c, s)
+	if s.GetCommand() == txn.CommandLookup { // its result depends on the deferred steps
+		r.gather()
+	}
+	added, err := r.x.runner.run(r, e, c, s)
 	if err != nil {
 		return protocol.StepError(err, s)
+	}
+	if e.awaited != nil {
+		e.blocked = true
+		return nil
 	}
 	r.outstanding--
 	r.changeBytes += r.sizeOfChange(e) - size
@@ -445,12 +450,14 @@ func (r *run) find(s *rkcyv1.Step) *entry {
 
 // canRun reports whether a call on an instance of this engine can run now.
 func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
-	x, p := r.x, e.part
 	// The size of one change is bounded, so a run always has room for its first instance.
 	alone := len(r.opened) == 0 || len(r.opened) == 1 && r.opened[0] == e
-	if !alone && x.out.isFullWith(r.changeBytes) {
-		return false
-	}
+	return (alone || !r.x.out.isFullWith(r.changeBytes)) && r.isAvailable(e, s, write)
+}
+
+// isAvailable reports whether an instance of this engine is in memory, and the transaction need not wait for it.
+func (r *run) isAvailable(e *entry, s *rkcyv1.Step, write bool) bool {
+	x, p := r.x, e.part
 	// A transaction that already has access to an instance is ahead of its waiters.
 	admitted := e.Committed != nil || protocol.SameInstance(s, r.target)
 	if !admitted && (p.site.Cancelled(r.v) || r.postpones(s)) {
@@ -491,7 +498,7 @@ func (r *run) open(e *entry) {
 
 // visits returns the number of instances that the run has visited.
 func (r *run) visits() uint32 {
-	return uint32(len(r.opened)) //nolint:gosec // the value is at most MaxSteps
+	return uint32(len(r.opened)) //nolint:gosec // the size of a transaction bounds the value
 }
 
 // gather moves the constraints of the run's changes to its visit. They are computed against an instance's committed

@@ -30,20 +30,31 @@ type runner struct {
 	// call and effect are the arguments of the command that is running.
 	call   seam.Call
 	effect seam.Effect
+	pager  pager
 }
 
 // run runs the command of a step on a working copy, and sets the step's result. A command that fails has no
 // effect, and its error is the result. run returns the steps that the command adds, or an error that must abort the
-// transaction.
-func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
-	r.call = seam.Call{Visit: v, Step: s, Instance: &e.Copy, Schedule: e.part.site, Config: r.env.configSet, Limits: r.env.cfg.effectLimits(), Arena: &r.arena}
+// transaction. If the command has to wait for a page, run only sets e.awaited.
+func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
+	v := in.v
+	r.pager = pager{in, e}
+	r.call = seam.Call{
+		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Schedule: e.part.site,
+		Config: r.env.configSet, Limits: r.env.cfg.effectLimits(), Arena: &r.arena,
+	}
 	if s == r.typed {
 		r.call.Payload = r.payload
 	}
 	r.effect, e.returnedBy = seam.Effect{}, nil
 	out := &r.effect
 	r.started(v)
-	if abort = r.execute(e.part, c); abort == nil {
+	abort = r.execute(e.part, c)
+	if e.awaited != nil {
+		r.finished(e.part, c, v, s, nil)
+		return nil, nil
+	}
+	if abort == nil {
 		abort = checkAdded(s, out)
 	}
 	if abort != nil {
@@ -58,6 +69,7 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c seam.Command, s *rkcyv1.Step) 
 	if out.Returned {
 		e.returnedBy = s
 	}
+	in.writePages(s, out.Pages)
 	if out.Change == nil && out.Calls == nil {
 		return out.Steps, nil
 	}

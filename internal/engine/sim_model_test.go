@@ -14,8 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -56,6 +55,8 @@ func (*modelTx) Now() time.Time     { return time.Time{} }
 func (*modelTx) Caller() txn.Caller { return txn.Caller{} }
 func (*modelTx) About(_, _ string)  {}
 func (*modelTx) RequestKey() string { return "" }
+
+func (*modelTx) Writes(string, int) ([]string, int) { panic("the programs use no iterator") }
 
 // NewKey and Rand return dummies, which simPrograms.stable replaces.
 func (*modelTx) NewKey() string   { return "" }
@@ -140,17 +141,18 @@ func (m *serialModel) command(s *rkcyv1.Step, _ func([]byte) bool) ([]byte, erro
 	if _, used := m.touched[at]; !used {
 		m.touched[at] = false
 	}
-	if s.GetCommand() == concern.CommandScan {
+	if s.GetCommand() == txn.CommandScan {
 		in := &rkcyv1.IndexScan{}
 		m.programs.sim.unmarshal(s.GetPayload(), in)
 		keys := m.group(s.GetKey())
 		if in.GetDescending() {
 			slices.Reverse(keys)
 		}
-		if n := int(in.GetLimit()); n > 0 {
-			keys = keys[:min(n, len(keys))]
+		out := &rkcyv1.IndexKeys{Keys: keys[:min(int(in.GetLimit()), len(keys))], Count: uint64(len(keys))}
+		for _, key := range out.GetKeys() {
+			out.Orders = append(out.Orders, m.items["alpha/"+key].order())
 		}
-		return marshal(&rkcyv1.IndexKeys{Keys: keys}), nil
+		return marshal(out), nil
 	}
 	payload := &list{}
 	m.programs.sim.unmarshal(s.GetPayload(), payload)
@@ -272,7 +274,7 @@ func (*serialModel) isItem(at string) bool {
 	return slices.Contains(simConcerns, name)
 }
 
-// value returns the row that the database must have for an instance of any Concern, or nil.
+// value returns the row that the database must have for an item or a unique value, or nil.
 func (m *serialModel) value(at string) []byte {
 	switch name, key, _ := strings.Cut(at, "/"); name {
 	case namesConcern:
@@ -280,14 +282,6 @@ func (m *serialModel) value(at string) []byte {
 			if i.name == key && strings.HasPrefix(owner, "alpha/") {
 				return marshal(&rkcyv1.UniqueEntry{Value: key, Owner: i.key})
 			}
-		}
-	case groupsConcern:
-		index := &rkcyv1.IndexList{Value: key}
-		for _, k := range m.group(key) {
-			index.Entries = indexlist.Append(index.GetEntries(), fmt.Appendf(nil, "%07d", 1_000_000+m.items["alpha/"+k].count), k)
-		}
-		if len(index.GetEntries()) > 0 {
-			return marshal(index)
 		}
 	default:
 		if i, exists := m.items[at]; exists {
@@ -308,9 +302,31 @@ func (m *serialModel) checkRows() (errs []error) {
 	}
 	slices.Sort(all)
 	for _, at := range slices.Compact(all) {
-		if got, want := rows[at].GetValue(), m.value(at); !strings.HasSuffix(at, "/") && !bytes.Equal(got, want) {
+		if page, ok := strings.CutPrefix(at, groupsConcern+"/"); ok && page != "" {
+			errs = append(errs, m.checkPage(page)...)
+		} else if got, want := rows[at].GetValue(), m.value(at); !strings.HasSuffix(at, "/") && !bytes.Equal(got, want) {
 			errs = append(errs, fmt.Errorf("the database has %q for %s, but the model has %q", got, at, want))
 		}
+	}
+	return errs
+}
+
+// checkPage compares the list to which a page belongs with the model. The page must be in its tree, unless it is deleted.
+func (m *serialModel) checkPage(key string) (errs []error) {
+	reached := m.programs.sim.database.rows[groupsConcern+"/"+key].GetVersion() == 0
+	list := indextree.List{Root: indextree.RootOf(key), Read: func(at string) ([]byte, error) {
+		page := &rkcyv1.IndexPage{}
+		m.programs.sim.unmarshal(m.programs.sim.database.rows[groupsConcern+"/"+at].GetValue(), page)
+		reached = reached || at == key
+		return page.GetEntries(), nil
+	}}
+	n, _ := list.Len()
+	got, err := list.Slice(0, n)
+	want := m.group(list.Root)
+	if err != nil || !reached || !slices.EqualFunc(got, want, func(e indextree.Entry, key string) bool {
+		return string(e.Key) == key && bytes.Equal(e.Order, m.items["alpha/"+key].order())
+	}) {
+		errs = append(errs, fmt.Errorf("page %s (reached: %t) is in a list of %d entries (%v), but the model has %v", key, reached, n, err, want))
 	}
 	return errs
 }

@@ -91,10 +91,13 @@ func (s *sim) itemDefinitions() []concern.Definition {
 	alpha.Indexes = []concern.Index{{
 		Name:  groupsConcern,
 		Value: func(m proto.Message) string { return itemOf(m).group },
-		Order: func(m proto.Message) []byte { return fmt.Appendf(nil, "%07d", 1_000_000+itemOf(m).count) },
+		Order: func(m proto.Message) []byte { return itemOf(m).order() },
 	}}
-	return []concern.Definition{alpha, beta, alpha.Unique[0].Definition(), alpha.Indexes[0].Definition("alpha")}
+	return []concern.Definition{alpha, beta, alpha.Unique[0].Definition(), alpha.Indexes[0].Definition(alpha)}
 }
+
+// order returns the sort key of an item. It is so long that a page has room for only two, so most lists are trees.
+func (i item) order() []byte { return fmt.Appendf(nil, "%0800d", 1_000_000+i.count) }
 
 // functionsOf returns the functions of version 0 or 1 of the application.
 func (p *simPrograms) functionsOf(version int) function.Set {
@@ -309,7 +312,8 @@ func (r *programRun) add(concern, key string) txn.Future[*list] {
 
 // scan returns some keys of a group, and mixes them into the sum.
 func (r *programRun) scan(group string) []string {
-	found, _ := txn.Call(r.tx, concern.Scan(groupsConcern, group, r.rng.Uint32N(3), r.rng.IntN(2) == 0)).Get()
+	in := &rkcyv1.IndexScan{Limit: []uint32{100, 1, 2}[r.rng.Uint32N(3)], Descending: r.rng.IntN(2) == 0}
+	found, _ := txn.Call(r.tx, concern.Scan(groupsConcern, group, in)).Get()
 	r.mix(hashOf(&list{Paths: found.GetKeys()}))
 	return found.GetKeys()
 }

@@ -43,10 +43,12 @@ type benchApp struct {
 	created []string
 	// request returns the next transaction.
 	request func() txn.Step
+	// journalBytes counts the bytes that run has encoded.
+	journalBytes int
 }
 
 func (*benchApp) Route(concern, key string) (string, int32, error) {
-	return concern, record.PartitionFor([]byte(key), benchPartitions), nil
+	return concern, record.NoPartitionKey.Partition(key, benchPartitions), nil
 }
 
 func (a *benchApp) IdempotencyCoordinator() string { return a.concerns[0].Name }
@@ -69,7 +71,7 @@ func (a *benchApp) served(b testing.TB) map[string]*engine.Concern {
 	all, served := slices.Clone(a.concerns), map[string]*engine.Concern{}
 	for _, d := range a.concerns {
 		for _, x := range d.Indexes {
-			all = append(all, x.Definition(d.Name))
+			all = append(all, x.Definition(d))
 		}
 	}
 	for _, d := range all {
@@ -260,6 +262,7 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 			b.Fatal(err)
 		}
 		journal, inputs[i], ended = batch.Marshal(journal[:0]), inputs[i][:0], ended+len(batch.Replies)
+		a.journalBytes += len(journal)
 		e.Committed()
 		send(batch.Messages)
 		e.Reuse(batch.Release())

@@ -102,7 +102,7 @@ func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.
 // instance of one of those calls.
 func (x *executor) suspend(r *run) {
 	p, v := r.p, r.v
-	v.Target = protocol.Hint(r.nextCall())
+	v.Target = r.targetOf(r.nextCall())
 	r.gather()
 	err := x.env.cfg.checkVisit(v)
 	for _, e := range r.opened {

@@ -33,7 +33,7 @@ func wireMessages() map[string]proto.Message {
 		"change": &rkcyv1.Change{}, "response": &rkcyv1.Response{}, "dead_letter": &rkcyv1.DeadLetter{},
 		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{}, "aggregated": &rkcyv1.AggregatedRecord{},
 		"unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{}, "cut_report": &rkcyv1.CutReport{}, "frontier": &rkcyv1.Frontier{},
-		"steps": &rkcyv1.StepList{}, "results": &rkcyv1.ResultList{}, "index_list": &rkcyv1.IndexList{}, "index_entry": &rkcyv1.IndexEntry{},
+		"steps": &rkcyv1.StepList{}, "results": &rkcyv1.ResultList{}, "index_page": &rkcyv1.IndexPage{}, "index_entry": &rkcyv1.IndexEntry{},
 		"schedule": &rkcyv1.SchedulePayload{},
 	}
 	for prefix, m := range map[string]proto.Message{

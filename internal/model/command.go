@@ -36,8 +36,8 @@ type Command struct {
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
 	own concern.Command
-	// raw is set instead of run if the command works on the stored bytes. An error with errcode.DataLoss aborts the
-	// transaction.
+	// raw is set instead of run if the command has no handler for a decoded instance. An error with errcode.DataLoss
+	// aborts the transaction.
 	raw func(*seam.Call, *seam.Effect) error
 	run runFunc
 }
@@ -82,6 +82,8 @@ type Concern struct {
 	// restore is the create command that undoes a delete.
 	restore *Command
 	rule    *access.Rule
+	// indexedRule is the rule of Definition.IndexOf.
+	indexedRule *access.Rule
 	// typ is the goType of an instance.
 	typ reflect.Type
 }
@@ -124,8 +126,14 @@ func New(def concern.Definition) (*Concern, error) {
 	} {
 		s.byName[c.Name] = c
 	}
-	if def.IndexOf != "" {
-		s.byName = s.indexCommands(s.byName[txn.CommandRead])
+	if def.IndexOf != nil {
+		if s.indexedRule, err = access.NewRule(*def.IndexOf); err != nil {
+			return nil, err
+		}
+		maps.DeleteFunc(s.byName, func(name string, _ *Command) bool { return name != txn.CommandRead && name != protocol.CommandRepair })
+	}
+	for _, c := range IndexCommands(def) {
+		s.byName[c.Name] = &Command{Name: c.Name, readOnly: c.ReadOnly, raw: s.executeIndex}
 	}
 	if def.Mapping.InsertOnly {
 		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete} {
@@ -151,7 +159,10 @@ func New(def concern.Definition) (*Concern, error) {
 }
 
 func traitsOf(def concern.Definition) seam.Traits {
-	t := seam.Traits{Name: def.Name, Source: def.IndexOf, Shared: def.Keep != nil}
+	t := seam.Traits{Name: def.Name, Shared: def.Keep != nil}
+	if def.IndexOf != nil {
+		t.Source = def.IndexOf.Name
+	}
 	// A count suffices as the revision, because a node does not start unless it has exactly the published unique
 	// fields and indexes, and these cannot be removed.
 	for range def.Unique {

@@ -6,8 +6,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -78,7 +78,7 @@ func (s *Concern) constrain(key string, before []string, after proto.Message) (o
 	if after == nil {
 		for _, index := range s.Definition.ReferencedBy {
 			out = append(out, &rkcyv1.Step{
-				Concern: index, Key: key, Command: commandRestrict, Access: rkcyv1.Access_ACCESS_READ,
+				Concern: index, Key: indextree.RootKey(key), Command: commandRestrict, Access: rkcyv1.Access_ACCESS_READ,
 				Owner: protocol.OwnerOf(s.Definition.Name, key),
 			})
 		}
@@ -97,12 +97,26 @@ func (s *Concern) constrain(key string, before []string, after proto.Message) (o
 	return out, nil
 }
 
-// restrict is the handler of commandRestrict. Its error names no child, so that an end user may see it.
-func (s *Concern) restrict(ctx concern.Context, list proto.Message, _ payload) (after, result proto.Message, err error) {
-	if list == nil {
-		return nil, &rkcyv1.Empty{}, nil
+// restrict implements commandRestrict. An empty list has no root. The error names no child, so that an end user may
+// see it.
+func (s *Concern) restrict(call *seam.Call) error {
+	if call.Instance.Current.GetVersion() == 0 {
+		return nil
 	}
-	return nil, nil, txn.Errorf(errcode.FailedPrecondition,
+	return txn.Errorf(errcode.FailedPrecondition,
 		"%q cannot be deleted while any %s refers to it; delete those instances first, or change their references",
-		ctx.Key(), s.Definition.IndexOf).With(errdetail.Constraint, s.Definition.Name).With(errdetail.Public, "true")
+		call.Step.GetKey(), s.Definition.IndexOf.Name).With(errdetail.Constraint, s.Definition.Name).With(errdetail.Public, "true")
+}
+
+// lookUp implements txn.CommandLookup. It returns the entry of a unique value as the transaction's changes so far would
+// leave it. The steps that reserve and release the value have not run yet, because they are deferred.
+func (s *Concern) lookUp(call *seam.Call) (*rkcyv1.UniqueEntry, error) {
+	raw, reserved := call.Instance.Current.GetValue(), false
+	for _, step := range call.Visit.GetConstraints() {
+		if !reserved && protocol.SameInstance(step, call.Step) {
+			raw, reserved = step.GetPayload(), step.GetCommand() == txn.CommandCreate // a release has no payload
+		}
+	}
+	entry := &rkcyv1.UniqueEntry{}
+	return entry, decodePayload(raw, "the entry", txn.CommandLookup, entry)
 }

@@ -2,14 +2,15 @@ package model
 
 import (
 	"bytes"
+	"errors"
+	"slices"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -21,19 +22,44 @@ import (
 // commandRestrict fails unless a list is empty. It keeps a parent that has children from being deleted.
 const commandRestrict = "restrict"
 
-// IndexCommands returns the names and message types of a Concern's built-in commands if it is a secondary index, and
-// otherwise nil.
+// IndexCommands returns the names and message types of the commands that only an index Concern has.
 func IndexCommands(d concern.Definition) []concern.Command {
-	if d.IndexOf == "" {
+	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
+	switch {
+	case d.Taken != nil:
+		return []concern.Command{{Name: txn.CommandLookup, ReadOnly: true, NewPayload: empty, NewResult: d.New}}
+	case d.IndexOf == nil:
 		return nil
 	}
-	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
 	return []concern.Command{
 		{Name: protocol.CommandInsert, NewPayload: entry, NewResult: empty},
 		{Name: protocol.CommandRemove, NewPayload: entry, NewResult: empty},
-		{Name: commandRestrict, NewPayload: empty, NewResult: empty},
-		{Name: concern.CommandScan, NewPayload: func() proto.Message { return &rkcyv1.IndexScan{} }, NewResult: func() proto.Message { return &rkcyv1.IndexKeys{} }},
+		{Name: commandRestrict, ReadOnly: true, NewPayload: empty, NewResult: empty},
+		{
+			Name: txn.CommandScan, ReadOnly: true,
+			NewPayload: func() proto.Message { return &rkcyv1.IndexScan{} }, NewResult: func() proto.Message { return &rkcyv1.IndexKeys{} },
+		},
 	}
+}
+
+// executeIndex runs one of the IndexCommands.
+func (s *Concern) executeIndex(call *seam.Call, out *seam.Effect) (err error) {
+	var result proto.Message
+	switch call.Step.GetCommand() {
+	case txn.CommandLookup:
+		result, err = s.lookUp(call)
+	case txn.CommandScan:
+		result, err = s.scanList(call)
+	case commandRestrict:
+		err = s.restrict(call)
+	default:
+		err = s.editList(call, out)
+	}
+	out.Result = []byte{}
+	if err == nil && result != nil {
+		out.Result, _, err = call.Arena.Encode(result)
+	}
+	return err
 }
 
 // position is the place of an instance in an index; see concern.Index.Position.
@@ -69,6 +95,10 @@ func (s *Concern) updateIndexes(key string, before []position, after proto.Messa
 		if err := txnlimit.CheckKey(is); err != nil {
 			return nil, txn.Errorf(errcode.InvalidArgument, "the fields of index %s must form a valid key: %w", x.Name, err).With(errdetail.Constraint, x.Name)
 		}
+		if len(newOrder) > indextree.MaxOrderBytes {
+			return nil, txn.Errorf(errcode.InvalidArgument, "the fields that order index %s take %d bytes; at most %d are allowed",
+				x.Name, len(newOrder), indextree.MaxOrderBytes).With(errdetail.Constraint, x.Name)
+		}
 		out = append(out, s.indexStep(x, key, protocol.CommandInsert, is, newOrder))
 	}
 	return out, nil
@@ -78,91 +108,138 @@ func (s *Concern) updateIndexes(key string, before []position, after proto.Messa
 func (s *Concern) indexStep(x concern.Index, key, command, value string, order []byte) *rkcyv1.Step {
 	payload, _ := codec.Marshal(&rkcyv1.IndexEntry{Order: order, Key: key}) // cannot fail: the key is valid
 	return &rkcyv1.Step{
-		Concern: x.Name, Key: value, Command: command, Payload: payload,
+		Concern: x.Name, Key: indextree.RootKey(value), Command: command, Payload: payload,
 		Owner: protocol.OwnerOf(s.Definition.Name, key),
 	}
 }
 
-// indexCommands returns the commands of an index Concern, given its built-in read. An empty list does not exist as an
-// instance.
-func (s *Concern) indexCommands(read *Command) map[string]*Command {
-	return map[string]*Command{
-		txn.CommandRead:        read,
-		protocol.CommandInsert: {Name: protocol.CommandInsert, raw: s.editList},
-		protocol.CommandRemove: {Name: protocol.CommandRemove, raw: s.editList},
-		commandRestrict:        {Name: commandRestrict, readOnly: true, run: s.restrict},
-		concern.CommandScan:    {Name: concern.CommandScan, readOnly: true, raw: s.scanList},
-		protocol.CommandRepair: {Name: protocol.CommandRepair, run: misplacedRepair},
+// errUnavailable ends a call that needs a page for which it has to wait. The engine ignores the call's effect.
+var errUnavailable = errors.New("a page of the index is not available")
+
+// pageOf returns the working copy of a page of the call's list, or nil if it is not available.
+func pageOf(call *seam.Call, key string) *seam.Copy {
+	if key == call.Step.GetKey() {
+		return call.Instance
 	}
+	return call.Pages.Open(key)
 }
 
-// Field numbers of rkcyv1.IndexList.
-const listValue, listEntries = 1, 2
+// listOf decodes the payload of a call into in, and returns the list whose root is the call's instance.
+func (s *Concern) listOf(call *seam.Call, in proto.Message) (indextree.List, error) {
+	root := call.Step.GetKey()
+	if indextree.RootOf(root) != root {
+		return indextree.List{}, txn.Errorf(errcode.InvalidArgument, "%q is not the root of a list", root)
+	}
+	return indextree.List{Root: root, Read: func(key string) ([]byte, error) {
+		w := pageOf(call, key)
+		if w == nil {
+			return nil, errUnavailable
+		}
+		if err := s.open(w, key); err != nil {
+			return nil, err
+		}
+		page, _ := w.Decoded.(*rkcyv1.IndexPage)
+		return page.GetEntries(), nil
+	}}, decodePayload(call.Step.GetPayload(), "payload", call.Step.GetCommand(), in)
+}
 
-// openList decodes the payload of a call into in, and returns the entries of its list. Lists are long, so the result
-// aliases the stored bytes.
-func (s *Concern) openList(call *seam.Call, in proto.Message) (entries []byte, _ error) {
-	if err := decodePayload(call.Step.GetPayload(), "payload", call.Step.GetCommand(), in); err != nil {
-		return nil, err
-	}
-	for raw := call.Instance.Current.GetValue(); len(raw) > 0; {
-		number, kind, n := protowire.ConsumeField(raw)
-		if n < 0 {
-			return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, call.Step.GetKey(), protowire.ParseError(n))
-		}
-		if number == listEntries && kind == protowire.BytesType {
-			entries, _ = protowire.ConsumeBytes(raw[1:])
-		}
-		raw = raw[n:]
-	}
-	return entries, nil
+func entryOf(e *rkcyv1.IndexEntry) indextree.Entry {
+	return indextree.Entry{Order: e.GetOrder(), Key: []byte(e.GetKey())}
 }
 
 // editList inserts an entry into a list, or removes it.
 func (s *Concern) editList(call *seam.Call, out *seam.Effect) error {
-	in, w, key := &rkcyv1.IndexEntry{}, call.Instance, call.Step.GetKey()
-	old, err := s.openList(call, in)
+	in := &rkcyv1.IndexEntry{}
+	list, err := s.listOf(call, in)
 	if err != nil {
 		return err
 	}
-	var entry []byte
+	edit := indextree.List.Remove
 	if call.Step.GetCommand() == protocol.CommandInsert {
-		entry = indexlist.Append(make([]byte, 0, 64), in.GetOrder(), in.GetKey())
+		edit = indextree.List.Insert
 	}
-	before, after := indexlist.Cut(old, in.GetOrder(), in.GetKey())
-	size := len(before) + len(entry) + len(after)
-	w.Decoded, out.Result = nil, []byte{}
-	if size == 0 {
-		return s.write(call, nil, nil, nil, out)
-	}
-	value := call.Arena.Bytes(len(key) + size + 2*protocol.FieldOverhead)
-	value = protowire.AppendString(protowire.AppendTag(value, listValue, protowire.BytesType), key)
-	value = protowire.AppendVarint(protowire.AppendTag(value, listEntries, protowire.BytesType), uint64(size)) //nolint:gosec // a length
-	value = append(append(append(value, before...), entry...), after...)
-	if err := s.checkList(key, value[len(value)-size:], call.Limits.Instance); err != nil {
-		return err
-	}
-	return s.write(call, value, nil, nil, out)
-}
-
-// checkList returns an error if the entries of a list are too long, given the size limit of an instance.
-func (s *Concern) checkList(key string, entries []byte, limit int) error {
-	if limit = indexlist.MaxBytes(limit); len(entries) > limit {
-		return indexlist.TooLong(s.Definition.Name, key, indexlist.Len(entries), len(entries), limit)
-	}
-	return nil
-}
-
-// scanList returns the keys of a list.
-func (s *Concern) scanList(call *seam.Call, out *seam.Effect) error {
-	in := &rkcyv1.IndexScan{}
-	entries, err := s.openList(call, in)
+	pages, err := edit(list, entryOf(in))
 	if err != nil {
 		return err
 	}
-	keys := &rkcyv1.IndexKeys{Keys: indexlist.Keys(entries, int(in.GetLimit()), in.GetDescending())}
-	if out.Result, _, err = call.Arena.Encode(keys); err != nil {
-		return txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", concern.CommandScan, err)
+	out.Pages = make([]*rkcyv1.Change, 0, max(len(pages)-1, 0))
+	for _, p := range pages { // the edit has read them all, so they are available
+		on, written := *call, seam.Effect{}
+		on.Instance = pageOf(call, p.Key)
+		page, _ := on.Instance.Decoded.(*rkcyv1.IndexPage)
+		on.Instance.Decoded = nil
+		var value []byte
+		if p.Content != nil {
+			if page == nil {
+				page = &rkcyv1.IndexPage{Value: p.Key}
+			}
+			page.Entries, on.Instance.Decoded = p.Content, page
+			value, _, _ = call.Arena.Encode(page) // cannot fail: the key is valid
+		}
+		if err := s.write(&on, value, nil, nil, &written); err != nil {
+			return err
+		}
+		written.Change.Key = p.Key
+		if p.Key == list.Root {
+			out.Change = written.Change
+		} else {
+			out.Pages = append(out.Pages, written.Change)
+		}
 	}
 	return nil
+}
+
+// scanList returns a range of a list.
+func (s *Concern) scanList(call *seam.Call) (*rkcyv1.IndexKeys, error) {
+	in := &rkcyv1.IndexScan{}
+	list, err := s.listOf(call, in)
+	var from, to uint64
+	if err == nil && in.GetFrom() != nil {
+		from, err = list.Rank(entryOf(in.GetFrom()))
+	}
+	if err == nil && in.GetTo() != nil {
+		to, err = list.Rank(entryOf(in.GetTo()))
+	} else if err == nil {
+		to, err = list.Len()
+	}
+	if err != nil {
+		return nil, err
+	}
+	if to <= from || to-from <= in.GetSkip() {
+		return &rkcyv1.IndexKeys{}, nil
+	}
+	out := &rkcyv1.IndexKeys{Count: to - from - in.GetSkip()}
+	n, first := min(out.GetCount(), uint64(in.GetLimit())), from+in.GetSkip()
+	if n > txnlimit.MaxSteps {
+		return nil, txn.Errorf(errcode.ResourceExhausted,
+			"a scan of index %s would return %d keys; at most %d are allowed, so set a limit", s.Definition.Name, n, txnlimit.MaxSteps)
+	}
+	if in.GetDescending() {
+		first = to - in.GetSkip() - n
+	}
+	entries, err := list.Slice(first, first+n)
+	if in.GetDescending() {
+		slices.Reverse(entries)
+	}
+	out.Keys, out.Orders = make([]string, len(entries)), make([][]byte, len(entries))
+	for i, e := range entries {
+		out.Keys[i], out.Orders[i] = string(e.Key), e.Order
+	}
+	return out, err
+}
+
+// checkScan returns an error unless an end user sees every instance that a list can have, and every field that
+// determines their positions. Keys, counts and ranks then reveal nothing else. The answer does not depend on the list's
+// entries.
+func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
+	of, key := s.Definition.IndexOf, step.GetKey()
+	for _, x := range of.Indexes {
+		known := x.Name == s.Definition.Name && x.Inputs != nil && indextree.RootKey(key) == key
+		if known && step.GetCommand() == txn.CommandScan && s.indexedRule.SeesList(caller, x.Inputs(key)) {
+			return nil
+		}
+	}
+	return txn.Errorf(errcode.PermissionDenied, "this list of index %s could reveal instances or fields of %s that the caller may not see; "+
+		"with AsCaller, its \"by\" fields must select the caller's own instances, or the index must use only fields that the caller sees in all of them",
+		s.Definition.Name, of.Name)
 }

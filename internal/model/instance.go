@@ -34,11 +34,6 @@ func (s *Concern) encode(call *seam.Call, instance proto.Message) (value []byte,
 	if k := s.Definition.KeyOf(instance); k != key {
 		return nil, false, txn.Errorf(errcode.Internal, "a handler changed the key of %s %q to %q", name, key, k)
 	}
-	if list, ok := instance.(*rkcyv1.IndexList); ok {
-		if err := s.checkList(key, list.GetEntries(), limit); err != nil {
-			return nil, false, err
-		}
-	}
 	value, report, err := call.Arena.Encode(instance)
 	switch {
 	case err != nil:

@@ -44,8 +44,9 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 	}
 	var err error
 	switch {
-	case s.Definition.IndexOf != "":
-		err = txn.Errorf(errcode.PermissionDenied, "the index %s lists instances of all users, so it cannot be read with AsCaller", name)
+	case s.Definition.IndexOf != nil:
+		p.denial = s.checkScan(caller, step)
+		return p
 	case c.Name == txn.CommandCreate:
 		p.payload, err = s.prepareCreate(caller, p.payload)
 	case s.Definition.Mapping.InsertOnly:

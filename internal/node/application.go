@@ -217,7 +217,7 @@ func (a Application) AllConcerns() []Concern {
 			})))
 		}
 		for _, x := range c.Indexes {
-			out = append(out, x.Definition(c.Name).WithMapping(storage.ListMapping(x.Name, &storage.IndexSource{
+			out = append(out, x.Definition(c).WithMapping(storage.ListMapping(x.Name, &storage.IndexSource{
 				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout, Retired: x.Retired,
 			})))
 		}

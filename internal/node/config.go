@@ -12,7 +12,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -155,6 +154,6 @@ type Target interface {
 
 func (c Config) openPostgres(t *platformv1.Target) (Target, error) {
 	return pg.Open(pg.Config{
-		DSN: t.GetDsn(), Mappings: c.Application.Mappings(), MessageBytes: topology.MessageBytes(c.Platform.Proto()), Logger: c.Logger.With("target", t.GetName()),
+		DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Logger: c.Logger.With("target", t.GetName()),
 	})
 }

@@ -9,11 +9,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The commands of a derived Concern, such as a secondary index. Added steps insert and remove, and functions scan.
+// The commands with which added steps change a secondary index.
 const (
 	CommandInsert = "insert"
 	CommandRemove = "remove"
-	CommandScan   = "scan"
 )
 
 // IsDeferred reports whether s is an added step that runs only once the function has returned.

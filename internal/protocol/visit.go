@@ -81,8 +81,6 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return errors.New("an idempotency check requires a key and must be the first visit")
 	case t.GetReplyTo().GetPartition() < 0:
 		return fmt.Errorf("reply partition %d is negative", t.GetReplyTo().GetPartition())
-	case len(v.GetSteps()) > txnlimit.MaxSteps:
-		return fmt.Errorf("the transaction has %d steps; at most %d are allowed", len(v.GetSteps()), txnlimit.MaxSteps)
 	case t.GetCall().GetResult() != nil || t.GetCall().GetWait() != nil:
 		return errors.New("the call of a transaction cannot have a result or wait")
 	case t.GetCall().GetFunction() == "":

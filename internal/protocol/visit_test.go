@@ -117,7 +117,6 @@ func TestCheckVisit(t *testing.T) {
 		"no call":                   func(v *rkcyv1.Visit) { v.Txn.Call = nil },
 		"call with a result":        func(v *rkcyv1.Visit) { v.Txn.Call.Result = &rkcyv1.StepResult{} },
 		"call that waits":           func(v *rkcyv1.Visit) { v.Txn.Call.Wait = &rkcyv1.Wait{} },
-		"too many steps":            func(v *rkcyv1.Visit) { v.Steps = slices.Repeat(v.GetSteps(), txnlimit.MaxSteps) },
 		"no target":                 func(v *rkcyv1.Visit) { v.Target, v.Hints = nil, nil },
 		"attempt 0":                 func(v *rkcyv1.Visit) { v.Attempt = 0 },
 		"unknown mode":              func(v *rkcyv1.Visit) { v.Txn.Mode = 99 },

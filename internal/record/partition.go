@@ -23,6 +23,9 @@ const (
 // IdempotencyPrefix turns an idempotency key into the key that selects the partition of its record.
 const IdempotencyPrefix = "idempotency:"
 
+// PageInfix separates the key of an instance from the number of one of its pages. Both have the same partition.
+const PageInfix = "%page:"
+
 // maxModuloDigits is the length of the longest partition key that is used as a number. Longer numbers are hashed,
 // because they are typically generated IDs whose low bits are not evenly distributed.
 const maxModuloDigits = 9
@@ -30,6 +33,7 @@ const maxModuloDigits = 9
 // Partition returns the partition of a key, given a positive number of partitions. Keys with the same partition key
 // have the same partition, even under different Partitioners. A key that lacks the part is hashed as a whole.
 func (p Partitioner) Partition(key string, partitions int32) int32 {
+	key, _, _ = strings.Cut(key, PageInfix)
 	value, ok := p.partitionKey(key)
 	if !ok {
 		return PartitionFor([]byte(key), partitions)

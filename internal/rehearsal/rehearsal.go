@@ -99,7 +99,7 @@ func New(cfg Config) (*Rehearsal, error) {
 			all = append(all, u.Definition())
 		}
 		for _, x := range d.Indexes {
-			all = append(all, x.Definition(d.Name))
+			all = append(all, x.Definition(d))
 		}
 	}
 	for _, d := range all {

@@ -46,8 +46,8 @@ type Definition struct {
 	Unique []Unique
 	// Indexes lists the secondary indexes, which functions can read.
 	Indexes []Index
-	// IndexOf is set only in the definition of a secondary index. It names the indexed Concern.
-	IndexOf string
+	// IndexOf is set only in the definition of a secondary index. It is the indexed Concern.
+	IndexOf *Definition
 	// References lists the other instances that must exist when an instance refers to them.
 	References []Reference
 	// ReferencedBy names the indexes that list the children of an instance. The platform sets it; see WithReferrers.

@@ -8,6 +8,8 @@ import (
 	"golang.org/x/text/unicode/norm"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -70,10 +72,32 @@ func (u Unique) Definition() Definition {
 	}
 }
 
-// Index declares a secondary index. For each value of the indexed fields, it keeps an ordered list of keys. That
-// list is an instance of a separate Concern, so a function that reads it locks it like any other instance, and sees
-// no phantoms. A list has about the size limit of an instance; a change that would exceed it fails with
-// errcode.ResourceExhausted.
+// Lookup reads the instance that has a value in a unique field, given the name of the field's index Concern. valueOf is
+// Unique.Value. Use the generated methods instead.
+func Lookup[M proto.Message](tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string) (none M, _ error) {
+	// The error is the same for an instance that the caller may not see, or whose field is private.
+	missing := func() error { return txn.Errorf(errcode.NotFound, "no instance has the value %q in %s", value, index) }
+	if txnlimit.CheckKey(value) != nil {
+		return none, missing()
+	}
+	entry, err := txn.Call(tx, txn.NewStep(index, value, txn.CommandLookup, rkcyv1.Access_ACCESS_READ, nil,
+		func() *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{} })).Get()
+	if err != nil {
+		return none, err
+	}
+	if entry.GetOwner() == "" {
+		return none, missing()
+	}
+	instance, err := txn.Call(tx, read(entry.GetOwner())).Get()
+	if txn.CodeOf(err) == errcode.NotFound || err == nil && valueOf(instance) != value {
+		return none, missing()
+	}
+	return instance, err
+}
+
+// Index declares a secondary index. For each value of the indexed fields, it keeps an ordered list of keys, of any
+// length. The pages of that list are instances of a separate Concern, so a function that reads it locks it like any other
+// instance, and sees no phantoms.
 type Index struct {
 	// Name is the name of the index Concern.
 	Name string
@@ -83,12 +107,23 @@ type Index struct {
 	// PartitionKey selects the partition key in the results of Value; see Definition.PartitionKey.
 	PartitionKey int32
 	// Order, if set, returns the sort key of an instance. Sort keys are compared bytewise, and ties are sorted by key.
+	// A command fails if it would store an instance whose sort key has more than 1,024 bytes.
 	Order func(proto.Message) []byte
 	// Layout describes Value and Order, and must change whenever their results do. The platform refuses to use lists
 	// that were built with another layout.
 	Layout string
-	// Retired is true if the index is no longer maintained. Value, Order and Layout are then ignored.
+	// Inputs returns the fields on which Value and Order depend, given a result of Value. If it is nil, the index cannot
+	// be read with the rights of an end user.
+	Inputs func(value string) []IndexInput
+	// Retired is true if the index is no longer maintained. The fields above, except for Name, are then ignored.
 	Retired bool
+}
+
+// IndexInput is a field on which an index depends.
+type IndexInput = struct {
+	// Field is the name of a top-level field. Value is empty, unless that is a string field that has this value in all
+	// instances of a list.
+	Field, Value string
 }
 
 // Position returns the value and the sort key under which the index lists an instance. The value is empty if the
@@ -103,23 +138,20 @@ func (x Index) Position(instance proto.Message) (value string, order []byte) {
 	return value, order
 }
 
-// CommandScan is the command that reads a secondary index. See Scan.
-const CommandScan = "scan"
-
-// Definition returns the definition of the index Concern, given the name of the indexed Concern.
-func (x Index) Definition(indexed string) Definition {
+// Definition returns the definition of the index Concern, given that of the indexed Concern.
+func (x Index) Definition(indexed Definition) Definition {
 	return Definition{
 		Name:         x.Name,
-		IndexOf:      indexed,
+		IndexOf:      &indexed,
 		PartitionKey: x.PartitionKey,
-		New:          func() proto.Message { return &rkcyv1.IndexList{} },
-		KeyOf:        func(m proto.Message) string { return m.(*rkcyv1.IndexList).GetValue() }, //nolint:forcetypeassert // New returns this type
+		New:          func() proto.Message { return &rkcyv1.IndexPage{} },
+		KeyOf:        func(m proto.Message) string { return m.(*rkcyv1.IndexPage).GetValue() }, //nolint:forcetypeassert // New returns this type
 	}
 }
 
-// Scan returns a step that reads the keys of the instances that have a value in the named index. It returns at most
-// limit keys, or all of them if limit is 0. The result reflects the earlier calls of the same transaction.
-func Scan(index, value string, limit uint32, descending bool) txn.TypedStep[*rkcyv1.IndexKeys] {
-	return txn.NewStep(index, value, CommandScan, rkcyv1.Access_ACCESS_READ, &rkcyv1.IndexScan{Limit: limit, Descending: descending},
+// Scan returns a step that reads the list for a value in the named index. The result reflects the earlier calls of the
+// same transaction. Functions normally use a Range instead.
+func Scan(index, value string, scan *rkcyv1.IndexScan) txn.TypedStep[*rkcyv1.IndexKeys] {
+	return txn.NewStep(index, indextree.RootKey(value), txn.CommandScan, rkcyv1.Access_ACCESS_READ, scan,
 		func() *rkcyv1.IndexKeys { return &rkcyv1.IndexKeys{} })
 }

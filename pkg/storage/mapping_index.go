@@ -39,14 +39,14 @@ func UniqueMapping(index string, source *IndexSource) Mapping {
 		func(e *rkcyv1.UniqueEntry) (string, string) { return e.GetValue(), e.GetOwner() })
 }
 
-// ListMapping returns the mapping of the index Concern of a secondary index. Each of its instances lists the keys that
-// have one value. The names are as for UniqueMapping.
+// ListMapping returns the mapping of the index Concern of a secondary index. Each of its instances is a page of a
+// list. The names are as for UniqueMapping.
 func ListMapping(index string, source *IndexSource) Mapping {
 	return indexMapping(index, source, Column{Name: "entries", Type: "bytea", NotNull: true},
-		func(value string, entries []byte) *rkcyv1.IndexList {
-			return &rkcyv1.IndexList{Value: value, Entries: entries}
+		func(value string, entries []byte) *rkcyv1.IndexPage {
+			return &rkcyv1.IndexPage{Value: value, Entries: entries}
 		},
-		func(l *rkcyv1.IndexList) (string, []byte) { return l.GetValue(), l.GetEntries() })
+		func(l *rkcyv1.IndexPage) (string, []byte) { return l.GetValue(), l.GetEntries() })
 }
 
 // indexMapping returns a mapping to the key column "value" and one other column, which holds a T.

@@ -28,6 +28,12 @@ const (
 	CommandCancel   = "rkcy.cancel"
 )
 
+// Names of the commands that read a secondary index, and the owner of a unique value.
+const (
+	CommandScan   = "scan"
+	CommandLookup = "lookup"
+)
+
 // Step is a call of a command on one instance, or of a function. Programs use the generated constructors
 // instead of filling in a Step.
 type Step struct {

@@ -45,6 +45,9 @@ type Tx interface {
 	About(concern, key string)
 	// Call calls a step. Use the generated methods or the generic [Call] instead.
 	Call(Step) RawFuture
+	// Writes returns the number of calls so far, and the keys of the instances of a Concern that they may have changed,
+	// not counting the given number of first calls. The iterators of indexes use it. It fails a saga.
+	Writes(concern string, skip int) (keys []string, calls int)
 }
 
 // Saga is the Tx of a saga function (Garcia-Molina and Salem, "Sagas", 1987).

@@ -37,7 +37,7 @@ func ShareBonus(tx txn.Tx, _ *emptypb.Empty) (*emptypb.Empty, error) {
 	if err != nil {
 		return nil, err
 	}
-	ids, err := characters.ByPlayerId(brock.PlayerId).All().Get() // the key comes from a result
+	ids, err := characters.ByPlayerId(brock.PlayerId).Keys().Get() // the key comes from a result
 	if err != nil {
 		return nil, err
 	}

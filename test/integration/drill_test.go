@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 )
 
 // exitRefused is the exit code for FAILED_PRECONDITION.
@@ -164,7 +164,7 @@ func (s *system) checkRecovered(l *ledger) {
 	}
 	for i := range ledgerPlayers {
 		entries, err := value[[]byte](s, "SELECT entries FROM character_by_player_id WHERE value = $1", fmt.Sprint("owner", i))
-		if n := indexlist.Len(entries); err != nil || n != 4 {
+		if n := len(slices.Collect(indextree.Entries(entries))); err != nil || n != 4 {
 			s.t.Errorf("owner%d has %d characters in its list, want 4 (%v)", i, n, err)
 		}
 	}

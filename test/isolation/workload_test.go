@@ -35,6 +35,7 @@ func TestMissingLocksAreDetected(t *testing.T) {
 	failpoint.Disable(failpoint.Locks)
 	defer failpoint.Reset()
 	t.Run("lists", func(t *testing.T) { findAnomaly(t, workload.Lists) })
+	t.Run("ranges", func(t *testing.T) { findAnomaly(t, workload.Ranges) })
 	t.Run("programs", func(t *testing.T) { findAnomaly(t, workload.Programs) })
 }
 

@@ -25,12 +25,12 @@ func book() txn.Function {
 	return txn.NewFunction("book", func(tx txn.Tx, in *indexed.Shipment) (*wrapperspb.Int64Value, error) {
 		shipments := indexed.Shipments(tx)
 		own := shipments.ByCustomer(in.Key().WId, in.GetCustomer())
-		before, err := own.All().Get()
+		before, err := own.Keys().Get()
 		if err != nil {
 			return nil, err
 		}
 		shipments.Create(in)
-		after, err := own.All().Get()
+		after, err := own.Keys().Get()
 		if err != nil {
 			return nil, err
 		}
@@ -44,21 +44,21 @@ func book() txn.Function {
 // send gives the first unsent shipment of a warehouse to carrier 0, and returns it.
 func send() txn.Function {
 	return txn.NewFunction("send", func(tx txn.Tx, warehouse *wrapperspb.Int32Value) (*indexed.Shipment, error) {
-		key, err := indexed.Shipments(tx).Unsent(warehouse.GetValue()).First().Get()
+		first, err := indexed.Shipments(tx).Unsent(warehouse.GetValue()).First()
 		if txn.CodeOf(err) == errcode.NotFound {
 			return nil, txn.Errorf(errcode.FailedPrecondition, "warehouse %d has nothing to send", warehouse.GetValue())
 		}
 		if err != nil {
 			return nil, err
 		}
-		return indexed.Shipments(tx).Update(&indexed.Shipment{Id: key.String(), Carrier: new(int32(0))}, "carrier").Get()
+		return indexed.Shipments(tx).Update(&indexed.Shipment{Id: first.GetId(), Carrier: new(int32(0))}, "carrier").Get()
 	})
 }
 
 // ofCustomer returns the keys of the shipments that have the warehouse and the customer of its request.
 func ofCustomer() txn.Function {
 	return txn.NewFunction("ofCustomer", func(tx txn.Tx, in *indexed.Shipment) (*rkcyv1.IndexKeys, error) {
-		keys, err := indexed.Shipments(tx).ByCustomer(in.Key().WId, in.GetCustomer()).All().Get()
+		keys, err := indexed.Shipments(tx).ByCustomer(in.Key().WId, in.GetCustomer()).Keys().Get()
 		return &rkcyv1.IndexKeys{Keys: texts(keys)}, err
 	})
 }
@@ -71,7 +71,7 @@ func bookBetweenTickets() txn.Function {
 			return nil, err
 		}
 		shipments.Create(in)
-		keys, err := shipments.ByCustomer(in.Key().WId, in.GetCustomer()).All().Get()
+		keys, err := shipments.ByCustomer(in.Key().WId, in.GetCustomer()).Keys().Get()
 		if err != nil {
 			return nil, err
 		}

@@ -145,11 +145,31 @@ func TestExistingRowsAreBackfilled(t *testing.T) {
 	wantList(t, p, "c4", 4, 1004, 2004)
 }
 
-func TestBackfillRefusesListThatIsTooLong(t *testing.T) {
-	app := depotApplication("INSERT INTO shipment SELECT 1, i, 'ann' FROM generate_series(1, 90000) AS i")
+// A database can get changes of a long list from the log before it has the list. Its backfill then builds the pages
+// that those changes have not touched.
+func TestBackfillCompletesChangedTree(t *testing.T) {
+	app := depotApplication("INSERT INTO shipment SELECT 1, 2 * i, 'ann' FROM generate_series(1, 3000) AS i")
 	w := newDepot(t, app)
-	_, err := w.try(app, node.AllRoles())
-	w.wantError(err, `index shipment_by_customer would list 90000 keys for the value "1/ann"`)
+	p := w.start(app, node.AllRoles())
+	wantList(t, p, "bob")
+	w.exec("CREATE TABLE backfilled AS SELECT value, entries FROM rkcy_shipment_by_customer")
+	ids := []int64{1001}
+	for i := range int64(3000) {
+		ids = append(ids, 2*i+2)
+	}
+	for _, step := range []txn.Step{indexed.ShipmentCreate(shipment(1001, "ann")).Step, indexed.ShipmentDelete("1/6000").Step} {
+		_, err := p.Run(t.Context(), step)
+		w.must(err)
+	}
+	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
+	p.stop()
+
+	w.exec(`CREATE TABLE complete AS SELECT value, entries FROM rkcy_shipment_by_customer; DELETE FROM rkcy_applied_offset WHERE partition = -1;
+DELETE FROM rkcy_shipment_by_customer WHERE (value, entries) IN (TABLE backfilled)`)
+	p = w.start(app, node.AllRoles())
+	slices.Sort(ids)
+	wantList(t, p, "ann", ids[:3000]...)
+	w.exec(`DO $$ BEGIN ASSERT NOT EXISTS (TABLE complete EXCEPT SELECT value, entries FROM rkcy_shipment_by_customer); END $$`)
 }
 
 // A function sees its own writes in an index even if it runs in a processor that does not serve that index.
@@ -275,7 +295,7 @@ func TestPublishedIndexCanOnlyBeRetired(t *testing.T) {
 	_, err = p.Run(t.Context(), indexed.ShipmentCreate(shipment(1, "ann")).Step)
 	w.must(err)
 	wantList(t, p, "ann", 1)
-	if keys, err := txn.Do(t.Context(), p, concern.Scan("shipment_by_carrier", "%null", 0, false)); err != nil || len(keys.GetKeys()) > 0 {
+	if keys, err := txn.Do(t.Context(), p, concern.Scan("shipment_by_carrier", "%null", &rkcyv1.IndexScan{Limit: 100})); err != nil || len(keys.GetKeys()) > 0 {
 		t.Errorf("the retired index lists %v, %v", keys, err)
 	}
 }

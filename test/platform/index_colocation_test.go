@@ -50,8 +50,8 @@ func donate() txn.Function {
 		realm.Purses(tx).Update(&realm.Purse{Id: payer.GetId(), Gold: payer.GetGold() - 1}, "gold")
 		realm.Purses(tx).Update(&realm.Purse{Id: payee.GetId(), Gold: payee.GetGold() + 1}, "gold")
 		realm.Realms(tx).Update(&realm.Realm{Id: home.GetId(), Transfers: home.GetTransfers() + 1}, "transfers")
-		richest, err := realm.Purses(tx).ByGold(from.Realm).First().Get()
-		return structpb.NewStringValue(richest.String()), err
+		richest, err := realm.Purses(tx).ByGold(from.Realm).First()
+		return structpb.NewStringValue(richest.GetId()), err
 	})
 }
 

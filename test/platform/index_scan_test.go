@@ -3,7 +3,6 @@ package platform
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -133,21 +132,24 @@ func TestRangeReadsInOrder(t *testing.T) {
 		shipments.Delete(indexed.ShipmentKey{WId: 1, Id: 1})
 		shipments.Update(&indexed.Shipment{Id: "1/2", Total: "9.5"}, "total")
 		r, out := shipments.ByCarrier(nil), ""
-		for _, f := range []concern.ScanFuture[[]indexed.ShipmentKey]{r.All(), r.FirstN(2), r.LastN(2), r.LastN(9), r.FirstN(0), shipments.ByCarrier(new(int32(0))).All()} {
+		for _, f := range []concern.ScanFuture[[]indexed.ShipmentKey]{
+			r.Keys(), r.Limit(2).Keys(), r.Reverse().Limit(2).Keys(), r.Reverse().Limit(9).Keys(), r.Limit(0).Keys(),
+			shipments.ByCarrier(new(int32(0))).Keys(), r.AtMost("9.500").Keys(), r.Above("9.5").Keys(),
+		} {
 			keys, err := f.Get()
 			if err != nil {
 				return nil, err
 			}
 			out += fmt.Sprint(keys)
 		}
-		last, err := r.Last().Get()
-		return wrapperspb.String(out + last.String()), err
+		last, err := r.Reverse().First()
+		return wrapperspb.String(out + last.GetId()), err
 	})
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: depotApplication().Concerns, Functions: []txn.Function{read}})
 	r.Put(&indexed.Shipment{Id: "1/1", Total: "50"}, &indexed.Shipment{Id: "1/2", Total: "99"}, &indexed.Shipment{Id: "1/3", Total: "7"},
 		&indexed.Shipment{Id: "1/3", Total: "10"}, &indexed.Shipment{Id: "1/10", Total: "9.50"}, &indexed.Shipment{Id: "1/4", Total: "1", Carrier: new(int32(0))})
 	got, err := txn.Do(t.Context(), r, txn.Invoke[*wrapperspb.StringValue](read, &rkcyv1.Empty{}))
-	if want := "[1/3 1/2 1/10][1/3 1/2][1/10 1/2][1/10 1/2 1/3][][1/4]1/10"; err != nil || got.GetValue() != want {
+	if want := "[1/3 1/2 1/10][1/3 1/2][1/10 1/2][1/10 1/2 1/3][][1/4][1/2 1/10][1/3]1/10"; err != nil || got.GetValue() != want {
 		t.Errorf("got %s, %v; want %s", got.GetValue(), err, want)
 	}
 	if _, err := r.Run(t.Context(), txn.Step{Concern: "shipment_by_carrier", Key: "0", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{}}); err != nil {
@@ -155,37 +157,9 @@ func TestRangeReadsInOrder(t *testing.T) {
 	}
 }
 
-// A change that would overfill a list has no effect, and the list can still shrink.
-func TestFullListRejectsInserts(t *testing.T) {
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: depotApplication().Concerns})
-	create := func(id string) error { // the field type is part of a sort key
-		_, err := txn.Do(t.Context(), r, indexed.TicketCreate(&indexed.Ticket{Id: id, Type: strings.Repeat("x", 400_000)}))
-		return err
-	}
-	for _, id := range []string{"a", "b"} {
-		if err := create(id); err != nil {
-			t.Fatal(err)
-		}
-	}
-	err := create("c")
-	if txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), `index ticket_by_owner would list 3 keys for the value "%null"`) ||
-		!strings.Contains(err.Error(), "shard the value") || txn.AsError(err).Details[errdetail.LimitBytes] != "1047552" {
-		t.Errorf("an insert into a full list: %v", err)
-	}
-	if r.Instance(indexed.TicketConcern, "c") != nil {
-		t.Error("the ticket was created without its entry")
-	}
-	if _, err := txn.Do(t.Context(), r, indexed.TicketDelete("a")); err != nil {
-		t.Fatal(err)
-	}
-	if err := create("c"); err != nil {
-		t.Error(err)
-	}
-}
-
 func TestEmptyListViolatesNoConstraint(t *testing.T) {
 	last := txn.NewFunction("last", func(tx txn.Tx, in *wrapperspb.Int32Value) (*wrapperspb.Int32Value, error) {
-		_, err := indexed.Shipments(tx).Unsent(in.GetValue()).Last().Get()
+		_, err := indexed.Shipments(tx).Unsent(in.GetValue()).First()
 		return in, err
 	})
 	app := depotApplication()

@@ -38,7 +38,7 @@ func addToPlayer(tx txn.Tx, c *rpgv1.Character) (*rpgv1.Character, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	list := rpgv1.Characters(tx).ByPlayerId(player.GetId()).All()
+	list := rpgv1.Characters(tx).ByPlayerId(player.GetId()).Keys()
 	capacity, err := players.ReadCapacity(player.GetId(), &emptypb.Empty{}).Get()
 	if err != nil {
 		return nil, err

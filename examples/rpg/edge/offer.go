@@ -46,7 +46,7 @@ func (Game) CreateOffer(tx txn.Tx, in *rpgv1.TradeRequest) (*rpgv1.Offer, error)
 // the transaction ends, so concurrent offers cannot exceed the limits together.
 func checkRoom(tx txn.Tx, sender, recipient string) error {
 	offers := rpgv1.Offers(tx)
-	ids, err := offers.ByRecipient(recipient).FirstN(logic.MaxOffersReceived).Get()
+	ids, err := offers.ByRecipient(recipient).Limit(logic.MaxOffersReceived).Keys().Get()
 	switch {
 	case err != nil || len(ids) < logic.MaxOffersPerSender:
 		return err

@@ -20,7 +20,7 @@ func (Game) ReadPlayer(tx txn.Tx, in *rpgv1.ReadPlayerRequest) (*rpgv1.PlayerVie
 	if err != nil {
 		return nil, err
 	}
-	ids, err := rpgv1.Characters(tx).ByPlayerId(p.GetId()).All().Get()
+	ids, err := rpgv1.Characters(tx).ByPlayerId(p.GetId()).Keys().Get()
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func setOwner(tx txn.Tx, id, owner string) error {
 	if err != nil || before.GetOwner() == owner {
 		return err
 	}
-	ids, err := rpgv1.Characters(tx).ByPlayerId(id).All().Get()
+	ids, err := rpgv1.Characters(tx).ByPlayerId(id).Keys().Get()
 	if err != nil {
 		return err
 	}

@@ -94,18 +94,20 @@ func (Service) Payment(tx txn.Tx, in *pb.PaymentRequest) (*pb.PaymentResponse, e
 
 // Delivery delivers the oldest open order of each district of a warehouse (clause 2.7).
 func (Service) Delivery(tx txn.Tx, in *pb.DeliveryRequest) (*pb.DeliveryResponse, error) {
-	var oldest [Districts]concern.ScanFuture[pb.NewOrderRowKey]
+	var oldest [Districts]concern.ScanFuture[[]pb.NewOrderRowKey]
 	for i := range oldest {
-		oldest[i] = pb.NewOrderRows(tx).ByDistrict(in.GetWarehouse(), int32(i+1)).First()
+		oldest[i] = pb.NewOrderRows(tx).ByDistrict(in.GetWarehouse(), int32(i+1)).Limit(1).Keys()
 	}
 	var shipped []txn.Future[*pb.Order]
 	for _, f := range oldest {
-		k, err := f.Get()
-		if txn.CodeOf(err) == errcode.NotFound {
-			continue // the district has no open order
-		} else if err != nil {
+		keys, err := f.Get()
+		if err != nil {
 			return nil, err
 		}
+		if len(keys) == 0 {
+			continue // the district has no open order
+		}
+		k := keys[0]
 		pb.NewOrderRows(tx).Delete(k)
 		shipped = append(shipped, pb.Orders(tx).Ship(pb.OrderKey{WId: k.WId, DId: k.DId, Id: k.OId}, &pb.Carrier{Id: in.GetCarrier()}))
 	}
@@ -140,13 +142,9 @@ func (Service) OrderStatus(tx txn.Tx, in *pb.CustomerSelector) (*pb.OrderStatusR
 		return nil, err
 	}
 	readCustomer := pb.Customers(tx).Read(c)
-	latest, err1 := pb.Orders(tx).ByCustomer(c.WId, c.DId, &c.Id).Last().Get()
+	order, err1 := pb.Orders(tx).ByCustomer(c.WId, c.DId, &c.Id).Reverse().First()
 	customer, err2 := readCustomer.Get()
 	if err := cmp.Or(err2, err1); err != nil {
-		return nil, err
-	}
-	order, err := pb.Orders(tx).Read(latest).Get()
-	if err != nil {
 		return nil, err
 	}
 	lines, err := readLines(tx, order)
@@ -190,7 +188,7 @@ func findCustomer(tx txn.Tx, in *pb.CustomerSelector) (pb.CustomerKey, error) {
 	if name == "" {
 		return pb.CustomerKey{WId: w, DId: d, Id: in.GetId()}, nil
 	}
-	keys, err := pb.Customers(tx).ByName(w, d, &name).All().Get()
+	keys, err := pb.Customers(tx).ByName(w, d, &name).Keys().Get()
 	if len(keys) == 0 {
 		return pb.CustomerKey{}, cmp.Or[error](err, txn.Errorf(errcode.NotFound, "district %d/%d has no customer named %q", w, d, name))
 	}

@@ -58,6 +58,7 @@ type Call struct {
 	Payload proto.Message
 	// Instance is the instance that Step names.
 	Instance *Copy
+	Pages    Pages
 	// Schedule holds the committed scheduled calls of the instance's partition.
 	Schedule Schedule
 	// Config is the value of engine.Input.Config, which the engine only passes on.
@@ -73,6 +74,14 @@ type Schedule interface {
 	ScheduledID(key, name string) (id txn.ID, found bool)
 	// CheckRoom returns an error if adding the scheduled call t would exceed a memory limit.
 	CheckRoom(t *rkcyv1.Transaction) *txn.Error
+}
+
+// Pages gives a command further instances of its Concern, over which the state of its instance is spread. Their keys
+// begin with that instance's key and record.PageInfix. The pages that one call changes must fit Limits.Instance together.
+type Pages interface {
+	// Open returns the working copy of a page, with the same kind of lock as the instance. It returns nil if the page
+	// has yet to be loaded, or is locked. The call then has no effect, whatever it returns, and is executed again later.
+	Open(key string) *Copy
 }
 
 // Limits holds the size limits of an Effect, in bytes.
@@ -112,6 +121,8 @@ type Effect struct {
 	// Change is set if the command has written. It replaces Copy.Change, so it includes the transaction's earlier
 	// events. The model sets After, Before, Events and Origin, and the engine sets the other fields.
 	Change *rkcyv1.Change
+	// Pages holds the changes of opened pages. The model also sets their Key.
+	Pages []*rkcyv1.Change
 	// Calls, if not nil, replaces Copy.Calls.
 	Calls []*rkcyv1.CallChange
 	// Steps run before the next call of the transaction that depends on them. Each must have an Owner.

@@ -173,6 +173,24 @@ func (r *Rule) Level(c txn.Caller, instance proto.Message) Level {
 	return level
 }
 
+// SeesList reports whether an end user sees every instance that a list of an index can have, and the inputs of the index
+// in each of them.
+func (r *Rule) SeesList(c txn.Caller, inputs []concern.IndexInput) bool {
+	if r.Custom || !r.Declared() {
+		return false
+	}
+	common, private := r.newInstance().ProtoReflect(), false
+	for _, in := range inputs {
+		fd := common.Descriptor().Fields().ByName(protoreflect.Name(in.Field))
+		private = private || slices.Contains(r.Private, fd)
+		if in.Value != "" {
+			common.Set(fd, protoreflect.ValueOfString(in.Value))
+		}
+	}
+	level := r.declaredLevel(c, common)
+	return level == Full || level == Shared && !private
+}
+
 // declaredLevel returns the highest level that the declared fields allow.
 func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
 	switch {

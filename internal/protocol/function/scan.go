@@ -4,8 +4,25 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
+
+func (t *tx) Writes(concern string, skip int) (keys []string, calls int) {
+	if !t.owner.admits() {
+		return nil, 0
+	}
+	if t.saga {
+		t.invalid("a saga cannot read instances through an index, because they can change between its calls; " +
+			"use Keys, or call a transaction function")
+	}
+	for _, c := range t.calls[min(skip, len(t.calls)):] {
+		if c.step.GetConcern() == concern && c.step.GetAccess() != rkcyv1.Access_ACCESS_READ {
+			keys = append(keys, c.step.GetKey())
+		}
+	}
+	return keys, len(t.calls)
+}
 
 // checkScans returns out, the outcome of a replay, unless the replay has reordered a write and an index scan. steps
 // lists all recorded steps of the transaction.
@@ -14,7 +31,7 @@ import (
 // listed instances. A replay that moves such a call from before the scan to after it, or vice versa, has therefore
 // diverged.
 func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
-	if !slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetCommand() == protocol.CommandScan }) || t.isInOrder(steps) {
+	if !slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetCommand() == txn.CommandScan }) || t.isInOrder(steps) {
 		return out
 	}
 	replayed := map[*rkcyv1.Step]int{} // the number of each call in this run, from 1
@@ -22,7 +39,7 @@ func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
 		replayed[c.step] = i + 1
 	}
 	for i, scan := range steps {
-		if scan.GetCommand() != protocol.CommandScan || replayed[scan] == 0 {
+		if scan.GetCommand() != txn.CommandScan || replayed[scan] == 0 {
 			continue
 		}
 		listed := map[string]bool{} // the instances whose entries in the scanned list have changed

@@ -11,7 +11,8 @@ import (
 
 // Limits of a transaction. They bound the size of the record that is forwarded from visit to visit.
 const (
-	// MaxSteps is the largest number of calls in a transaction, including those for constraints and indexes.
+	// MaxSteps is the largest number of calls in a transaction. Only MaxRecordBytes limits the steps that are added
+	// for constraints and indexes.
 	MaxSteps = 16_384
 	// MaxSagaSteps is the largest number of steps in a saga. It is lower than MaxSteps because a saga may be
 	// replayed after every step.

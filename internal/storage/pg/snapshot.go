@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -77,7 +77,7 @@ func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error
 
 // IndexPosition is the position of an instance's entry in an index.
 type IndexPosition struct {
-	// Value is the key of the index instance.
+	// Value is the unique value, or the key of the root of a list.
 	Value string
 	// Order is the sort key in a secondary index.
 	Order string
@@ -99,9 +99,9 @@ func (s *Snapshot) Positions(ctx context.Context, key string) (found []IndexPosi
 			if index.Index.Unique() {
 				found = append(found, IndexPosition{Value: value})
 			}
-			for e := range indexlist.All(entries) {
+			for e := range indextree.Entries(entries) {
 				if string(e.Key) == key {
-					found = append(found, IndexPosition{value, string(e.Order)})
+					found = append(found, IndexPosition{indextree.RootOf(value), string(e.Order)})
 				}
 			}
 			return nil

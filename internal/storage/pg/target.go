@@ -103,9 +103,6 @@ type Config struct {
 	DSN string
 	// Mappings lists the mappings of all Concerns that the target stores.
 	Mappings []storage.Mapping
-	// MessageBytes is the platform's Kafka message size limit, which determines the size limit of an index's lists.
-	// Zero selects the platform's default limit.
-	MessageBytes int
 	// MaxConns is the maximum number of connections. The default is 8.
 	MaxConns int32
 	// LoadTimeout limits the duration of one Load. The default is 2 s.
@@ -118,9 +115,6 @@ type Config struct {
 
 // WithDefaults returns c with defaults applied to unset fields.
 func (c Config) WithDefaults() Config {
-	if c.MessageBytes == 0 {
-		c.MessageBytes = defaults.MessageBytes
-	}
 	if c.MaxConns == 0 {
 		c.MaxConns = 8
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,7 +31,7 @@ const (
 
 // CompleteValues backfills the table of each index Concern from the indexed Concern's rows, unless the table is
 // already marked as complete. An index table cannot be read until it is complete. If two rows have the same
-// unique value, or a list is too long, the error says so.
+// unique value, or a sort key is too long, the error says so.
 //
 // Changes that were committed before an index existed do not update it, so they must be in the
 // rows before the backfill. The caller must therefore pass a position at which the database had caught up with
@@ -145,7 +145,7 @@ func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, index storage.Mappin
 	if index.Index.Unique() {
 		err = scanRows(ctx, tx, index, func(rows indexedRows) error { return addValues(ctx, tx, index, rows.values, rows.keys) })
 	} else {
-		err = buildLists(ctx, tx, index, indexlist.MaxBytes(txnlimit.InstanceBytes(txnlimit.RecordBytes(t.cfg.MessageBytes))))
+		err = buildLists(ctx, tx, index)
 	}
 	if err == nil {
 		_, err = tx.Exec(ctx, markComplete, index.Concern, layoutHash(index))
@@ -180,6 +180,13 @@ func (r *indexedRows) add(index storage.Mapping, row []any) error {
 	}
 	if source.Order != nil {
 		order = append(order, source.Order(m)...) // a nil slice would be NULL
+	}
+	if len(order) > indextree.MaxOrderBytes {
+		return txn.Errorf(errcode.FailedPrecondition, "a row of table %s cannot be listed in index %s: %w", source.Of.Table, index.Concern,
+			fmt.Errorf("%q: its sort key has %d bytes; at most %d are allowed, so shorten its fields", key, len(order), indextree.MaxOrderBytes))
+	}
+	if !source.Unique() {
+		value = indextree.RootKey(value)
 	}
 	r.keys, r.values, r.orders = append(r.keys, key), append(r.values, value), append(r.orders, order)
 	return nil

@@ -26,7 +26,7 @@ func TestBackfillOfListsMatchesRows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	execute(t, cfg.DSN, `DELETE FROM `+appliedOffsetTable+` WHERE partition = -1; INSERT INTO first_name VALUES ('zoe', '\x0200010161', 1, now())`)
+	execute(t, cfg.DSN, `DELETE FROM `+appliedOffsetTable+` WHERE partition = -1; INSERT INTO first_name VALUES ('zoe', '\x00000200010161', 1, now())`)
 	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err == nil || !strings.Contains(err.Error(), `the list "zoe"`) {
 		t.Errorf("a backfill over an incomplete list: %v", err)
 	}

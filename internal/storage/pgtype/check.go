@@ -82,8 +82,6 @@ var (
 type checkParser struct {
 	tokens []string
 	types  map[string]string
-	// nullTested collects the operands of IS NULL and IS NOT NULL.
-	nullTested []check
 	// postfix collects the operands and operators in postfix order, without casts.
 	postfix []string
 }
@@ -170,7 +168,6 @@ func (p *checkParser) is(c check) (check, error) {
 	var want any
 	switch {
 	case p.take("NULL"):
-		p.nullTested = append(p.nullTested, c)
 		return check{Boolean, false, func(at *evalContext) any { return (c.eval(at) == nil) != not }}, nil
 	case c.typ == Boolean && p.take("TRUE"):
 		want = true

@@ -1,10 +1,12 @@
 package pgtype
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -13,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
@@ -26,8 +29,11 @@ type SecondaryIndex struct {
 	By []IndexField
 	// order lists the fields of the sort key. It ends with the remaining parts of the instance's key.
 	order []IndexField
-	// where is the predicate of a partial SQL index, or nil.
-	where *constraint
+	// where selects the listed instances, or is nil. whereText is its source, and whereFields are the top-level fields
+	// that it reads.
+	where       *Filter
+	whereText   string
+	whereFields []protoreflect.FieldDescriptor
 }
 
 // IndexField is a field, or a part of a composite key, that an index uses.
@@ -90,44 +96,37 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 		}
 	}
 	if where := option.GetWhere(); where != "" {
-		columns := columnsOf(desc)
-		for _, f := range fields {
-			if sensitive.Field(f.Field) {
-				delete(columns.types, f.Column.GetName())
+		var err error
+		if x.where, err = NewFilter(desc, where); err != nil {
+			return nil, fmt.Errorf("\"where\": %w", err)
+		}
+		x.whereText = where
+		for _, p := range x.where.Paths {
+			top := p.Field
+			if !p.Whole() {
+				name, _, _ := strings.Cut(p.Name, ".")
+				top = desc.Fields().ByName(protoreflect.Name(name))
 			}
+			if isSensitive(desc, p) || fieldOptions(top).GetTransient() {
+				return nil, fmt.Errorf("\"where\" cannot use %s, which is sensitive or transient", p.Name)
+			}
+			x.whereFields = append(x.whereFields, top)
 		}
-		parser := &checkParser{types: columns.types}
-		parsed, err := parser.parse(where)
-		if err != nil {
-			return nil, fmt.Errorf("\"where\" must be a condition on columns that are not sensitive: %w", err)
-		}
-		if err := checkNullTests(parser.nullTested, fields); err != nil {
-			return nil, err
-		}
-		x.where = &constraint{"", where, parsed, columns}
 	}
 	return x, nil
 }
 
-// checkNullTests returns an error if an operand of IS NULL or IS NOT NULL reads only columns that cannot be NULL. Such a
-// test has the same result for all instances.
-func checkNullTests(operands []check, fields []IndexField) error {
-	for _, operand := range operands {
-		var read []IndexField
-		operand.eval(&evalContext{column: func(name string) (any, error) {
-			read = append(read, fields[slices.IndexFunc(fields, func(f IndexField) bool { return f.Column.GetName() == name })])
-			return nil, nil //nolint:nilnil // nil stands for NULL
-		}})
-		if len(read) == 0 || slices.ContainsFunc(read, func(f IndexField) bool { return f.Nullable }) {
-			continue
+// isSensitive reports whether a path leads to or through a sensitive field.
+func isSensitive(desc protoreflect.MessageDescriptor, p Path) bool {
+	names := strings.Split(p.Name, ".")
+	for _, name := range names[:len(names)-1] {
+		fd := desc.Fields().ByName(protoreflect.Name(name))
+		if sensitive.Field(fd) {
+			return true
 		}
-		name, example := read[0].Column.GetName(), ""
-		if read[0].domain == domainText {
-			example = ", as in " + name + " = ''"
-		}
-		return fmt.Errorf("\"where\" tests for NULL, but column %s is never NULL; compare it with a value%s, or use an optional field", name, example)
+		desc = fd.Message()
 	}
-	return nil
+	return sensitive.Field(p.Field)
 }
 
 // IndexTable returns the name of the table of an index Concern. If the indexed table predates the platform,
@@ -206,7 +205,7 @@ func (x *SecondaryIndex) Layout() string {
 		fmt.Fprintf(&b, "%s %d.%d %s; ", role, f.Field.Number(), f.Part, f.domain)
 	}
 	if x.where != nil {
-		b.WriteString("where " + x.where.expression)
+		b.WriteString("where " + x.whereText)
 	}
 	return b.String()
 }
@@ -215,12 +214,10 @@ func (x *SecondaryIndex) Layout() string {
 // predicate.
 func (x *SecondaryIndex) Value(m proto.Message) string {
 	r := m.ProtoReflect()
-	if x.where != nil {
-		if result, err := x.where.result(r); result != true || err != nil {
-			return ""
-		}
+	if x.where != nil && !x.where.Matches(r) {
+		return ""
 	}
-	return listKey(readFields(r, x.By))
+	return listKey(readFields(make([]any, 0, 8), r, x.By))
 }
 
 // ValueOf returns the key of the list for the given values of the By fields. A nil pointer stands for NULL, and so
@@ -242,15 +239,78 @@ func (x *SecondaryIndex) ValueOf(arguments ...any) string {
 
 // Order returns the sort key of an instance.
 func (x *SecondaryIndex) Order(m proto.Message) (key []byte) {
-	for i, v := range readFields(m.ProtoReflect(), x.order) {
+	for i, v := range readFields(make([]any, 0, 8), m.ProtoReflect(), x.order) {
 		key = x.order[i].appendSortKey(key, v)
 	}
 	return key
 }
 
-// readFields returns the canonical values of fields.
-func readFields(r protoreflect.Message, fields []IndexField) []any {
-	values := make([]any, len(fields))
+// Leading returns the field that Bounds compares. ok is false if the lists are ordered only by a text key.
+func (x *SecondaryIndex) Leading() (f IndexField, ok bool) {
+	if len(x.order) == 0 {
+		return f, false
+	}
+	return x.order[0], true
+}
+
+// Bounds returns the sort keys between which the Leading field is not NULL, and compares with a value as the operator
+// says: <, <=, > or >=. from is inclusive, and to is exclusive.
+func (x *SecondaryIndex) Bounds(operator string, value any) (from, to []byte, err error) {
+	f, ok := x.Leading()
+	if !ok {
+		return nil, nil, errors.New("a bound needs a field in \"order\"")
+	}
+	if m, ok := value.(proto.Message); ok && !m.ProtoReflect().IsValid() {
+		return nil, nil, fmt.Errorf("the bound for %s is nil", f.Name)
+	}
+	if text, ok := value.(string); ok && !f.accepts(text) {
+		return nil, nil, fmt.Errorf("the bound %q is not a value of %s", text, f.Name)
+	}
+	at := f.appendSortKey(nil, f.canonical(value))
+	if f.Nullable {
+		from = at[:1]
+	}
+	to = afterPrefix(from)
+	lower, inclusive := (operator[0] == '>') != f.descending, len(operator) == 2
+	if lower != inclusive {
+		at = afterPrefix(at)
+	}
+	if lower {
+		return at, to, nil
+	}
+	return from, at, nil
+}
+
+// afterPrefix returns a bound that follows the sort keys that begin with prefix, and precedes all later ones.
+func afterPrefix(prefix []byte) []byte {
+	for i, b := range slices.Backward(prefix) {
+		if b != 0xff {
+			return append(slices.Clone(prefix[:i]), b+1)
+		}
+	}
+	return bytes.Repeat([]byte{0xff}, indextree.MaxOrderBytes+1)
+}
+
+// Inputs returns the top-level fields on which positions depend, given the key of a list. A Value is set if all
+// instances of that list have exactly that text in the field.
+func (x *SecondaryIndex) Inputs(key string) (inputs []struct{ Field, Value string }) {
+	parts := strings.Split(key, "/")
+	for i, f := range slices.Concat(x.By, x.order) {
+		value := ""
+		if i < len(x.By) && len(parts) == len(x.By) && f.Parts == 1 && (f.domain == domainText || f.domain == domainUUID) {
+			value, _ = url.PathUnescape(parts[i]) // fails for the markers of listKey
+		}
+		inputs = append(inputs, struct{ Field, Value string }{string(f.Field.Name()), value})
+	}
+	for _, fd := range x.whereFields {
+		inputs = append(inputs, struct{ Field, Value string }{Field: string(fd.Name())})
+	}
+	return inputs
+}
+
+// readFields returns the canonical values of fields. It uses the memory of buffer, which must be empty.
+func readFields(buffer []any, r protoreflect.Message, fields []IndexField) []any {
+	values := append(buffer, make([]any, len(fields))...)
 	var key []string
 	for i, f := range fields {
 		switch {

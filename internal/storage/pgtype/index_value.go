@@ -127,6 +127,24 @@ func (f IndexField) parse(s string) any {
 	return s
 }
 
+// accepts reports whether text can be compared with the values of the field.
+func (f IndexField) accepts(text string) bool {
+	switch f.domain {
+	case domainLabel:
+		return slices.Contains(f.Column.GetLabels(), text)
+	case domainTimeText:
+		form, err := FormOf(f.Column.GetType(), nil)
+		if err == nil {
+			_, err = form(text)
+		}
+		return err == nil
+	case domainInteger, domainDecimal, domainBoolean:
+		return f.parse(text) != any(text)
+	default:
+		return true
+	}
+}
+
 // textOf formats a canonical value.
 func textOf(v any) string {
 	switch v := v.(type) {

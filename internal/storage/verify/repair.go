@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -133,6 +134,9 @@ func (r *Repair) checkIndex(ctx context.Context, index storage.Mapping) error {
 			return false
 		}
 		want := pg.IndexPosition{Value: index.Index.Value(m)}
+		if !index.Index.Unique() {
+			want.Value = indextree.RootKey(want.Value)
+		}
 		if want.Value != "" && index.Index.Order != nil {
 			want.Order = string(index.Index.Order(m))
 		}

@@ -99,6 +99,8 @@ func (c *collector) unique(concern *concernModel) {
 			c.errorf(f.Desc, "a unique field must be a single string, but this field is %s; remove the \"unique\" option", kindOf(f))
 		case options.GetTransient():
 			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; remove the \"unique\" or \"transient\" option")
+		case slices.Contains(concern.methods(), u.method()):
+			c.errorf(f.Desc, "a unique field generates the method %s, which is the name of a command; rename the command", u.method())
 		default:
 			c.values(concern, u, f.Desc, "rename the field")
 		}

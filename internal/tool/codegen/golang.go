@@ -85,6 +85,7 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 		}
 		p.accessor()
 		p.indexMethods()
+		p.lookupMethods()
 		p.handler()
 		p.constructor()
 		p.mapping()

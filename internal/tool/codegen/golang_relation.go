@@ -22,11 +22,7 @@ func (p *goPrinter) derived() {
 				p.P("},")
 				continue
 			}
-			value := "m.(*" + p.typ + ")." + getter(u.field) + "()"
-			if fieldOptions(u.field).GetNormalize() {
-				value = p.QualifiedGoIdent(concernPackage.Ident("Normalize")) + "(" + value + ")"
-			}
-			p.P("Value: func(m ", p.message, ") string { return ", value, " },")
+			p.P("Value: ", p.uniqueValue(u), ",")
 			p.P("},")
 		}
 		p.P("},")
@@ -42,6 +38,19 @@ func (p *goPrinter) derived() {
 		}
 		p.P("},")
 	}
+}
+
+// uniqueValue returns the source text of the function that reads a unique field.
+func (p *goPrinter) uniqueValue(u uniqueModel) string {
+	return "func(m " + p.message + ") string { return " + p.uniqueForm(u, "m.(*"+p.typ+")."+getter(u.field)+"()") + " }"
+}
+
+// uniqueForm returns the expression that converts a value of a unique field to the form in which it is compared.
+func (p *goPrinter) uniqueForm(u uniqueModel, value string) string {
+	if fieldOptions(u.field).GetNormalize() {
+		return p.QualifiedGoIdent(concernPackage.Ident("Normalize")) + "(" + value + ")"
+	}
+	return value
 }
 
 // parentKey returns the source text of the function that reads the field of a relation.

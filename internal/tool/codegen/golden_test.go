@@ -119,8 +119,9 @@ func definitions() []concern.Definition {
 		relation.NewCompany(nil), relation.NewEmployee(nil), relation.NewSubsidiary(nil),
 		awkward.NewPlace(nil), opaque.NewViolin(nil), opaque.NewViolin(nil).Unique[0].Definition(),
 		relation.NewCompany(nil).Unique[0].Definition(), relation.NewCompany(nil).Unique[1].Definition(),
-		relation.NewEmployee(nil).Indexes[0].Definition("employee"), relation.NewEmployee(nil).Indexes[1].Definition("employee"),
-		relation.NewSubsidiary(nil).Indexes[0].Definition("subsidiary"), opaque.NewViolin(nil).Indexes[0].Definition("violin"),
+		relation.NewEmployee(nil).Indexes[0].Definition(relation.NewEmployee(nil)),
+		relation.NewEmployee(nil).Indexes[1].Definition(relation.NewEmployee(nil)),
+		relation.NewSubsidiary(nil).Indexes[0].Definition(relation.NewSubsidiary(nil)), opaque.NewViolin(nil).Indexes[0].Definition(opaque.NewViolin(nil)),
 	}
 }
 

@@ -22,7 +22,7 @@ type indexModel struct {
 	i int
 	// name is the name of the index Concern, and method is the name of the accessor's method.
 	name, method string
-	by           []pgtype.IndexField
+	parsed       *pgtype.SecondaryIndex
 	// field and parent are set if the index belongs to a field with refers_to. The key of each list is then the key of
 	// a parent, and option has only a name.
 	field  *protogen.Field
@@ -56,7 +56,7 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 		case slices.Contains(concern.methods(), x.method):
 			c.errorf(d, "index %s: its method %s has the name of a command or another index; rename the index", option.GetName(), x.method)
 		case c.reserveIndex(concern, x.name, "the lists of an index", d, "rename the index"):
-			x.by = parsed.By
+			x.parsed = parsed
 			concern.secondary = append(concern.secondary, x)
 		}
 	}
@@ -67,6 +67,11 @@ func (c *concernModel) methods() []string {
 	methods := []string{"Create", "Read", "Update", "Upsert", "Ensure", "Delete", "ScheduleCall", "CancelCall"}
 	for _, cmd := range c.commands {
 		methods = append(methods, cmd.method.GoName)
+	}
+	for _, u := range c.unique {
+		if u.field != nil {
+			methods = append(methods, u.method())
+		}
 	}
 	for _, x := range c.secondary {
 		methods = append(methods, x.method)
@@ -106,10 +111,12 @@ func (p *goPrinter) indexDefinitions() {
 		}
 		if x.parent != nil {
 			layout := strconv.Quote("refers_to " + strconv.Itoa(int(x.field.Desc.Number())))
-			p.P("{Name: ", strconv.Quote(x.name), ", Value: ", p.parentKey(x), ", Layout: ", layout, partitionKey, "},")
+			p.P("{Name: ", strconv.Quote(x.name), ", Value: ", p.parentKey(x), ", Layout: ", layout, partitionKey, ",")
+			input := p.QualifiedGoIdent(concernPackage.Ident("IndexInput"))
+			p.P("Inputs: func(v string) []", input, " { return []", input, "{{Field: ", strconv.Quote(string(x.field.Desc.Name())), ", Value: v}} }},")
 			continue
 		}
-		p.P("{Name: ", strconv.Quote(x.name), ", Value: ", v, ".Value, Order: ", v, ".Order, Layout: ", v, ".Layout()", partitionKey, "},")
+		p.P("{Name: ", strconv.Quote(x.name), ", Value: ", v, ".Value, Order: ", v, ".Order, Layout: ", v, ".Layout(), Inputs: ", v, ".Inputs", partitionKey, "},")
 	}
 	p.P("},")
 }
@@ -120,30 +127,23 @@ func (p *goPrinter) indexMethods() {
 		if x.option.GetRetired() {
 			continue
 		}
-		key, parse := p.keyType(), "Parse"+p.keyType()
-		if p.keyParts() == nil {
-			parse = "func(key string) (string, error) { return key, nil }"
-		}
 		if x.parent != nil {
-			p.doc(x.method+" returns the keys of the "+p.typ+" instances that refer to the given "+x.parent.message.GoIdent.GoName+", in order.", "")
-			p.P("func (c ", p.typ, "Calls) ", x.method, "(parentKey string) ", concernPackage.Ident("Range"), "[", key, "] {")
-			p.P("return ", concernPackage.Ident("NewRange"), "(c.tx, ", strconv.Quote(x.name), ", parentKey, ", parse, ")")
-			p.P("}")
+			p.doc(x.method+" returns the "+p.typ+" instances that refer to the given "+x.parent.message.GoIdent.GoName+", ordered by key.", "")
+			p.rangeMethod(x, "parentKey string", "parentKey")
 			continue
 		}
 		p.P()
 		p.P("var ", x.variable(), " = ", columnPackage.Ident("NewIndex"), "(new(", p.typ, "), ", x.i, ")")
-		newRange := p.QualifiedGoIdent(concernPackage.Ident("NewRange"))
-		taken := []string{"c", x.variable(), strings.TrimSuffix(newRange, ".NewRange")}
+		taken := []string{"c", x.variable(), strings.TrimSuffix(p.QualifiedGoIdent(concernPackage.Ident("Range")), ".Range")}
 		var fields, names, parameters []string
-		for i, f := range x.by {
+		for i, f := range x.parsed.By {
 			name := camelCase(f.Name, false)
 			if !token.IsIdentifier(name) || types.Universe.Lookup(name) != nil || slices.Contains(taken, name) || slices.Contains(names, name) {
 				name = "by" + strconv.Itoa(i+1) + "_" + name
 			}
-			fields, names, parameters = append(fields, f.Name), append(names, name), append(parameters, name+" "+p.parameterType(f))
+			fields, names, parameters = append(fields, f.Name), append(names, name), append(parameters, name+" "+p.parameterType(f, f.Nullable))
 		}
-		text := x.method + " returns the keys of the " + p.typ + " instances"
+		text := x.method + " returns the " + p.typ + " instances"
 		if len(fields) > 0 {
 			text += " with the given " + strings.TrimSuffix(list(fields), " only")
 		}
@@ -151,23 +151,59 @@ func (p *goPrinter) indexMethods() {
 		if where := x.option.GetWhere(); where != "" {
 			p.P("// The index contains only the instances where ", strings.Join(strings.Fields(where), " "), ".")
 		}
-		if slices.ContainsFunc(x.by, func(f pgtype.IndexField) bool { return f.Nullable }) {
+		if slices.ContainsFunc(x.parsed.By, func(f pgtype.IndexField) bool { return f.Nullable }) {
 			p.P("// A nil argument selects the instances in which the field is not set.")
 		}
-		p.P("func (c ", p.typ, "Calls) ", x.method, "(", strings.Join(parameters, ", "), ") ", concernPackage.Ident("Range"), "[", key, "] {")
-		p.P("return ", newRange, "(c.tx, ", strconv.Quote(x.name), ", ", x.variable(), ".ValueOf(", strings.Join(names, ", "), "), ", parse, ")")
+		p.rangeMethod(x, strings.Join(parameters, ", "), x.variable()+".ValueOf("+strings.Join(names, ", ")+")")
+	}
+}
+
+// rangeMethod prints the method of an index, given the expression that selects a list.
+func (p *goPrinter) rangeMethod(x indexModel, parameters, value string) {
+	keyAndInstance, bound := p.keyType()+", *"+p.typ, "struct{}"
+	if x.parsed != nil {
+		if f, ok := x.parsed.Leading(); ok {
+			bound = p.parameterType(f, false)
+		}
+	}
+	p.P("func (c ", p.typ, "Calls) ", x.method, "(", parameters, ") ", concernPackage.Ident("Range"), "[", keyAndInstance, ", ", bound, "] {")
+	p.P("return ", concernPackage.Ident("NewRange"), "[", bound, "](c.tx, ", concernPackage.Ident("Source"), "[", keyAndInstance, "]{")
+	source := "Concern: " + p.typ + "Concern, Index: " + strconv.Quote(x.name) + ", Read: " + p.typ + "Read, KeyOf: (*" + p.typ + ")." + getter(p.key) + ","
+	if x.parsed != nil {
+		source += " Sorter: " + x.variable() + ","
+	}
+	if p.keyParts() != nil {
+		source += " Parse: Parse" + p.keyType() + ","
+	}
+	p.P(source)
+	p.P("}, ", value, ")")
+	p.P("}")
+}
+
+// method returns the name of the accessor's method that looks up a value of a unique field.
+func (u uniqueModel) method() string { return "ReadBy" + camelCase(u.label, true) }
+
+// lookupMethods prints the accessor's method for each unique field.
+func (p *goPrinter) lookupMethods() {
+	for _, u := range p.unique {
+		if u.field == nil {
+			continue
+		}
+		p.doc(u.method()+" reads the "+p.typ+" that has the given "+u.label+". If there is none, the error has errcode.NotFound.", "")
+		p.P("func (c ", p.typ, "Calls) ", u.method(), "(value string) (*", p.typ, ", error) {")
+		p.P("return ", concernPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"), ", ", p.typ, "Read, ", p.uniqueValue(u), ")")
 		p.P("}")
 	}
 }
 
 // parameterType returns the Go type of the parameter for an indexed field.
-func (p *goPrinter) parameterType(f pgtype.IndexField) string {
+func (p *goPrinter) parameterType(f pgtype.IndexField, nullable bool) string {
 	field := p.concernModel.message.Fields[f.Field.Index()]
 	typ := scalarType(p.GeneratedFile, field)
 	if parts := p.keyParts(); field == p.key && parts != nil {
 		return parts[f.Part].typ
 	}
-	if f.Nullable && field.Message == nil && f.Field.Kind() != protoreflect.BytesKind {
+	if nullable && field.Message == nil && f.Field.Kind() != protoreflect.BytesKind {
 		return "*" + typ
 	}
 	return typ

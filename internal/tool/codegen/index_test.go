@@ -33,10 +33,10 @@ string data = 8 [(rkcy.v1.field).column = {type: "jsonb"}];`
 		{`index: {name: "x", by: "data"}`, "", "index x: data cannot be indexed"},
 		{`index: {name: "x", by: "secret"}`, "", "index x: secret is sensitive"},
 		{`index: {name: "x", order: "hidden"}`, "", "index x: hidden is sensitive"},
-		{`index: {name: "x", where: "secret = 'x'"}`, "", `index x: "where" must be a condition on columns that are not sensitive`},
-		{`index: {name: "x", where: "a IS NULL"}`, "", `index x: "where" tests for NULL, but column a is never NULL; compare it with a value, as in a = '', or use`},
-		{`index: {name: "x", where: "a = 'b' AND (n + 1) IS NOT NULL"}`, "int32 n = 9;", `index x: "where" tests for NULL, but column n is never NULL; compare it with a value, or use`},
-		{`index: {name: "x", where: "n IS NULL"}`, "optional int32 n = 9 [(rkcy.v1.field).column = {not_null: true}];", `index x: "where" tests for NULL, but column n is never NULL`},
+		{`index: {name: "x", where: "secret = 'x'"}`, "", `index x: "where" cannot use secret, which is sensitive or transient`},
+		{`index: {name: "x", where: "a = b AND brief = c"}`, "", `index x: "where" cannot use brief`},
+		{`index: {name: "x", where: "a IS NULL"}`, "", `index x: "where": at "a": a comparison is missing`},
+		{`index: {name: "x", where: "s = SHUT"}`, "enum S { OPEN = 0; } S s = 9;", `index x: "where": s: "SHUT" is not a value of S`},
 		{`index: {name: "x", by: "brief"}`, "", "index x: brief is transient"},
 		{`index: {name: "x", by: "a"}`, `string theirs = 9 [(rkcy.v1.field).column = {read_only: true}];`, "index x: other programs own column theirs"},
 		{`index: {name: "read"}`, "", "index read: its method Read has the name of a command"},
@@ -122,7 +122,7 @@ func TestLookupsSelectTheListOfTheirInstances(t *testing.T) {
 	byOwner := column.NewIndex(new(indexed.Ticket), 2)
 	long := strings.Repeat("x", 600)
 	for _, owner := range []*string{nil, new(""), new("%null"), new("%empty"), new("a/b"), new("a%2Fb"), new(long), new(long + "y")} {
-		indexed.Tickets(tx).ByOwner(owner).All()
+		indexed.Tickets(tx).ByOwner(owner).Keys()
 		if value := byOwner.Value(&indexed.Ticket{Owner: owner}); value != tx.key || seen[value] || txnlimit.CheckKey(value) != nil {
 			t.Errorf("the instance is listed under %q, and the lookup reads %q; earlier values: %v", value, tx.key, seen)
 		}
@@ -135,17 +135,17 @@ func TestLookupsSelectTheListOfTheirInstances(t *testing.T) {
 		}
 	}
 	due := timestamppb.New(time.Unix(60, 5e8+999)) // more precise than the column
-	indexed.Tickets(tx).ByKinds("t", indexed.Ticket_STATE_OPEN, due, true, []byte{1}, 7).All()
+	indexed.Tickets(tx).ByKinds("t", indexed.Ticket_STATE_OPEN, due, true, []byte{1}, 7).Keys()
 	check(&indexed.Ticket{Type: "t", State: 1, Due: due, Urgent: true, Tag: []byte{1}, Size: 7}, 1, "t/1/1970-01-01T00:01:00.5Z/true/01/7")
-	indexed.Tickets(tx).ByKinds("", 0, nil, false, nil, 0).All()
+	indexed.Tickets(tx).ByKinds("", 0, nil, false, nil, 0).Keys()
 	check(&indexed.Ticket{}, 1, "%empty/0/%null/false/%empty/0")
-	indexed.Tickets(tx).Queue().All()
+	indexed.Tickets(tx).Queue().Keys()
 	check(&indexed.Ticket{}, 0, "all")
-	indexed.Shipments(tx).ByCustomer(3, "ann  ").All()
+	indexed.Shipments(tx).ByCustomer(3, "ann  ").Keys()
 	check(&indexed.Shipment{Id: "3/4", Customer: "ann"}, 0, "3/ann")
-	indexed.Shipments(tx).ByCarrier(new(int32(0))).All()
+	indexed.Shipments(tx).ByCarrier(new(int32(0))).Keys()
 	check(&indexed.Shipment{Id: "3/4", Carrier: new(int32(0))}, 1, "0")
-	indexed.Shipments(tx).Unsent(3).All()
+	indexed.Shipments(tx).Unsent(3).Keys()
 	check(&indexed.Shipment{Id: "3/4"}, 2, "3")
 	if value := column.NewIndex(new(indexed.Shipment), 2).Value(&indexed.Shipment{Id: "3/4", Carrier: new(int32(0))}); value != "" {
 		t.Errorf("an instance that does not meet the predicate is listed under %q", value)

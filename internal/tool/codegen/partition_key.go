@@ -112,7 +112,7 @@ func (c *concernModel) indexPartitionKey(x indexModel) int {
 	if x.parent != nil {
 		return x.parent.ownPartitionKey()
 	}
-	return 1 + slices.IndexFunc(x.by, func(f pgtype.IndexField) bool { return f.Column.GetName() == c.partitionColumn })
+	return 1 + slices.IndexFunc(x.parsed.By, func(f pgtype.IndexField) bool { return f.Column.GetName() == c.partitionColumn })
 }
 
 // partitionKeyField returns the source text that sets the field PartitionKey in a composite literal.

@@ -33,8 +33,8 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 		}{
 			{realm.NewRealm(nil), name},
 			{purses, purse.GetId()},
-			{purses.Indexes[0].Definition(purses.Name), purses.Indexes[0].Value(purse)},
-			{purses.Indexes[1].Definition(purses.Name), purses.Indexes[1].Value(purse)},
+			{purses.Indexes[0].Definition(purses), purses.Indexes[0].Value(purse)},
+			{purses.Indexes[1].Definition(purses), purses.Indexes[1].Value(purse)},
 			{purses.Unique[1].Definition(), purses.Unique[1].Value(purse)},
 			{guilds, guild.GetId()},
 			{guilds.Unique[0].Definition(), guilds.Unique[0].Value(guild)},

@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func endUser(name, tenant string) txn.Caller {
@@ -162,7 +163,7 @@ func TestAsCallerEnforcesTheRule(t *testing.T) {
 		"predicate admits":             {alice, guarded.ClubDelete("c").Step, 0},
 		"predicate hides":              {mallory, guarded.ClubRead("c").Step, notFound},
 		"predicate rejects the result": {alice, guarded.ClubUpdate(&guarded.Club{Id: "c", Listed: true}, "members", "listed").Step, denied},
-		"index":                        {alice, concern.Scan("hero_by_name", "Thora", 0, false).Step, denied},
+		"page of an index":             {alice, txn.Step{Concern: "hero_by_name", Key: "Thora", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}, denied},
 		"denial before precondition":   {mallory, guarded.HeroSpend("h", gold).Require(&txn.Precondition{Absent: true}).Step, denied},
 	} {
 		t.Run(name, func(t *testing.T) {

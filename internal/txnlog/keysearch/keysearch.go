@@ -8,9 +8,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -71,15 +73,25 @@ func (x Expander) addChildren(ctx context.Context, parent concern.Definition, ke
 		if !slices.Contains(parent.ReferencedBy, index.Name) {
 			continue
 		}
-		found, err := x.Database.Load(ctx, index.Name, []string{key})
+		list := indextree.List{Root: indextree.RootKey(key), Read: func(key string) ([]byte, error) {
+			found, err := x.Database.Load(ctx, index.Name, []string{key})
+			page := &rkcyv1.IndexPage{}
+			if err == nil {
+				err = proto.Unmarshal(found[key].GetValue(), page)
+			}
+			return page.GetEntries(), err
+		}}
+		n, err := list.Len()
 		if err != nil {
 			return err
 		}
-		list := &rkcyv1.IndexList{}
-		if err := proto.Unmarshal(found[key].GetValue(), list); err != nil {
+		children, err := list.Slice(0, min(n, maxChildren))
+		if err != nil && txn.CodeOf(err) != errcode.DataLoss { // the pages are not from one snapshot, so they may not match
 			return err
 		}
-		add(index.IndexOf, indexlist.Keys(list.GetEntries(), maxChildren, false)...)
+		for _, child := range children {
+			add(index.IndexOf.Name, string(child.Key))
+		}
 	}
 	return nil
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 var update = flag.Bool("update", false, "write testdata/failures")
@@ -436,7 +437,7 @@ func TestRunnerRelations(t *testing.T) {
 	r.Put(&relation.Employee{Id: "e", CompanyId: "c", Name: "eve"}, &relation.Company{Id: "c", Name: "one"},
 		&relation.Employee{Id: "d", CompanyId: "c", Name: "dan"})
 	names := func() string {
-		children, err := txn.Do(t.Context(), r, concern.Scan("employee_by_company_id", "c", 0, false))
+		children, err := txn.Do(t.Context(), r, concern.Scan("employee_by_company_id", "c", &rkcyv1.IndexScan{Limit: 100}))
 		if err != nil {
 			t.Fatal(err)
 		}

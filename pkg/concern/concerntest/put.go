@@ -1,11 +1,9 @@
 package concerntest
 
 import (
-	"slices"
-
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -29,9 +27,9 @@ func (r *Runner) put(m proto.Message) {
 	key := d.KeyOf(m)
 	for _, x := range d.Indexes {
 		if old := r.rehearsal.Instance(d.Name, key); old.GetVersion() > 0 {
-			r.editList(x, key, r.message(d.Name, old), false)
+			r.editList(x, key, r.message(d.Name, old), indextree.List.Remove)
 		}
-		r.editList(x, key, m, true)
+		r.editList(x, key, m, indextree.List.Insert)
 	}
 	r.store(d.Name, key, &rkcyv1.Instance{Value: r.marshal(m), Version: 1})
 	for _, u := range d.Unique {
@@ -42,22 +40,28 @@ func (r *Runner) put(m proto.Message) {
 }
 
 // editList inserts or removes the entry of an instance in a secondary index.
-func (r *Runner) editList(x concern.Index, key string, m proto.Message, insert bool) {
+func (r *Runner) editList(x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error)) {
 	r.t.Helper()
 	value, order := x.Position(m)
 	if value == "" {
 		return
 	}
-	list := &rkcyv1.IndexList{}
-	if err := proto.Unmarshal(r.rehearsal.Instance(x.Name, value).GetValue(), list); err != nil {
+	list := indextree.List{Root: indextree.RootKey(value), Read: func(key string) ([]byte, error) {
+		page := &rkcyv1.IndexPage{}
+		err := proto.Unmarshal(r.rehearsal.Instance(x.Name, key).GetValue(), page)
+		return page.GetEntries(), err
+	}}
+	pages, err := edit(list, indextree.Entry{Order: order, Key: []byte(key)})
+	if err != nil {
 		r.t.Fatal(err)
 	}
-	before, after := indexlist.Cut(list.GetEntries(), order, key)
-	if insert {
-		before = indexlist.Append(slices.Clip(before), order, key)
+	for _, p := range pages {
+		page := &rkcyv1.Instance{}
+		if p.Content != nil {
+			page.Value, page.Version = r.marshal(&rkcyv1.IndexPage{Value: p.Key, Entries: p.Content}), 1
+		}
+		r.store(x.Name, p.Key, page)
 	}
-	list.Value, list.Entries = value, slices.Concat(before, after)
-	r.store(x.Name, value, &rkcyv1.Instance{Value: r.marshal(list), Version: 1})
 }
 
 func (r *Runner) store(name, key string, i *rkcyv1.Instance) {

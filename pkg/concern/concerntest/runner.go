@@ -93,7 +93,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 			r.concerns = append(r.concerns, u.Definition())
 		}
 		for _, x := range d.Indexes {
-			r.concerns = append(r.concerns, x.Definition(d.Name))
+			r.concerns = append(r.concerns, x.Definition(d))
 		}
 		if !cfg.Impure {
 			d = pure(t, d)

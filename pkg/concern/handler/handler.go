@@ -35,6 +35,6 @@ func AsCaller(tx txn.Tx) txn.Tx { return asCaller{tx} }
 type asCaller struct{ txn.Tx }
 
 func (t asCaller) Call(s txn.Step) txn.RawFuture {
-	s.AsCaller = true
+	s.AsCaller = s.Command != txn.CommandLookup // concern.Lookup reveals only the result of the read that follows
 	return t.Tx.Call(s)
 }

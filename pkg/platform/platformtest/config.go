@@ -26,6 +26,9 @@ type Config struct {
 	// DSN identifies an empty PostgreSQL database, in which the application's migrations create the
 	// tables. By default, storage is in memory.
 	DSN string
+	// CacheBytes, if set, is the size of each processor's cache. The minimum, 1 MiB, makes a test load
+	// evicted instances.
+	CacheBytes int
 	// Configs holds the initial instances of the config Concerns, by Concern name.
 	Configs map[string][]proto.Message
 	// RequireCredentials makes the edges reject requests without a token from Platform.Token. By default, such

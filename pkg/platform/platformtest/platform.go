@@ -126,6 +126,9 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 			Callers: []*platformv1.CallerLimit{{Caller: new("user:*")}}, // a test must not fail because it is fast
 		},
 	}}
+	if p.cfg.CacheBytes > 0 {
+		cfg.Processor = &platformv1.Processor{CacheBytes: new(fmt.Sprint(p.cfg.CacheBytes>>10, "KiB"))}
+	}
 	for _, c := range p.cfg.Application.Concerns {
 		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: &c.Name, Partitions: new(int32(p.cfg.Partitions))})
 	}

@@ -33,5 +33,13 @@ func (x Index) ValueOf(values ...any) string { return x.parsed().ValueOf(values.
 // Order returns the sort key of an instance.
 func (x Index) Order(m proto.Message) []byte { return x.parsed().Order(m) }
 
+// Bounds implements concern.Sorter.
+func (x Index) Bounds(operator string, value any) (from, to []byte, err error) {
+	return x.parsed().Bounds(operator, value)
+}
+
+// Inputs implements concern.Index.Inputs.
+func (x Index) Inputs(value string) []struct{ Field, Value string } { return x.parsed().Inputs(value) }
+
 // Layout returns a description that changes whenever the results of Value or Order do.
 func (x Index) Layout() string { return x.parsed().Layout() }

@@ -288,33 +288,32 @@ func (x *UniqueEntry) GetOwner() string {
 	return ""
 }
 
-// IndexList is the instance type of a secondary index. It lists the instances that have the same value in
-// the indexed fields.
-type IndexList struct {
+// IndexPage is the instance type of a secondary index. The instances that have the same value in the indexed
+// fields form a list, which is a tree of pages. See docs/design/indexes.md.
+type IndexPage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The value of the indexed fields, which is the key of this instance.
+	// The key of the page. For the root of a list, that is the value of the indexed fields.
 	Value string `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	// The entries, sorted by their sort key and then by their key. Each consists of those two strings of
-	// bytes, each preceded by its length as a varint.
+	// The entries of a leaf, or the children of an inner page.
 	Entries       []byte `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IndexList) Reset() {
-	*x = IndexList{}
+func (x *IndexPage) Reset() {
+	*x = IndexPage{}
 	mi := &file_rkcy_v1_change_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *IndexList) String() string {
+func (x *IndexPage) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*IndexList) ProtoMessage() {}
+func (*IndexPage) ProtoMessage() {}
 
-func (x *IndexList) ProtoReflect() protoreflect.Message {
+func (x *IndexPage) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_change_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -326,26 +325,26 @@ func (x *IndexList) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use IndexList.ProtoReflect.Descriptor instead.
-func (*IndexList) Descriptor() ([]byte, []int) {
+// Deprecated: Use IndexPage.ProtoReflect.Descriptor instead.
+func (*IndexPage) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *IndexList) GetValue() string {
+func (x *IndexPage) GetValue() string {
 	if x != nil {
 		return x.Value
 	}
 	return ""
 }
 
-func (x *IndexList) GetEntries() []byte {
+func (x *IndexPage) GetEntries() []byte {
 	if x != nil {
 		return x.Entries
 	}
 	return nil
 }
 
-// IndexEntry is the payload of the commands that insert and remove an entry of a secondary index.
+// IndexEntry is a position in a secondary index, and the payload of the commands that insert and remove an entry.
 type IndexEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sort key, which is compared bytewise.
@@ -403,10 +402,15 @@ func (x *IndexEntry) GetKey() string {
 // IndexScan is the payload of the command that reads a secondary index.
 type IndexScan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Maximum number of keys to return; 0 for all.
+	// Maximum number of keys to return. With 0, the command only counts.
 	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Start at the last entry.
-	Descending    bool `protobuf:"varint,2,opt,name=descending,proto3" json:"descending,omitempty"`
+	Descending bool `protobuf:"varint,2,opt,name=descending,proto3" json:"descending,omitempty"`
+	// The first position of the range, and the first position after it. The default is the whole list.
+	From *IndexEntry `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To   *IndexEntry `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// Number of entries to omit at the start.
+	Skip          uint64 `protobuf:"varint,5,opt,name=skip,proto3" json:"skip,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -455,10 +459,35 @@ func (x *IndexScan) GetDescending() bool {
 	return false
 }
 
+func (x *IndexScan) GetFrom() *IndexEntry {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *IndexScan) GetTo() *IndexEntry {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *IndexScan) GetSkip() uint64 {
+	if x != nil {
+		return x.Skip
+	}
+	return 0
+}
+
 // IndexKeys is the result of an IndexScan.
 type IndexKeys struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keys          []string               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Keys  []string               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The sort key for each key.
+	Orders [][]byte `protobuf:"bytes,2,rep,name=orders,proto3" json:"orders,omitempty"`
+	// Number of entries that a scan without a limit would return.
+	Count         uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -500,6 +529,20 @@ func (x *IndexKeys) GetKeys() []string {
 	return nil
 }
 
+func (x *IndexKeys) GetOrders() [][]byte {
+	if x != nil {
+		return x.Orders
+	}
+	return nil
+}
+
+func (x *IndexKeys) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 var File_rkcy_v1_change_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_change_proto_rawDesc = "" +
@@ -528,20 +571,25 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\vUniqueEntry\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\";\n" +
-	"\tIndexList\x12\x14\n" +
+	"\tIndexPage\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x18\n" +
 	"\aentries\x18\x02 \x01(\fR\aentries\"4\n" +
 	"\n" +
 	"IndexEntry\x12\x14\n" +
 	"\x05order\x18\x01 \x01(\fR\x05order\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"A\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\xa3\x01\n" +
 	"\tIndexScan\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x1e\n" +
 	"\n" +
 	"descending\x18\x02 \x01(\bR\n" +
-	"descending\"\x1f\n" +
+	"descending\x12'\n" +
+	"\x04from\x18\x03 \x01(\v2\x13.rkcy.v1.IndexEntryR\x04from\x12#\n" +
+	"\x02to\x18\x04 \x01(\v2\x13.rkcy.v1.IndexEntryR\x02to\x12\x12\n" +
+	"\x04skip\x18\x05 \x01(\x04R\x04skip\"M\n" +
 	"\tIndexKeys\x12\x12\n" +
-	"\x04keys\x18\x01 \x03(\tR\x04keysB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x16\n" +
+	"\x06orders\x18\x02 \x03(\fR\x06orders\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05countB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_change_proto_rawDescOnce sync.Once
@@ -560,7 +608,7 @@ var file_rkcy_v1_change_proto_goTypes = []any{
 	(*Change)(nil),         // 0: rkcy.v1.Change
 	(*Pending)(nil),        // 1: rkcy.v1.Pending
 	(*UniqueEntry)(nil),    // 2: rkcy.v1.UniqueEntry
-	(*IndexList)(nil),      // 3: rkcy.v1.IndexList
+	(*IndexPage)(nil),      // 3: rkcy.v1.IndexPage
 	(*IndexEntry)(nil),     // 4: rkcy.v1.IndexEntry
 	(*IndexScan)(nil),      // 5: rkcy.v1.IndexScan
 	(*IndexKeys)(nil),      // 6: rkcy.v1.IndexKeys
@@ -579,11 +627,13 @@ var file_rkcy_v1_change_proto_depIdxs = []int32{
 	10, // 4: rkcy.v1.Change.origin:type_name -> rkcy.v1.Origin
 	11, // 5: rkcy.v1.Change.calls:type_name -> rkcy.v1.CallChange
 	12, // 6: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	4,  // 7: rkcy.v1.IndexScan.from:type_name -> rkcy.v1.IndexEntry
+	4,  // 8: rkcy.v1.IndexScan.to:type_name -> rkcy.v1.IndexEntry
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_change_proto_init() }

@@ -139,11 +139,11 @@ func (m *UniqueEntry) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
-func (m *IndexList) CloneVT() *IndexList {
+func (m *IndexPage) CloneVT() *IndexPage {
 	if m == nil {
-		return (*IndexList)(nil)
+		return (*IndexPage)(nil)
 	}
-	r := new(IndexList)
+	r := new(IndexPage)
 	r.Value = m.Value
 	if rhs := m.Entries; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
@@ -157,7 +157,7 @@ func (m *IndexList) CloneVT() *IndexList {
 	return r
 }
 
-func (m *IndexList) CloneMessageVT() proto.Message {
+func (m *IndexPage) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
@@ -190,6 +190,21 @@ func (m *IndexScan) CloneVT() *IndexScan {
 	r := new(IndexScan)
 	r.Limit = m.Limit
 	r.Descending = m.Descending
+	r.Skip = m.Skip
+	if rhs := m.From; rhs != nil {
+		if vtpb, ok := interface{}(rhs).(interface{ CloneVT() *IndexEntry }); ok {
+			r.From = vtpb.CloneVT()
+		} else {
+			r.From = proto.Clone(rhs).(*IndexEntry)
+		}
+	}
+	if rhs := m.To; rhs != nil {
+		if vtpb, ok := interface{}(rhs).(interface{ CloneVT() *IndexEntry }); ok {
+			r.To = vtpb.CloneVT()
+		} else {
+			r.To = proto.Clone(rhs).(*IndexEntry)
+		}
+	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -206,10 +221,20 @@ func (m *IndexKeys) CloneVT() *IndexKeys {
 		return (*IndexKeys)(nil)
 	}
 	r := new(IndexKeys)
+	r.Count = m.Count
 	if rhs := m.Keys; rhs != nil {
 		tmpContainer := make([]string, len(rhs))
 		copy(tmpContainer, rhs)
 		r.Keys = tmpContainer
+	}
+	if rhs := m.Orders; rhs != nil {
+		tmpContainer := make([][]byte, len(rhs))
+		for k, v := range rhs {
+			tmpBytes := make([]byte, len(v))
+			copy(tmpBytes, v)
+			tmpContainer[k] = tmpBytes
+		}
+		r.Orders = tmpContainer
 	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
@@ -373,7 +398,7 @@ func (this *UniqueEntry) EqualMessageVT(thatMsg proto.Message) bool {
 	}
 	return this.EqualVT(that)
 }
-func (this *IndexList) EqualVT(that *IndexList) bool {
+func (this *IndexPage) EqualVT(that *IndexPage) bool {
 	if this == that {
 		return true
 	} else if this == nil || that == nil {
@@ -388,8 +413,8 @@ func (this *IndexList) EqualVT(that *IndexList) bool {
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
-func (this *IndexList) EqualMessageVT(thatMsg proto.Message) bool {
-	that, ok := thatMsg.(*IndexList)
+func (this *IndexPage) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*IndexPage)
 	if !ok {
 		return false
 	}
@@ -429,6 +454,23 @@ func (this *IndexScan) EqualVT(that *IndexScan) bool {
 	if this.Descending != that.Descending {
 		return false
 	}
+	if equal, ok := interface{}(this.From).(interface{ EqualVT(*IndexEntry) bool }); ok {
+		if !equal.EqualVT(that.From) {
+			return false
+		}
+	} else if !proto.Equal(this.From, that.From) {
+		return false
+	}
+	if equal, ok := interface{}(this.To).(interface{ EqualVT(*IndexEntry) bool }); ok {
+		if !equal.EqualVT(that.To) {
+			return false
+		}
+	} else if !proto.Equal(this.To, that.To) {
+		return false
+	}
+	if this.Skip != that.Skip {
+		return false
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -453,6 +495,18 @@ func (this *IndexKeys) EqualVT(that *IndexKeys) bool {
 		if vx != vy {
 			return false
 		}
+	}
+	if len(this.Orders) != len(that.Orders) {
+		return false
+	}
+	for i, vx := range this.Orders {
+		vy := that.Orders[i]
+		if string(vx) != string(vy) {
+			return false
+		}
+	}
+	if this.Count != that.Count {
+		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
@@ -766,7 +820,7 @@ func (m *UniqueEntry) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *IndexList) MarshalVT() (dAtA []byte, err error) {
+func (m *IndexPage) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -779,12 +833,12 @@ func (m *IndexList) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *IndexList) MarshalToVT(dAtA []byte) (int, error) {
+func (m *IndexPage) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *IndexList) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *IndexPage) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -890,6 +944,55 @@ func (m *IndexScan) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Skip != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Skip))
+		i--
+		dAtA[i] = 0x28
+	}
+	if m.To != nil {
+		if vtmsg, ok := interface{}(m.To).(interface {
+			MarshalToSizedBufferVT([]byte) (int, error)
+		}); ok {
+			size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		} else {
+			encoded, err := proto.Marshal(m.To)
+			if err != nil {
+				return 0, err
+			}
+			i -= len(encoded)
+			copy(dAtA[i:], encoded)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(encoded)))
+		}
+		i--
+		dAtA[i] = 0x22
+	}
+	if m.From != nil {
+		if vtmsg, ok := interface{}(m.From).(interface {
+			MarshalToSizedBufferVT([]byte) (int, error)
+		}); ok {
+			size, err := vtmsg.MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+		} else {
+			encoded, err := proto.Marshal(m.From)
+			if err != nil {
+				return 0, err
+			}
+			i -= len(encoded)
+			copy(dAtA[i:], encoded)
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(encoded)))
+		}
+		i--
+		dAtA[i] = 0x1a
+	}
 	if m.Descending {
 		i--
 		if m.Descending {
@@ -937,6 +1040,20 @@ func (m *IndexKeys) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Count != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Count))
+		i--
+		dAtA[i] = 0x18
+	}
+	if len(m.Orders) > 0 {
+		for iNdEx := len(m.Orders) - 1; iNdEx >= 0; iNdEx-- {
+			i -= len(m.Orders[iNdEx])
+			copy(dAtA[i:], m.Orders[iNdEx])
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Orders[iNdEx])))
+			i--
+			dAtA[i] = 0x12
+		}
 	}
 	if len(m.Keys) > 0 {
 		for iNdEx := len(m.Keys) - 1; iNdEx >= 0; iNdEx-- {
@@ -1083,7 +1200,7 @@ func (m *UniqueEntry) SizeVT() (n int) {
 	return n
 }
 
-func (m *IndexList) SizeVT() (n int) {
+func (m *IndexPage) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
@@ -1131,6 +1248,29 @@ func (m *IndexScan) SizeVT() (n int) {
 	if m.Descending {
 		n += 2
 	}
+	if m.From != nil {
+		if size, ok := interface{}(m.From).(interface {
+			SizeVT() int
+		}); ok {
+			l = size.SizeVT()
+		} else {
+			l = proto.Size(m.From)
+		}
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.To != nil {
+		if size, ok := interface{}(m.To).(interface {
+			SizeVT() int
+		}); ok {
+			l = size.SizeVT()
+		} else {
+			l = proto.Size(m.To)
+		}
+		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Skip != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Skip))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1146,6 +1286,15 @@ func (m *IndexKeys) SizeVT() (n int) {
 			l = len(s)
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
+	}
+	if len(m.Orders) > 0 {
+		for _, b := range m.Orders {
+			l = len(b)
+			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
+	if m.Count != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Count))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1857,7 +2006,7 @@ func (m *UniqueEntry) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *IndexList) UnmarshalVT(dAtA []byte) error {
+func (m *IndexPage) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -1880,10 +2029,10 @@ func (m *IndexList) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: IndexList: wiretype end group for non-group")
+			return fmt.Errorf("proto: IndexPage: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: IndexList: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: IndexPage: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:
@@ -2159,6 +2308,113 @@ func (m *IndexScan) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Descending = bool(v != 0)
+		case 3:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field From", wireType)
+			}
+			var msglen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				msglen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if msglen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + msglen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			if m.From == nil {
+				m.From = &IndexEntry{}
+			}
+			if unmarshal, ok := interface{}(m.From).(interface {
+				UnmarshalVT([]byte) error
+			}); ok {
+				if err := unmarshal.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+					return err
+				}
+			} else {
+				if err := proto.Unmarshal(dAtA[iNdEx:postIndex], m.From); err != nil {
+					return err
+				}
+			}
+			iNdEx = postIndex
+		case 4:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field To", wireType)
+			}
+			var msglen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				msglen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if msglen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + msglen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			if m.To == nil {
+				m.To = &IndexEntry{}
+			}
+			if unmarshal, ok := interface{}(m.To).(interface {
+				UnmarshalVT([]byte) error
+			}); ok {
+				if err := unmarshal.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+					return err
+				}
+			} else {
+				if err := proto.Unmarshal(dAtA[iNdEx:postIndex], m.To); err != nil {
+					return err
+				}
+			}
+			iNdEx = postIndex
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Skip", wireType)
+			}
+			m.Skip = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Skip |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -2242,6 +2498,57 @@ func (m *IndexKeys) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Keys = append(m.Keys, string(dAtA[iNdEx:postIndex]))
 			iNdEx = postIndex
+		case 2:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Orders", wireType)
+			}
+			var byteLen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				byteLen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if byteLen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + byteLen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Orders = append(m.Orders, make([]byte, postIndex-iNdEx))
+			copy(m.Orders[len(m.Orders)-1], dAtA[iNdEx:postIndex])
+			iNdEx = postIndex
+		case 3:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Count", wireType)
+			}
+			m.Count = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Count |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -381,8 +381,8 @@ func (x *Visibility) GetWritable() []string {
 }
 
 // Index is a secondary index. For each value of the "by" fields, it keeps an ordered list of keys.
-// The lists are the instances of a separate Concern and table, <concern>_<name>. A list holds about
-// 1 MiB of keys and sort keys, and transactions that change it conflict with each other. If the
+// The lists are stored in a separate Concern and table, <concern>_<name>. A list can have any
+// length, but transactions that change it conflict with each other. If the
 // indexed table is an existing one, the name of the index's table has the prefix rkcy_.
 type Index struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -395,8 +395,8 @@ type Index struct {
 	// The fields or columns that order a list, each optionally followed by " desc". Ties are ordered
 	// by key. Text is compared bytewise, and NULL is greater than every value.
 	Order []string `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
-	// If set, only the instances that meet this condition are listed, as in "carrier_id IS NULL". It
-	// has the syntax of a CHECK expression.
+	// If set, only the instances that match this filter are listed, as in "status = OPEN". It has
+	// the syntax of the filter of a list request.
 	Where string `protobuf:"bytes,4,opt,name=where,proto3" json:"where,omitempty"`
 	// The index is no longer maintained, and has no method. A published index can be neither changed
 	// nor removed, so retire it instead, and declare its replacement under another name. The other

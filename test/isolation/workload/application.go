@@ -145,7 +145,7 @@ type site struct {
 
 // Route implements protocol.Router.
 func (s site) Route(name, key string) (string, int32, error) {
-	return s.topic(name, "process"), record.PartitionFor([]byte(key), s.Partitions), nil
+	return s.topic(name, "process"), record.NoPartitionKey.Partition(key, s.Partitions), nil
 }
 
 // IdempotencyCoordinator implements protocol.Router.
@@ -178,9 +178,10 @@ func (s site) processor(log kafka.Config) processor.Config {
 		// Keep this limit low, so that processors often replace the records of a state partition with a snapshot.
 		StateRecords: 500,
 	}
-	for _, name := range concerns {
+	for _, d := range definitions() {
+		name := d.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
-			Definition: definition(name), Partitions: s.Partitions,
+			Definition: d, Partitions: s.Partitions,
 			Topics: engine.Topics{
 				Process: s.topic(name, "process"), State: s.topic(name, "state"),
 				Storage: s.topic(name, "storage"), DeadLetter: s.topic(name, "error"),

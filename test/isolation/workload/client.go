@@ -35,6 +35,8 @@ const (
 	// Programs runs random programs, which compute keys from earlier results, branch, upgrade their
 	// locks, and handle errors.
 	Programs
+	// Ranges runs only programs that read a list of a secondary index, and append to it.
+	Ranges
 	// HotRegister runs only programs that read the same register, then a list, and then write the register. Their
 	// timeout is a minute, so that a slow machine does not make them fail.
 	HotRegister
@@ -58,8 +60,11 @@ func (c *client) run(ctx, base context.Context) error {
 		switch {
 		case c.mix == HotRegister:
 			err = c.updateHotRegister(base)
+		case c.mix == Ranges:
+			list := []isolation.Object{c.keys.object(&c.keys.ranged)}
+			err = c.runProgram(base, program{Instructions: []instruction{{Candidates: list}, {Value: c.keys.next()}}})
 		case c.mix == Programs, c.mix == Mixed && c.rng.IntN(2) == 0:
-			err = c.runProgram(base)
+			err = c.runProgram(base, c.chooseProgram())
 		default:
 			err = c.runList(base)
 		}
@@ -83,8 +88,8 @@ func (c *client) runList(ctx context.Context) error {
 	return c.countWrites(ctx, steps)
 }
 
-func (c *client) runProgram(ctx context.Context) error {
-	steps, err := c.interpret(ctx, c.chooseProgram())
+func (c *client) runProgram(ctx context.Context, p program) error {
+	steps, err := c.interpret(ctx, p)
 	if err != nil {
 		return err
 	}
@@ -132,7 +137,9 @@ func (c *client) chooseProgram() program {
 	p := program{Abort: c.rng.IntN(10) == 0}
 	for n := range 2 + c.rng.IntN(3) {
 		var i instruction
-		switch concern, kind := concerns[c.rng.IntN(len(concerns))], c.rng.IntN(6); {
+		switch concern, kind := concerns[c.rng.IntN(len(concerns))], c.rng.IntN(7); {
+		case kind == 6:
+			i.Candidates = []isolation.Object{c.keys.object(&c.keys.ranged)}
 		case kind == 0:
 			i.Candidates = []isolation.Object{c.keys.object(&c.keys.lazy)}
 		case kind <= 3 && n > 0:

@@ -140,7 +140,8 @@ func (s site) topics(ctx context.Context, log kafka.Config) error {
 	specs := []kafka.TopicSpec{{Name: s.responses(), Partitions: 1, Replication: 1}, {Name: s.cutTopic(), Partitions: 1, Replication: 1}}
 	specs = append(specs, kafka.TopicSpec{Name: s.slots(), Partitions: int(s.Slots), Replication: 1})
 	specs = append(specs, kafka.TopicSpec{Name: s.journals(), Partitions: journalPartitions, Replication: 1})
-	for _, c := range concerns {
+	for _, d := range definitions() {
+		c := d.Name
 		for _, kind := range []string{"process", "state", "storage"} {
 			specs = append(specs, kafka.TopicSpec{Name: s.topic(c, kind), Partitions: int(s.Partitions), Replication: 1})
 		}

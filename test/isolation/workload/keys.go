@@ -37,8 +37,8 @@ type keys struct {
 	spots map[string][]*spot // by Concern
 	all   []isolation.Object
 	value int64
-	// lazy is the spot of the current lazy list.
-	lazy spot
+	// lazy and ranged are the spots of the current lazy list and ranged list.
+	lazy, ranged spot
 	// conditional holds the values that a program writes only for some results of its reads.
 	conditional map[int64]bool
 }
@@ -52,7 +52,8 @@ type spot struct {
 
 func newKeys(ctx context.Context, client *txnclient.Client, perConcern int) (*keys, error) {
 	k := &keys{client: client, spots: map[string][]*spot{}, conditional: map[int64]bool{}}
-	k.renewLazy()
+	k.renew(&k.lazy, listB, lazyPrefix)
+	k.renew(&k.ranged, element, "range")
 	for _, c := range concerns {
 		for i := range perConcern {
 			s := &spot{object: isolation.Object{Concern: c, Key: fmt.Sprintf("k%d-0", i)}}
@@ -65,11 +66,10 @@ func newKeys(ctx context.Context, client *txnclient.Client, perConcern int) (*ke
 	return k, nil
 }
 
-// renewLazy replaces the lazy list. The caller must hold k.mu, unless k is new.
-func (k *keys) renewLazy() {
-	s := &k.lazy
+// renew replaces a list that need not be created. The caller must hold k.mu, unless k is new.
+func (k *keys) renew(s *spot, concern, prefix string) {
 	s.writes, s.version = 0, s.version+1
-	s.object = isolation.Object{Concern: listB, Key: fmt.Sprint(lazyPrefix, s.version)}
+	s.object = isolation.Object{Concern: concern, Key: fmt.Sprint(prefix, s.version)}
 	k.all = append(k.all, s.object)
 }
 
@@ -127,7 +127,12 @@ func (k *keys) wrote(ctx context.Context, written isolation.Object) error {
 	k.mu.Lock()
 	if written == k.lazy.object {
 		if k.lazy.writes++; k.lazy.writes >= perLazyKey {
-			k.renewLazy()
+			k.renew(&k.lazy, listB, lazyPrefix)
+		}
+	}
+	if written == k.ranged.object {
+		if k.ranged.writes++; k.ranged.writes >= perRangedKey {
+			k.renew(&k.ranged, element, "range")
 		}
 	}
 	var s *spot

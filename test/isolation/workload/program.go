@@ -124,6 +124,11 @@ func (r *interpreter) execute(i instruction) error {
 		o = r.steps[len(r.steps)-1].Object
 	}
 	s := i.step(o)
+	if isRanged(o) {
+		err := accessRanged(r.tx, &s)
+		r.steps = append(r.steps, s)
+		return err
+	}
 	call := step(s)
 	if i.Fail {
 		call = refusal(o)

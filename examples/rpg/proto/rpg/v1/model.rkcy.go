@@ -127,6 +127,11 @@ func (c PlayerCalls) SetOwner(id string, in *Owner) txn.Future[*Player] {
 	return txn.Call(c.tx, PlayerSetOwner(id, in))
 }
 
+// ReadByUsername reads the Player that has the given username. If there is none, the error has errcode.NotFound.
+func (c PlayerCalls) ReadByUsername(value string) (*Player, error) {
+	return concern.Lookup(c.tx, "player_username", concern.Normalize(value), PlayerRead, func(m proto.Message) string { return concern.Normalize(m.(*Player).GetUsername()) })
+}
+
 // PlayerHandler implements the Concern's commands. Its methods are called concurrently for different
 // instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
@@ -382,9 +387,11 @@ func (c CharacterCalls) CreditFunds(id string, in *Funds) txn.Future[*Character]
 	return txn.Call(c.tx, CharacterCreditFunds(id, in))
 }
 
-// ByPlayerId returns the keys of the Character instances that refer to the given Player, in order.
-func (c CharacterCalls) ByPlayerId(parentKey string) concern.Range[string] {
-	return concern.NewRange(c.tx, "character_by_player_id", parentKey, func(key string) (string, error) { return key, nil })
+// ByPlayerId returns the Character instances that refer to the given Player, ordered by key.
+func (c CharacterCalls) ByPlayerId(parentKey string) concern.Range[string, *Character, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Character]{
+		Concern: CharacterConcern, Index: "character_by_player_id", Read: CharacterRead, KeyOf: (*Character).GetId,
+	}, parentKey)
 }
 
 // CharacterHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -445,7 +452,8 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 			{Concern: PlayerConcern, Key: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Index: "character_by_player_id"},
 		},
 		Indexes: []concern.Index{
-			{Name: "character_by_player_id", Value: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Layout: "refers_to 2"},
+			{Name: "character_by_player_id", Value: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Layout: "refers_to 2",
+				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "player_id", Value: v}} }},
 		},
 		Fit: column.Fit(new(Character)),
 	}
@@ -587,9 +595,11 @@ func (c OfferCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 var index_offer_by_recipient = column.NewIndex(new(Offer), 0)
 
-// ByRecipient returns the keys of the Offer instances with the given recipient, ordered by key.
-func (c OfferCalls) ByRecipient(recipient string) concern.Range[string] {
-	return concern.NewRange(c.tx, "offer_by_recipient", index_offer_by_recipient.ValueOf(recipient), func(key string) (string, error) { return key, nil })
+// ByRecipient returns the Offer instances with the given recipient, ordered by key.
+func (c OfferCalls) ByRecipient(recipient string) concern.Range[string, *Offer, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Offer]{
+		Concern: OfferConcern, Index: "offer_by_recipient", Read: OfferRead, KeyOf: (*Offer).GetId, Sorter: index_offer_by_recipient,
+	}, index_offer_by_recipient.ValueOf(recipient))
 }
 
 // OfferHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -609,7 +619,7 @@ func NewOffer(h OfferHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Offer).GetId() },
 		Mapping: OfferMapping(),
 		Indexes: []concern.Index{
-			{Name: "offer_by_recipient", Value: index_offer_by_recipient.Value, Order: index_offer_by_recipient.Order, Layout: index_offer_by_recipient.Layout()},
+			{Name: "offer_by_recipient", Value: index_offer_by_recipient.Value, Order: index_offer_by_recipient.Order, Layout: index_offer_by_recipient.Layout(), Inputs: index_offer_by_recipient.Inputs},
 		},
 		Fit: column.Fit(new(Offer)),
 	}

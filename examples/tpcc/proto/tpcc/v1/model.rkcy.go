@@ -676,10 +676,12 @@ func (c CustomerCalls) Bill(id CustomerKey, in *Amount) txn.Future[*Nothing] {
 
 var index_customer_by_name = column.NewIndex(new(Customer), 0)
 
-// ByName returns the keys of the Customer instances with the given c_w_id, c_d_id and c_last, ordered by c_first, then by key.
+// ByName returns the Customer instances with the given c_w_id, c_d_id and c_last, ordered by c_first, then by key.
 // A nil argument selects the instances in which the field is not set.
-func (c CustomerCalls) ByName(cWId int32, cDId int32, cLast *string) concern.Range[CustomerKey] {
-	return concern.NewRange(c.tx, "customer_by_name", index_customer_by_name.ValueOf(cWId, cDId, cLast), ParseCustomerKey)
+func (c CustomerCalls) ByName(cWId int32, cDId int32, cLast *string) concern.Range[CustomerKey, *Customer, string] {
+	return concern.NewRange[string](c.tx, concern.Source[CustomerKey, *Customer]{
+		Concern: CustomerConcern, Index: "customer_by_name", Read: CustomerRead, KeyOf: (*Customer).GetId, Sorter: index_customer_by_name, Parse: ParseCustomerKey,
+	}, index_customer_by_name.ValueOf(cWId, cDId, cLast))
 }
 
 // CustomerHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -728,7 +730,7 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 			},
 		},
 		Indexes: []concern.Index{
-			{Name: "customer_by_name", Value: index_customer_by_name.Value, Order: index_customer_by_name.Order, Layout: index_customer_by_name.Layout(), PartitionKey: 1},
+			{Name: "customer_by_name", Value: index_customer_by_name.Value, Order: index_customer_by_name.Order, Layout: index_customer_by_name.Layout(), Inputs: index_customer_by_name.Inputs, PartitionKey: 1},
 		},
 		Fit: column.Fit(new(Customer)),
 	}
@@ -1128,10 +1130,12 @@ func (c OrderCalls) Ship(id OrderKey, in *Carrier) txn.Future[*Order] {
 
 var index_order_by_customer = column.NewIndex(new(Order), 0)
 
-// ByCustomer returns the keys of the Order instances with the given o_w_id, o_d_id and o_c_id, ordered by o_id, then by key.
+// ByCustomer returns the Order instances with the given o_w_id, o_d_id and o_c_id, ordered by o_id, then by key.
 // A nil argument selects the instances in which the field is not set.
-func (c OrderCalls) ByCustomer(oWId int32, oDId int32, oCId *int32) concern.Range[OrderKey] {
-	return concern.NewRange(c.tx, "order_by_customer", index_order_by_customer.ValueOf(oWId, oDId, oCId), ParseOrderKey)
+func (c OrderCalls) ByCustomer(oWId int32, oDId int32, oCId *int32) concern.Range[OrderKey, *Order, int32] {
+	return concern.NewRange[int32](c.tx, concern.Source[OrderKey, *Order]{
+		Concern: OrderConcern, Index: "order_by_customer", Read: OrderRead, KeyOf: (*Order).GetId, Sorter: index_order_by_customer, Parse: ParseOrderKey,
+	}, index_order_by_customer.ValueOf(oWId, oDId, oCId))
 }
 
 // OrderHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -1170,7 +1174,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 			},
 		},
 		Indexes: []concern.Index{
-			{Name: "order_by_customer", Value: index_order_by_customer.Value, Order: index_order_by_customer.Order, Layout: index_order_by_customer.Layout(), PartitionKey: 1},
+			{Name: "order_by_customer", Value: index_order_by_customer.Value, Order: index_order_by_customer.Order, Layout: index_order_by_customer.Layout(), Inputs: index_order_by_customer.Inputs, PartitionKey: 1},
 		},
 		Fit: column.Fit(new(Order)),
 	}
@@ -1343,9 +1347,11 @@ func (c NewOrderRowCalls) CancelCall(id NewOrderRowKey, name string) txn.Future[
 
 var index_new_order_row_by_district = column.NewIndex(new(NewOrderRow), 0)
 
-// ByDistrict returns the keys of the NewOrderRow instances with the given no_w_id and no_d_id, ordered by no_o_id, then by key.
-func (c NewOrderRowCalls) ByDistrict(noWId int32, noDId int32) concern.Range[NewOrderRowKey] {
-	return concern.NewRange(c.tx, "new_order_row_by_district", index_new_order_row_by_district.ValueOf(noWId, noDId), ParseNewOrderRowKey)
+// ByDistrict returns the NewOrderRow instances with the given no_w_id and no_d_id, ordered by no_o_id, then by key.
+func (c NewOrderRowCalls) ByDistrict(noWId int32, noDId int32) concern.Range[NewOrderRowKey, *NewOrderRow, int32] {
+	return concern.NewRange[int32](c.tx, concern.Source[NewOrderRowKey, *NewOrderRow]{
+		Concern: NewOrderRowConcern, Index: "new_order_row_by_district", Read: NewOrderRowRead, KeyOf: (*NewOrderRow).GetId, Sorter: index_new_order_row_by_district, Parse: ParseNewOrderRowKey,
+	}, index_new_order_row_by_district.ValueOf(noWId, noDId))
 }
 
 // NewOrderRowHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -1366,7 +1372,7 @@ func NewNewOrderRow(h NewOrderRowHandler) concern.Definition {
 		PartitionKey: 1,
 		Mapping:      NewOrderRowMapping(),
 		Indexes: []concern.Index{
-			{Name: "new_order_row_by_district", Value: index_new_order_row_by_district.Value, Order: index_new_order_row_by_district.Order, Layout: index_new_order_row_by_district.Layout(), PartitionKey: 1},
+			{Name: "new_order_row_by_district", Value: index_new_order_row_by_district.Value, Order: index_new_order_row_by_district.Order, Layout: index_new_order_row_by_district.Layout(), Inputs: index_new_order_row_by_district.Inputs, PartitionKey: 1},
 		},
 		Fit: column.Fit(new(NewOrderRow)),
 	}

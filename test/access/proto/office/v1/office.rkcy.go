@@ -104,9 +104,16 @@ func (c NoteCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 var index_note_by_text = column.NewIndex(new(Note), 0)
 
-// ByText returns the keys of the Note instances with the given text, ordered by key.
-func (c NoteCalls) ByText(text string) concern.Range[string] {
-	return concern.NewRange(c.tx, "note_by_text", index_note_by_text.ValueOf(text), func(key string) (string, error) { return key, nil })
+// ByText returns the Note instances with the given text, ordered by key.
+func (c NoteCalls) ByText(text string) concern.Range[string, *Note, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Note]{
+		Concern: NoteConcern, Index: "note_by_text", Read: NoteRead, KeyOf: (*Note).GetId, Sorter: index_note_by_text,
+	}, index_note_by_text.ValueOf(text))
+}
+
+// ReadByAlias reads the Note that has the given alias. If there is none, the error has errcode.NotFound.
+func (c NoteCalls) ReadByAlias(value string) (*Note, error) {
+	return concern.Lookup(c.tx, "note_alias", value, NoteRead, func(m proto.Message) string { return m.(*Note).GetAlias() })
 }
 
 // NoteHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -133,7 +140,7 @@ func NewNote(h NoteHandler) concern.Definition {
 			},
 		},
 		Indexes: []concern.Index{
-			{Name: "note_by_text", Value: index_note_by_text.Value, Order: index_note_by_text.Order, Layout: index_note_by_text.Layout()},
+			{Name: "note_by_text", Value: index_note_by_text.Value, Order: index_note_by_text.Order, Layout: index_note_by_text.Layout(), Inputs: index_note_by_text.Inputs},
 		},
 		Fit: column.Fit(new(Note)),
 	}

@@ -147,9 +147,16 @@ func (c HeroCalls) Mail(id string, in *Gold) txn.Future[*Hero] {
 
 var index_hero_by_name = column.NewIndex(new(Hero), 0)
 
-// ByName returns the keys of the Hero instances with the given name, ordered by key.
-func (c HeroCalls) ByName(name string) concern.Range[string] {
-	return concern.NewRange(c.tx, "hero_by_name", index_hero_by_name.ValueOf(name), func(key string) (string, error) { return key, nil })
+// ByName returns the Hero instances with the given name, ordered by key.
+func (c HeroCalls) ByName(name string) concern.Range[string, *Hero, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Hero]{
+		Concern: HeroConcern, Index: "hero_by_name", Read: HeroRead, KeyOf: (*Hero).GetId, Sorter: index_hero_by_name,
+	}, index_hero_by_name.ValueOf(name))
+}
+
+// ReadByEmail reads the Hero that has the given email. If there is none, the error has errcode.NotFound.
+func (c HeroCalls) ReadByEmail(value string) (*Hero, error) {
+	return concern.Lookup(c.tx, "hero_email", value, HeroRead, func(m proto.Message) string { return m.(*Hero).GetEmail() })
 }
 
 // HeroHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -229,7 +236,7 @@ func NewHero(h HeroHandler) concern.Definition {
 			},
 		},
 		Indexes: []concern.Index{
-			{Name: "hero_by_name", Value: index_hero_by_name.Value, Order: index_hero_by_name.Order, Layout: index_hero_by_name.Layout()},
+			{Name: "hero_by_name", Value: index_hero_by_name.Value, Order: index_hero_by_name.Order, Layout: index_hero_by_name.Layout(), Inputs: index_hero_by_name.Inputs},
 		},
 		Fit: column.Fit(new(Hero)),
 	}

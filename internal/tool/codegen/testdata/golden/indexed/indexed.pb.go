@@ -253,19 +253,19 @@ var File_indexed_indexed_proto protoreflect.FileDescriptor
 
 const file_indexed_indexed_proto_rawDesc = "" +
 	"\n" +
-	"\x15indexed/indexed.proto\x12\x0egolden.indexed\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\xbf\x02\n" +
+	"\x15indexed/indexed.proto\x12\x0egolden.indexed\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15rkcy/v1/options.proto\"\xbd\x02\n" +
 	"\bShipment\x129\n" +
 	"\x02id\x18\x01 \x01(\tB)\xaa\x86\x19%\b\x01J\x11\n" +
 	"\x06s_w_id\x12\aintegerJ\x0e\n" +
 	"\x04s_id\x12\x06bigintR\x02id\x120\n" +
 	"\bcustomer\x18\x02 \x01(\tB\x14\xaa\x86\x19\x10J\x0e\x12\fcharacter(8)R\bcustomer\x12\x1d\n" +
 	"\acarrier\x18\x03 \x01(\x05H\x00R\acarrier\x88\x01\x01\x12(\n" +
-	"\x05total\x18\x04 \x01(\tB\x12\xaa\x86\x19\x0eJ\f\x12\anumeric*\x010R\x05total:q\xa2\x86\x19m \x01R\x1f\n" +
+	"\x05total\x18\x04 \x01(\tB\x12\xaa\x86\x19\x0eJ\f\x12\anumeric*\x010R\x05total:o\xa2\x86\x19k \x01R\x1f\n" +
 	"\vby_customer\x12\x06s_w_id\x12\bcustomerR!\n" +
 	"\n" +
 	"by_carrier\x12\acarrier\x1a\n" +
-	"total descR%\n" +
-	"\x06unsent\x12\x06s_w_id\x1a\x02id\"\x0fcarrier IS NULLB\n" +
+	"total descR#\n" +
+	"\x06unsent\x12\x06s_w_id\x1a\x02id\"\rNOT carrier:*B\n" +
 	"\n" +
 	"\b_carrier\"\xdd\x03\n" +
 	"\x06Ticket\x12\x16\n" +

@@ -137,25 +137,31 @@ func (c ShipmentCalls) CancelCall(id ShipmentKey, name string) txn.Future[*v1.Em
 
 var index_shipment_by_customer = column.NewIndex(new(Shipment), 0)
 
-// ByCustomer returns the keys of the Shipment instances with the given s_w_id and customer, ordered by key.
-func (c ShipmentCalls) ByCustomer(sWId int32, customer string) concern.Range[ShipmentKey] {
-	return concern.NewRange(c.tx, "shipment_by_customer", index_shipment_by_customer.ValueOf(sWId, customer), ParseShipmentKey)
+// ByCustomer returns the Shipment instances with the given s_w_id and customer, ordered by key.
+func (c ShipmentCalls) ByCustomer(sWId int32, customer string) concern.Range[ShipmentKey, *Shipment, int64] {
+	return concern.NewRange[int64](c.tx, concern.Source[ShipmentKey, *Shipment]{
+		Concern: ShipmentConcern, Index: "shipment_by_customer", Read: ShipmentRead, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_customer, Parse: ParseShipmentKey,
+	}, index_shipment_by_customer.ValueOf(sWId, customer))
 }
 
 var index_shipment_by_carrier = column.NewIndex(new(Shipment), 1)
 
-// ByCarrier returns the keys of the Shipment instances with the given carrier, ordered by total desc, then by key.
+// ByCarrier returns the Shipment instances with the given carrier, ordered by total desc, then by key.
 // A nil argument selects the instances in which the field is not set.
-func (c ShipmentCalls) ByCarrier(carrier *int32) concern.Range[ShipmentKey] {
-	return concern.NewRange(c.tx, "shipment_by_carrier", index_shipment_by_carrier.ValueOf(carrier), ParseShipmentKey)
+func (c ShipmentCalls) ByCarrier(carrier *int32) concern.Range[ShipmentKey, *Shipment, string] {
+	return concern.NewRange[string](c.tx, concern.Source[ShipmentKey, *Shipment]{
+		Concern: ShipmentConcern, Index: "shipment_by_carrier", Read: ShipmentRead, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_carrier, Parse: ParseShipmentKey,
+	}, index_shipment_by_carrier.ValueOf(carrier))
 }
 
 var index_shipment_unsent = column.NewIndex(new(Shipment), 2)
 
-// Unsent returns the keys of the Shipment instances with the given s_w_id, ordered by id, then by key.
-// The index contains only the instances where carrier IS NULL.
-func (c ShipmentCalls) Unsent(sWId int32) concern.Range[ShipmentKey] {
-	return concern.NewRange(c.tx, "shipment_unsent", index_shipment_unsent.ValueOf(sWId), ParseShipmentKey)
+// Unsent returns the Shipment instances with the given s_w_id, ordered by id, then by key.
+// The index contains only the instances where NOT carrier:*.
+func (c ShipmentCalls) Unsent(sWId int32) concern.Range[ShipmentKey, *Shipment, int64] {
+	return concern.NewRange[int64](c.tx, concern.Source[ShipmentKey, *Shipment]{
+		Concern: ShipmentConcern, Index: "shipment_unsent", Read: ShipmentRead, KeyOf: (*Shipment).GetId, Sorter: index_shipment_unsent, Parse: ParseShipmentKey,
+	}, index_shipment_unsent.ValueOf(sWId))
 }
 
 // ShipmentHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -175,9 +181,9 @@ func NewShipment(h ShipmentHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Shipment).GetId() },
 		Mapping: ShipmentMapping(),
 		Indexes: []concern.Index{
-			{Name: "shipment_by_customer", Value: index_shipment_by_customer.Value, Order: index_shipment_by_customer.Order, Layout: index_shipment_by_customer.Layout()},
-			{Name: "shipment_by_carrier", Value: index_shipment_by_carrier.Value, Order: index_shipment_by_carrier.Order, Layout: index_shipment_by_carrier.Layout()},
-			{Name: "shipment_unsent", Value: index_shipment_unsent.Value, Order: index_shipment_unsent.Order, Layout: index_shipment_unsent.Layout()},
+			{Name: "shipment_by_customer", Value: index_shipment_by_customer.Value, Order: index_shipment_by_customer.Order, Layout: index_shipment_by_customer.Layout(), Inputs: index_shipment_by_customer.Inputs},
+			{Name: "shipment_by_carrier", Value: index_shipment_by_carrier.Value, Order: index_shipment_by_carrier.Order, Layout: index_shipment_by_carrier.Layout(), Inputs: index_shipment_by_carrier.Inputs},
+			{Name: "shipment_unsent", Value: index_shipment_unsent.Value, Order: index_shipment_unsent.Order, Layout: index_shipment_unsent.Layout(), Inputs: index_shipment_unsent.Inputs},
 		},
 		Fit: column.Fit(new(Shipment)),
 	}
@@ -322,25 +328,31 @@ func (c TicketCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 var index_ticket_queue = column.NewIndex(new(Ticket), 0)
 
-// Queue returns the keys of the Ticket instances, ordered by state, then by due, then by score desc, then by key.
-func (c TicketCalls) Queue() concern.Range[string] {
-	return concern.NewRange(c.tx, "ticket_queue", index_ticket_queue.ValueOf(), func(key string) (string, error) { return key, nil })
+// Queue returns the Ticket instances, ordered by state, then by due, then by score desc, then by key.
+func (c TicketCalls) Queue() concern.Range[string, *Ticket, Ticket_State] {
+	return concern.NewRange[Ticket_State](c.tx, concern.Source[string, *Ticket]{
+		Concern: TicketConcern, Index: "ticket_queue", Read: TicketRead, KeyOf: (*Ticket).GetId, Sorter: index_ticket_queue,
+	}, index_ticket_queue.ValueOf())
 }
 
 var index_ticket_by_kinds = column.NewIndex(new(Ticket), 1)
 
-// ByKinds returns the keys of the Ticket instances with the given type, state, due, urgent, tag and size, ordered by key.
+// ByKinds returns the Ticket instances with the given type, state, due, urgent, tag and size, ordered by key.
 // A nil argument selects the instances in which the field is not set.
-func (c TicketCalls) ByKinds(by1_type string, state Ticket_State, due *timestamppb.Timestamp, urgent bool, tag []byte, size uint64) concern.Range[string] {
-	return concern.NewRange(c.tx, "ticket_by_kinds", index_ticket_by_kinds.ValueOf(by1_type, state, due, urgent, tag, size), func(key string) (string, error) { return key, nil })
+func (c TicketCalls) ByKinds(by1_type string, state Ticket_State, due *timestamppb.Timestamp, urgent bool, tag []byte, size uint64) concern.Range[string, *Ticket, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Ticket]{
+		Concern: TicketConcern, Index: "ticket_by_kinds", Read: TicketRead, KeyOf: (*Ticket).GetId, Sorter: index_ticket_by_kinds,
+	}, index_ticket_by_kinds.ValueOf(by1_type, state, due, urgent, tag, size))
 }
 
 var index_ticket_by_owner = column.NewIndex(new(Ticket), 2)
 
-// ByOwner returns the keys of the Ticket instances with the given owner, ordered by type desc, then by tag, then by urgent, then by size, then by key.
+// ByOwner returns the Ticket instances with the given owner, ordered by type desc, then by tag, then by urgent, then by size, then by key.
 // A nil argument selects the instances in which the field is not set.
-func (c TicketCalls) ByOwner(owner *string) concern.Range[string] {
-	return concern.NewRange(c.tx, "ticket_by_owner", index_ticket_by_owner.ValueOf(owner), func(key string) (string, error) { return key, nil })
+func (c TicketCalls) ByOwner(owner *string) concern.Range[string, *Ticket, string] {
+	return concern.NewRange[string](c.tx, concern.Source[string, *Ticket]{
+		Concern: TicketConcern, Index: "ticket_by_owner", Read: TicketRead, KeyOf: (*Ticket).GetId, Sorter: index_ticket_by_owner,
+	}, index_ticket_by_owner.ValueOf(owner))
 }
 
 // TicketHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -360,9 +372,9 @@ func NewTicket(h TicketHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Ticket).GetId() },
 		Mapping: TicketMapping(),
 		Indexes: []concern.Index{
-			{Name: "ticket_queue", Value: index_ticket_queue.Value, Order: index_ticket_queue.Order, Layout: index_ticket_queue.Layout()},
-			{Name: "ticket_by_kinds", Value: index_ticket_by_kinds.Value, Order: index_ticket_by_kinds.Order, Layout: index_ticket_by_kinds.Layout()},
-			{Name: "ticket_by_owner", Value: index_ticket_by_owner.Value, Order: index_ticket_by_owner.Order, Layout: index_ticket_by_owner.Layout()},
+			{Name: "ticket_queue", Value: index_ticket_queue.Value, Order: index_ticket_queue.Order, Layout: index_ticket_queue.Layout(), Inputs: index_ticket_queue.Inputs},
+			{Name: "ticket_by_kinds", Value: index_ticket_by_kinds.Value, Order: index_ticket_by_kinds.Order, Layout: index_ticket_by_kinds.Layout(), Inputs: index_ticket_by_kinds.Inputs},
+			{Name: "ticket_by_owner", Value: index_ticket_by_owner.Value, Order: index_ticket_by_owner.Order, Layout: index_ticket_by_owner.Layout(), Inputs: index_ticket_by_owner.Inputs},
 			{Name: "ticket_by_team", Retired: true},
 		},
 		Fit: column.Fit(new(Ticket)),

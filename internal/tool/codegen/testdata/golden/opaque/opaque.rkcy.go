@@ -96,9 +96,16 @@ func (c ViolinCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 	return txn.Call(c.tx, txn.CancelCall(ViolinConcern, id, name))
 }
 
-// ByDescriptor returns the keys of the Violin instances that refer to the given Violin, in order.
-func (c ViolinCalls) ByDescriptor(parentKey string) concern.Range[string] {
-	return concern.NewRange(c.tx, "violin_by_descriptor", parentKey, func(key string) (string, error) { return key, nil })
+// ByDescriptor returns the Violin instances that refer to the given Violin, ordered by key.
+func (c ViolinCalls) ByDescriptor(parentKey string) concern.Range[string, *Violin, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Violin]{
+		Concern: ViolinConcern, Index: "violin_by_descriptor", Read: ViolinRead, KeyOf: (*Violin).GetString,
+	}, parentKey)
+}
+
+// ReadByReset reads the Violin that has the given reset. If there is none, the error has errcode.NotFound.
+func (c ViolinCalls) ReadByReset(value string) (*Violin, error) {
+	return concern.Lookup(c.tx, "violin_reset", value, ViolinRead, func(m proto.Message) string { return m.(*Violin).GetReset() })
 }
 
 // ViolinHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -128,7 +135,8 @@ func NewViolin(h ViolinHandler) concern.Definition {
 			{Concern: ViolinConcern, Key: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Index: "violin_by_descriptor"},
 		},
 		Indexes: []concern.Index{
-			{Name: "violin_by_descriptor", Value: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Layout: "refers_to 3"},
+			{Name: "violin_by_descriptor", Value: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Layout: "refers_to 3",
+				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "descriptor", Value: v}} }},
 		},
 	}
 	if v, ok := handler.Optional[interface {

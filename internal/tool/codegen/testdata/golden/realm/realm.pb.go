@@ -228,7 +228,7 @@ const file_realm_realm_proto_rawDesc = "" +
 	"\aby_gold\x12\x05realm\x1a\tgold descR\x18\n" +
 	"\bby_owner\x12\x05owner\x12\x05realmR$\n" +
 	"\n" +
-	"by_sponsor\x12\asponsor\"\rsponsor <> ''Z\x05realm\"z\n" +
+	"by_sponsor\x12\asponsor\"\rsponsor != ''Z\x05realm\"z\n" +
 	"\x05Guild\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\n" +
 	"\n" +

@@ -275,24 +275,35 @@ func (c PurseCalls) CancelCall(id PurseKey, name string) txn.Future[*v1.Empty] {
 
 var index_purse_by_gold = column.NewIndex(new(Purse), 0)
 
-// ByGold returns the keys of the Purse instances with the given realm, ordered by gold desc, then by key.
-func (c PurseCalls) ByGold(realm string) concern.Range[PurseKey] {
-	return concern.NewRange(c.tx, "purse_by_gold", index_purse_by_gold.ValueOf(realm), ParsePurseKey)
+// ByGold returns the Purse instances with the given realm, ordered by gold desc, then by key.
+func (c PurseCalls) ByGold(realm string) concern.Range[PurseKey, *Purse, int64] {
+	return concern.NewRange[int64](c.tx, concern.Source[PurseKey, *Purse]{
+		Concern: PurseConcern, Index: "purse_by_gold", Read: PurseRead, KeyOf: (*Purse).GetId, Sorter: index_purse_by_gold, Parse: ParsePurseKey,
+	}, index_purse_by_gold.ValueOf(realm))
 }
 
 var index_purse_by_owner = column.NewIndex(new(Purse), 1)
 
-// ByOwner returns the keys of the Purse instances with the given owner and realm, ordered by key.
-func (c PurseCalls) ByOwner(owner string, realm string) concern.Range[PurseKey] {
-	return concern.NewRange(c.tx, "purse_by_owner", index_purse_by_owner.ValueOf(owner, realm), ParsePurseKey)
+// ByOwner returns the Purse instances with the given owner and realm, ordered by key.
+func (c PurseCalls) ByOwner(owner string, realm string) concern.Range[PurseKey, *Purse, string] {
+	return concern.NewRange[string](c.tx, concern.Source[PurseKey, *Purse]{
+		Concern: PurseConcern, Index: "purse_by_owner", Read: PurseRead, KeyOf: (*Purse).GetId, Sorter: index_purse_by_owner, Parse: ParsePurseKey,
+	}, index_purse_by_owner.ValueOf(owner, realm))
 }
 
 var index_purse_by_sponsor = column.NewIndex(new(Purse), 2)
 
-// BySponsor returns the keys of the Purse instances with the given sponsor, ordered by key.
-// The index contains only the instances where sponsor <> ”.
-func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey] {
-	return concern.NewRange(c.tx, "purse_by_sponsor", index_purse_by_sponsor.ValueOf(sponsor), ParsePurseKey)
+// BySponsor returns the Purse instances with the given sponsor, ordered by key.
+// The index contains only the instances where sponsor != ”.
+func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, string] {
+	return concern.NewRange[string](c.tx, concern.Source[PurseKey, *Purse]{
+		Concern: PurseConcern, Index: "purse_by_sponsor", Read: PurseRead, KeyOf: (*Purse).GetId, Sorter: index_purse_by_sponsor, Parse: ParsePurseKey,
+	}, index_purse_by_sponsor.ValueOf(sponsor))
+}
+
+// ReadByEmail reads the Purse that has the given email. If there is none, the error has errcode.NotFound.
+func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
+	return concern.Lookup(c.tx, "purse_email", value, PurseRead, func(m proto.Message) string { return m.(*Purse).GetEmail() })
 }
 
 // PurseHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -326,9 +337,9 @@ func NewPurse(h PurseHandler) concern.Definition {
 			},
 		},
 		Indexes: []concern.Index{
-			{Name: "purse_by_gold", Value: index_purse_by_gold.Value, Order: index_purse_by_gold.Order, Layout: index_purse_by_gold.Layout(), PartitionKey: 1},
-			{Name: "purse_by_owner", Value: index_purse_by_owner.Value, Order: index_purse_by_owner.Order, Layout: index_purse_by_owner.Layout(), PartitionKey: 2},
-			{Name: "purse_by_sponsor", Value: index_purse_by_sponsor.Value, Order: index_purse_by_sponsor.Order, Layout: index_purse_by_sponsor.Layout()},
+			{Name: "purse_by_gold", Value: index_purse_by_gold.Value, Order: index_purse_by_gold.Order, Layout: index_purse_by_gold.Layout(), Inputs: index_purse_by_gold.Inputs, PartitionKey: 1},
+			{Name: "purse_by_owner", Value: index_purse_by_owner.Value, Order: index_purse_by_owner.Order, Layout: index_purse_by_owner.Layout(), Inputs: index_purse_by_owner.Inputs, PartitionKey: 2},
+			{Name: "purse_by_sponsor", Value: index_purse_by_sponsor.Value, Order: index_purse_by_sponsor.Order, Layout: index_purse_by_sponsor.Layout(), Inputs: index_purse_by_sponsor.Inputs},
 		},
 		Fit: column.Fit(new(Purse)),
 	}

@@ -96,6 +96,16 @@ func (c CompanyCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 	return txn.Call(c.tx, txn.CancelCall(CompanyConcern, id, name))
 }
 
+// ReadByName reads the Company that has the given name. If there is none, the error has errcode.NotFound.
+func (c CompanyCalls) ReadByName(value string) (*Company, error) {
+	return concern.Lookup(c.tx, "firm_name", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetName() })
+}
+
+// ReadByTaxNumber reads the Company that has the given tax_number. If there is none, the error has errcode.NotFound.
+func (c CompanyCalls) ReadByTaxNumber(value string) (*Company, error) {
+	return concern.Lookup(c.tx, "firm_tax_number", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetTaxNumber() })
+}
+
 // CompanyHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Company) error
@@ -252,14 +262,18 @@ func (c EmployeeCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] 
 	return txn.Call(c.tx, txn.CancelCall(EmployeeConcern, id, name))
 }
 
-// ByCompanyId returns the keys of the Employee instances that refer to the given Company, in order.
-func (c EmployeeCalls) ByCompanyId(parentKey string) concern.Range[string] {
-	return concern.NewRange(c.tx, "employee_by_company_id", parentKey, func(key string) (string, error) { return key, nil })
+// ByCompanyId returns the Employee instances that refer to the given Company, ordered by key.
+func (c EmployeeCalls) ByCompanyId(parentKey string) concern.Range[string, *Employee, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Employee]{
+		Concern: EmployeeConcern, Index: "employee_by_company_id", Read: EmployeeRead, KeyOf: (*Employee).GetId,
+	}, parentKey)
 }
 
-// ByBoss returns the keys of the Employee instances that refer to the given Employee, in order.
-func (c EmployeeCalls) ByBoss(parentKey string) concern.Range[string] {
-	return concern.NewRange(c.tx, "employee_by_boss", parentKey, func(key string) (string, error) { return key, nil })
+// ByBoss returns the Employee instances that refer to the given Employee, ordered by key.
+func (c EmployeeCalls) ByBoss(parentKey string) concern.Range[string, *Employee, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Employee]{
+		Concern: EmployeeConcern, Index: "employee_by_boss", Read: EmployeeRead, KeyOf: (*Employee).GetId,
+	}, parentKey)
 }
 
 // EmployeeHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -283,8 +297,10 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 			{Concern: EmployeeConcern, Key: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Index: "employee_by_boss"},
 		},
 		Indexes: []concern.Index{
-			{Name: "employee_by_company_id", Value: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Layout: "refers_to 2"},
-			{Name: "employee_by_boss", Value: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Layout: "refers_to 3"},
+			{Name: "employee_by_company_id", Value: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Layout: "refers_to 2",
+				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "company_id", Value: v}} }},
+			{Name: "employee_by_boss", Value: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Layout: "refers_to 3",
+				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "boss", Value: v}} }},
 		},
 	}
 	if v, ok := handler.Optional[interface {
@@ -421,9 +437,11 @@ func (c SubsidiaryCalls) CancelCall(id string, name string) txn.Future[*v1.Empty
 	return txn.Call(c.tx, txn.CancelCall(SubsidiaryConcern, id, name))
 }
 
-// ById returns the keys of the Subsidiary instances that refer to the given Company, in order.
-func (c SubsidiaryCalls) ById(parentKey string) concern.Range[string] {
-	return concern.NewRange(c.tx, "subsidiary_by_id", parentKey, func(key string) (string, error) { return key, nil })
+// ById returns the Subsidiary instances that refer to the given Company, ordered by key.
+func (c SubsidiaryCalls) ById(parentKey string) concern.Range[string, *Subsidiary, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Subsidiary]{
+		Concern: SubsidiaryConcern, Index: "subsidiary_by_id", Read: SubsidiaryRead, KeyOf: (*Subsidiary).GetId,
+	}, parentKey)
 }
 
 // SubsidiaryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -446,7 +464,8 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 			{Concern: CompanyConcern, Key: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Index: "subsidiary_by_id"},
 		},
 		Indexes: []concern.Index{
-			{Name: "subsidiary_by_id", Value: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Layout: "refers_to 1"},
+			{Name: "subsidiary_by_id", Value: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Layout: "refers_to 1",
+				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "id", Value: v}} }},
 		},
 	}
 	if v, ok := handler.Optional[interface {

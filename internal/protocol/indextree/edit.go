@@ -1,0 +1,187 @@
+package indextree
+
+import "slices"
+
+// A page is split when its items exceed these sizes, and is merged with a neighbor when a removal leaves less than a
+// quarter. A change rewrites one page of each level, so the inner pages are the smaller ones.
+const (
+	leafBytes  = 2048
+	innerBytes = 1024
+)
+
+func (n *node) capacity() int {
+	if n.height > 0 {
+		return innerBytes
+	}
+	return leafBytes
+}
+
+// hasOneChild reports whether n is an inner page that does not branch.
+func (n *node) hasOneChild() bool {
+	var first item
+	return n.height > 0 && n.read(0, &first) && first.end == len(n.items)
+}
+
+// middle returns the two items between which n is to be split, and the number of entries before the second. That number
+// is 0 unless n is too large, and each half would have an entry or two children.
+func (n *node) middle() (left, right item, count uint64) {
+	if len(n.items) <= n.capacity() {
+		return left, right, 0
+	}
+	var all []item
+	for it := range n.all() {
+		all = append(all, *it)
+	}
+	half := len(all) / 2
+	if half == 0 || half == 1 && n.height > 0 {
+		return left, right, 0
+	}
+	for _, it := range all[:half] {
+		count += it.count
+	}
+	return all[half-1], all[half], count
+}
+
+// Insert returns the pages to write in order to add an entry. There are none if the list has the entry.
+func (l List) Insert(e Entry) ([]Page, error) { return (&edit{List: l, entry: e, insert: true}).run() }
+
+// Remove returns the pages to write in order to remove an entry. There are none if the list lacks the entry. An empty
+// list has no pages.
+func (l List) Remove(e Entry) ([]Page, error) { return (&edit{List: l, entry: e}).run() }
+
+// edit is the insertion or removal of an entry.
+type edit struct {
+	List
+	entry  Entry
+	insert bool
+	// unchanged is set if there is nothing to do.
+	unchanged bool
+	lastPage  uint64
+	// pages has each key at most once.
+	pages []Page
+}
+
+func (e *edit) run() ([]Page, error) {
+	root, err := e.root()
+	if err != nil {
+		return nil, err
+	}
+	e.lastPage, e.pages = root.lastPage, make([]Page, 0, root.height+1)
+	if root, err = e.apply(root); err != nil || e.unchanged {
+		return nil, err
+	}
+	// The root keeps its key, so the tree grows and shrinks by moving the root's items.
+	if _, _, count := root.middle(); count > 0 {
+		var whole item
+		for it := range root.all() {
+			whole.count += it.count
+		}
+		if whole.page, err = e.newPage(); err != nil {
+			return nil, err
+		}
+		if root.items, err = e.store(root, whole, 0); err != nil {
+			return nil, err
+		}
+		root.height++
+	} else if root.hasOneChild() {
+		merged := &e.pages[len(e.pages)-1]
+		root, merged.Content = decode(merged.Content), nil
+	}
+	root.lastPage = e.lastPage
+	return append(e.pages, Page{e.Root, root.encode()}), nil
+}
+
+// apply returns n with the change, which may leave it too large or too small. It stores the changed pages below n.
+func (e *edit) apply(n node) (node, error) {
+	it, previous, _ := n.seek(e.entry)
+	if n.height == 0 {
+		switch found := it.count > 0 && it.Compare(e.entry) == 0; {
+		case found == e.insert:
+			e.unchanged = true
+		case e.insert:
+			n.items = slices.Concat(n.items[:it.end], appendEntry(make([]byte, 0, 128), e.entry), n.items[it.end:])
+		default:
+			n.items = slices.Concat(n.items[:it.start], n.items[it.end:])
+		}
+		return n, nil
+	}
+	child, err := e.child(&n, &it)
+	if err == nil {
+		child, err = e.apply(child)
+	}
+	if err != nil || e.unchanged {
+		return n, err
+	}
+	if e.insert {
+		it.count++
+	} else {
+		it.count--
+	}
+	var spare uint64
+	if !e.insert && (len(child.items) < child.capacity()/4 || child.hasOneChild()) {
+		if spare, err = e.merge(&n, &child, &it, previous); err != nil {
+			return n, err
+		}
+	}
+	items, err := e.store(child, it, spare)
+	n.items = slices.Concat(n.items[:it.start], items, n.items[it.end:])
+	return n, err
+}
+
+// merge extends child, and its item in parent, by a neighbor. previous is the start of the preceding item. merge returns
+// the page that is no longer used.
+func (e *edit) merge(parent, child *node, it *item, previous int) (spare uint64, _ error) {
+	var other item
+	if !parent.read(it.end, &other) {
+		parent.read(previous, &other)
+	}
+	if other.start == it.start {
+		return 0, e.errDamaged(it.page)
+	}
+	neighbor, err := e.child(parent, &other)
+	left, right, items := *it, other, [][]byte{child.items, neighbor.items}
+	if other.start < it.start {
+		left, right = right, left
+		slices.Reverse(items)
+	}
+	left.count, left.end = left.count+right.count, right.end
+	*it, child.items = left, slices.Concat(items...)
+	return right.page, err
+}
+
+// store writes n to the page of it, and returns the items that replace it in the parent. If n is too large, its second
+// half goes to spare or, if that is 0, to a new page. Otherwise spare is deleted.
+func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
+	write := func(page uint64, items []byte) {
+		e.pages = append(e.pages, Page{pageKey(e.Root, page), node{height: n.height, items: items}.encode()})
+	}
+	left, right, count := n.middle()
+	if count == 0 {
+		if spare != 0 {
+			write(spare, nil)
+		}
+		write(it.page, n.items)
+		return appendChild(make([]byte, 0, 32), it), nil
+	}
+	second := item{Entry: right.Entry, page: spare, count: it.count - count}
+	if n.height == 0 {
+		second.Entry = separator(left.Entry, right.Entry)
+	}
+	if spare == 0 {
+		second.page, err = e.newPage()
+	}
+	it.count = count
+	write(it.page, n.items[:right.start])
+	write(second.page, n.items[right.start:])
+	return appendChild(appendChild(nil, it), second), err
+}
+
+// newPage returns the number of a page that does not exist.
+func (e *edit) newPage() (uint64, error) {
+	e.lastPage++
+	content, err := e.Read(pageKey(e.Root, e.lastPage))
+	if content != nil {
+		err = e.errDamaged(e.lastPage)
+	}
+	return e.lastPage, err
+}

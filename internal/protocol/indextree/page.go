@@ -1,0 +1,189 @@
+// Package indextree implements a list of a secondary index as a counted B+ tree. See docs/design/indexes.md.
+//
+// The package stores nothing: an operation reads pages through a function, and returns the pages to write. The model,
+// the backfill and the tools can therefore share it. It is deterministic.
+package indextree
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"iter"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// MaxOrderBytes is the maximum length of a sort key. It bounds the size of a page.
+const MaxOrderBytes = 1024
+
+const (
+	// maxRootKeyBytes leaves room for the suffix of a page's key.
+	maxRootKeyBytes = txnlimit.MaxKeyBytes - 32
+	hashedPrefix    = "%list:"
+)
+
+// RootKey returns the key of the root page of the list for a value. That is the value itself, unless it is too long or
+// could be the key of another page.
+func RootKey(value string) string {
+	if len(value) <= maxRootKeyBytes && !strings.Contains(value, record.PageInfix) && !strings.HasPrefix(value, hashedPrefix) {
+		return value
+	}
+	sum := sha256.Sum256([]byte(value))
+	return hashedPrefix + hex.EncodeToString(sum[:])
+}
+
+// Entry is a position in a list. Entries are sorted by Order, and then by Key.
+type Entry struct {
+	// Order is the sort key, and Key is the key of the indexed instance.
+	Order, Key []byte
+}
+
+// Compare returns -1, 0 or 1 if e precedes, equals or follows o.
+func (e Entry) Compare(o Entry) int {
+	if c := bytes.Compare(e.Order, o.Order); c != 0 {
+		return c
+	}
+	return bytes.Compare(e.Key, o.Key)
+}
+
+// separator returns the shortest position that follows left, but does not follow right.
+func separator(left, right Entry) Entry {
+	distinct := func(a, b []byte) []byte {
+		n := 0
+		for n < len(a) && n < len(b) && a[n] == b[n] {
+			n++
+		}
+		return b[:min(n+1, len(b))]
+	}
+	if bytes.Equal(left.Order, right.Order) {
+		return Entry{right.Order, distinct(left.Key, right.Key)}
+	}
+	return Entry{Order: distinct(left.Order, right.Order)}
+}
+
+// Page is a page to write. Content is nil if the page is to be deleted.
+type Page struct {
+	Key     string
+	Content []byte
+}
+
+// Entries returns the entries in the content of a page. Only a leaf has any.
+func Entries(content []byte) iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		n := decode(content)
+		for it := range n.all() {
+			if n.height > 0 || !yield(it.Entry) {
+				return
+			}
+		}
+	}
+}
+
+// node is a decoded page. Its items stay encoded, because an operation needs only one or two of them.
+type node struct {
+	// height is 0 for a leaf.
+	height uint64
+	// lastPage is set only in the root. No page of the list has a higher number.
+	lastPage uint64
+	// items is never modified in place.
+	items []byte
+}
+
+// item is an entry of a leaf, or a child of an inner page. The Entry of a child is the lower bound of its entries.
+type item struct {
+	Entry
+	// page is the number of the child. count is the number of entries below the item, and is 1 in a leaf.
+	page, count uint64
+	// start and end delimit the item in node.items.
+	start, end int
+}
+
+// decode returns an empty leaf if content is nil.
+func decode(content []byte) node {
+	height, n := binary.Uvarint(content)
+	last, m := binary.Uvarint(content[max(n, 0):])
+	if n <= 0 || m <= 0 {
+		return node{}
+	}
+	return node{height, last, content[n+m:]}
+}
+
+// encode returns nil if n is empty.
+func (n node) encode() []byte {
+	if len(n.items) == 0 {
+		return nil
+	}
+	header := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, len(n.items)+8), n.height), n.lastPage)
+	return append(header, n.items...)
+}
+
+func appendEntry(items []byte, e Entry) []byte {
+	return protowire.AppendBytes(protowire.AppendBytes(items, e.Order), e.Key)
+}
+
+func appendChild(items []byte, child item) []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(appendEntry(items, child.Entry), child.page), child.count)
+}
+
+// read sets it to the item that starts at an offset. It reports false at the end of the page, or at malformed bytes.
+func (n *node) read(start int, it *item) bool {
+	var a, b, c, d int
+	rest := n.items[start:]
+	if it.Order, a = protowire.ConsumeBytes(rest); a < 0 {
+		return false
+	}
+	if it.Key, b = protowire.ConsumeBytes(rest[a:]); b < 0 {
+		return false
+	}
+	it.count = 1
+	if n.height > 0 {
+		it.page, c = protowire.ConsumeVarint(rest[a+b:])
+		it.count, d = protowire.ConsumeVarint(rest[a+b+max(c, 0):])
+	}
+	it.start, it.end = start, start+a+b+c+d
+	return c >= 0 && d >= 0
+}
+
+// all yields the same variable for each item.
+func (n *node) all() iter.Seq[*item] {
+	return func(yield func(*item) bool) {
+		var it item
+		for n.read(it.end, &it) {
+			if !yield(&it) {
+				return
+			}
+		}
+	}
+}
+
+// seek returns the last item that does not follow e, which is zero if there is none. It also returns the start of the
+// item before that, and the number of entries below all earlier items.
+func (n *node) seek(e Entry) (found item, previous int, skipped uint64) {
+	for it := range n.all() {
+		if it.Compare(e) > 0 {
+			break
+		}
+		found, previous, skipped = *it, found.start, skipped+found.count
+	}
+	return found, previous, skipped
+}
+
+// pageKey returns the key of a page. The root has the number 0.
+func pageKey(root string, page uint64) string {
+	if page == 0 {
+		return root
+	}
+	return root + record.PageInfix + strconv.FormatUint(page, 10)
+}
+
+// RootOf returns the key of the root of the list to which a page belongs.
+func RootOf(key string) string {
+	root, _, _ := strings.Cut(key, record.PageInfix)
+	return root
+}
