@@ -130,7 +130,7 @@ func saveDrafts(drafts []draft, known fs.FS, dir string, out io.Writer) error {
 		if err := errors.Join(err, f.Close()); err != nil {
 			return err
 		}
-		if _, err := terminal.Fprintf(out, "wrote %s; review it before you use it\n", path); err != nil {
+		if _, err := terminal.Fprintf(out, "wrote %s; review it before you commit it\n", path); err != nil {
 			return err
 		}
 	}

@@ -32,6 +32,9 @@ type embedded struct {
 
 // startEmbedded starts the broker, and also a database unless f or an earlier run has named the user's own.
 func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger *slog.Logger, progress io.Writer) (*embedded, error) {
+	if f.dev.migrations != "" {
+		return joinEmbedded(f.dataDir)
+	}
 	e, dir, err := openDataDir(app, f.dataDir)
 	if err != nil {
 		return nil, err
@@ -174,6 +177,9 @@ func lockDir(dir string) (*os.File, error) {
 }
 
 func (e *embedded) stop() error {
+	if e.lock == nil { // the servers belong to another process
+		return nil
+	}
 	var err error
 	_ = os.Remove(e.serversPath)
 	for _, stop := range slices.Backward(e.stops) {

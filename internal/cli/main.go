@@ -37,6 +37,7 @@ func NewTool(commands ...*cobra.Command) *cobra.Command {
 	root := newRoot("rkcy", "Create Rocketcycle projects and manage their platforms", `Create Rocketcycle projects and manage their platforms.
 
   rkcy new NAME                  create a project
+  rkcy dev                       run it, and restart it after each change
   rkcy gen                       regenerate its code after changing a .proto file
   rkcy platform update -f FILE   create topics, publish the configuration
   rkcy platform show -f FILE     show the published configuration`)

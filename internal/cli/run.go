@@ -44,6 +44,7 @@ type runFlags struct {
 	devKey    string
 	roles     roleFlags
 	portal    portalFlags
+	dev       devFlags
 }
 
 // dropReadyFile removes the ready file of an earlier run, whose addresses would be stale.
@@ -128,6 +129,7 @@ accepted and then exits. On the second, it exits immediately.`,
 	flags.StringVar(&f.devKey, "dev-key", "", "run the edge in development mode, with the key in this file, which is created if necessary: callers without\ncredentials have full access and can get a token for any user (see \"platform token\"). Never use it in production")
 	f.roles.add(cmd, app, &f.file)
 	f.portal.add(cmd)
+	f.dev.add(cmd)
 	f.addInsecure(cmd)
 	f.cluster.add(cmd)
 	flags.StringVar(&f.runner, "runner", runnerRoutine, "how to run the roles: \"routine\" runs them all in this process, and \"process\" starts a child process for each role")
@@ -232,6 +234,11 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 				err = embeddedError{err}
 			}
 		}()
+		if f.dev.servers {
+			_, _ = terminal.Fprintf(out, "%v\n", readyLine("", Addresses{Kafka: servers.bootstrap, Postgres: servers.dsn}))
+			<-ctx.Done()
+			return nil
+		}
 		useEmbeddedServers(&cfg, servers.bootstrap, servers.dsn)
 		note = servers.serversPath
 	}
@@ -244,10 +251,20 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 			return err
 		}
 	}
+	if f.dev.migrations != "" {
+		app.Migrations = os.DirFS(f.dev.migrations)
+	}
 	if f.embedded || f.update {
-		if err := prepare(ctx, app, cfg, logger); err != nil {
+		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
 			return interrupted(ctx, err)
 		}
+	}
+	if f.dev.migrations != "" {
+		lock, err := takeOver(ctx, f.dataDir, out)
+		if err != nil {
+			return interrupted(ctx, err)
+		}
+		defer func() { _ = lock.Close() }()
 	}
 	s := serveConfig{
 		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, serversPath: note, role: strings.Join(f.roles.names, ","),
@@ -293,7 +310,10 @@ const exitInterrupted = 130
 // prepare migrates the databases and publishes the platform. It publishes last, because a published
 // Concern cannot be removed: if its migration failed afterward, the previous program could not start
 // either. It checks the update first, so that a change that is not allowed migrates nothing.
-func prepare(ctx context.Context, app node.Application, cfg platformfile.Config, logger *slog.Logger) error {
+// If drafts is not empty, prepare drafts the missing migrations into that directory, and reports them to out.
+func prepare(
+	ctx context.Context, app node.Application, cfg platformfile.Config, logger *slog.Logger, drafts string, out io.Writer,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	log := node.Stream(cfg, app.Name, logger)
@@ -309,11 +329,19 @@ func prepare(ctx context.Context, app node.Application, cfg platformfile.Config,
 		if err != nil {
 			return err
 		}
-		err = targetSession{target, t.GetName(), t.GetDsn(), logger, io.Discard}.migrate(ctx, app)
+		if drafts != "" {
+			err = targetSession{target, t.GetName(), t.GetDsn(), logger, out}.draftMissing(ctx, app, drafts)
+		}
+		if err == nil {
+			err = targetSession{target, t.GetName(), t.GetDsn(), logger, io.Discard}.migrate(ctx, app)
+		}
 		target.Close()
 		if err != nil {
 			return fmt.Errorf("migrate storage target %s: %w", t.GetName(), err)
 		}
+	}
+	if len(update.Actions) == 0 { // planning again would only delay the start
+		return nil
 	}
 	if err := publish(ctx, log, cfg); err != nil {
 		return fmt.Errorf("platform update: %w", err)

@@ -32,11 +32,15 @@ const (
 
 // child is a role that runs in a supervised child process.
 type child struct {
+	// name is the program's name in the list of processes.
+	name   string
 	role   string
 	args   []string
 	env    []string
 	output *output
 	logger *slog.Logger
+	// prepared, if not nil, is closed when the child prints preparedLine.
+	prepared chan struct{}
 	// ready is closed when the role becomes ready for the first time.
 	ready chan struct{}
 	// readyFields holds the fields of the first ready line. It is set before ready is closed.
@@ -65,17 +69,14 @@ func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	children := make([]*child, len(roles))
 	for i, role := range roles {
 		children[i] = &child{
-			role: role, args: childArgs(role, s), env: childEnv(s), output: out.of(role), logger: s.node.Logger.With("role", role),
+			name: os.Args[0], role: role, args: childArgs(role, s), env: childEnv(s), output: out.of(role), logger: s.node.Logger.With("role", role),
 			ready: make(chan struct{}), done: make(chan struct{}),
 		}
 	}
 	// Children stop in reverse order.
 	stopAll := func() {
 		for i := len(children) - 1; i >= 0; i-- {
-			if children[i].stop != nil {
-				children[i].stop()
-				<-children[i].done
-			}
+			children[i].halt()
 		}
 	}
 	defer stopAll()
@@ -213,7 +214,7 @@ func (c *child) run(ctx context.Context, program string) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(program, c.args...) //nolint:gosec,noctx // runs this program, and shuts it down gracefully
-	cmd.Args[0] = os.Args[0]
+	cmd.Args[0] = c.name
 	cmd.Env = c.env
 	cmd.SysProcAttr = endWithParent()
 	lease, err := cmd.StdinPipe()
@@ -268,6 +269,9 @@ func (c *child) end(ctx context.Context, p *os.Process, gone <-chan struct{}) {
 // addresses from the first ready line to the child's arguments, so that a restarted process listens
 // on the same ports.
 func (c *child) watchForReady(line string) {
+	if line == preparedLine && c.prepared != nil {
+		close(c.prepared)
+	}
 	words := strings.Fields(line)
 	if len(words) == 0 || words[0] != "ready" {
 		return

@@ -18,9 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
 )
 
-// Commands returns the rkcy subcommands new, gen, import and guard.
+// Commands returns the rkcy subcommands new, dev, gen, import and guard.
 func Commands() []*cobra.Command {
-	return []*cobra.Command{newNew(), newGen(), newImport(), newGuard()}
+	return []*cobra.Command{newNew(), cli.Dev(regenerate), newGen(), newImport(), newGuard()}
 }
 
 func usage(err error) error { return &edgecmd.ExitError{Code: edgecmd.ExitUsage, Err: err} }
@@ -38,7 +38,7 @@ and tests. The project is ready to build and run:
 
   rkcy new ledger
   cd ledger
-  make run                 # everything in one process
+  make dev                 # runs it, and restarts it after each change
   make test
 
 With --from, the project has no sample. Instead, the tables of a PostgreSQL database become
@@ -125,7 +125,7 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 	if _, err := goCommand(ctx, p.dir, stderr, "mod", "tidy"); err != nil {
 		return again(err, "go mod tidy")
 	}
-	_, err = fmt.Fprintf(stdout, "Created %s in directory %s. Next:\n\n  cd %s\n  make run\n  %s\n", p.Name, p.dir, p.dir, next)
+	_, err = fmt.Fprintf(stdout, "Created %s in directory %s. Next:\n\n  cd %s\n  make dev\n  %s\n", p.Name, p.dir, p.dir, next)
 	return err
 }
 

@@ -80,6 +80,15 @@ Run the command in the directory that contains go.mod.`,
 	return cmd
 }
 
+// regenerate does the same as "rkcy gen" without flags.
+func regenerate(cmd *cobra.Command) error {
+	trees, err := genFlags{protos: "proto"}.generate(cmd)
+	if err != nil {
+		return err
+	}
+	return writeTrees(cmd, trees)
+}
+
 // check validates the flags and the working directory.
 func (f genFlags) check() error {
 	if _, err := os.Stat("go.mod"); err != nil {

@@ -297,16 +297,21 @@ func inProject(t *testing.T, dir string, env []string, program string, args ...s
 	return string(out)
 }
 
-// A new project builds, passes its tests and runs without changes.
-func TestNew(t *testing.T) {
+// traversableDir returns a temporary directory that PostgreSQL, which runs as another user, can reach.
+func traversableDir(t *testing.T) string {
+	t.Helper()
 	dir := t.TempDir()
-	// PostgreSQL runs as another user, which must be able to reach the directory.
 	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
 		}
 	}
-	dir = filepath.Join(dir, "ticket-shop")
+	return dir
+}
+
+// A new project builds, passes its tests and runs without changes.
+func TestNew(t *testing.T) {
+	dir := filepath.Join(traversableDir(t), "ticket-shop")
 	if err := execute(t, []string{"new", "ticket-shop"}, []string{"--module", "example.com/ticket-shop", "--dir", dir, "--replace", root(t)}); err != nil {
 		t.Fatal(err)
 	}
