@@ -74,7 +74,8 @@ type Database struct {
 	// connection errors, which could reveal the address.
 	Address string
 	// Check returns the target's position and any problems to list in PlatformStatus.problems. It returns
-	// an error if the database is unreachable. If Check is nil, the database is not checked.
+	// an error if it cannot read the position; without problems, that means that the database is unreachable. If Check
+	// is nil, the database is not checked.
 	Check func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error)
 }
 

@@ -34,6 +34,10 @@ func (s *Service) checkDatabases(ctx context.Context) []databaseState {
 				own.status.State, own.position, own.problems = "reachable", &position, problems
 				return
 			}
+			if len(problems) > 0 { // they explain the error
+				own.status.State, own.problems = "reachable", problems
+				return
+			}
 			own.status.State = "unreachable"
 			problem := fmt.Sprintf("the database of storage target %s is unreachable", d.Target)
 			if d.Address != "" {

@@ -21,11 +21,16 @@ import (
 // too few partitions, and a warning for each that has too many.
 func (l *statusCollector) checkPartitions() (problems, warnings []string) {
 	update, recovery := l.service.command("platform update"), "stop all processes and run "+l.service.command("log recover")
-	for _, spec := range topology.Topics(l.service.Router.Config()) {
+	specs := topology.Topics(l.service.Router.Config())
+	lost := slices.ContainsFunc(specs, func(spec kafka.TopicSpec) bool { // a recovery creates the other topics too
+		_, exists := l.topics[spec.Name]
+		return !exists && topology.IsIrreplaceable(spec.Name)
+	})
+	for _, spec := range specs {
 		n, exists := l.topics[spec.Name]
 		missing, count := fmt.Sprintf("topic %s does not exist", spec.Name), fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions)
 		switch {
-		case !exists && topology.IsIrreplaceable(spec.Name):
+		case !exists && lost:
 			problems = append(problems, Problem(missing, recovery))
 		case !exists && spec.Name == l.service.Router.Names().ConfigTopic():
 			problems = append(problems, Problem(missing, "stop all processes, run "+update+", and publish the instances of config Concerns again with "+l.service.command("config replace")))

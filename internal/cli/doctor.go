@@ -166,6 +166,9 @@ func (d *doctor) brokers(ctx context.Context) {
 		remedy := ""
 		if txn.CodeOf(err) == errcode.NotFound {
 			remedy = d.app.Name + " platform update"
+			if lost := checkNeverPublished(ctx, d.app, d.cfg); lost != nil {
+				remedy, err = "", lost
+			}
 		}
 		d.add("published version", checkFailed, remedy, "%v", err)
 		return
@@ -414,6 +417,10 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	defer db.Close()
 	ctx, cancel := context.WithTimeout(ctx, brokerWait)
 	defer cancel()
+	if locked, _ := db.LockedTables(ctx); len(locked) > 0 { // CheckSchema reports a failure
+		d.add(check, checkFailed, pg.LockRemedy, "%s", strings.Join(locked, "; "))
+		return
+	}
 	err = db.CheckSchema(ctx)
 	switch {
 	case err == nil:

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -104,11 +106,35 @@ func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do fun
 	if f.publishes && txn.CodeOf(err) == errcode.NotFound { // this will be the first version
 		l.version, err = &rkcyv1.PlatformVersion{Config: &rkcyv1.PlatformConfig{Name: cfg.GetName(), Environment: cfg.GetEnvironment()}}, nil
 	}
+	if f.databases && txn.CodeOf(err) == errcode.NotFound {
+		err = cmp.Or(checkNeverPublished(first, app, cfg), err)
+	}
 	if err != nil {
 		return err
 	}
 	l.router = topology.NewRouter(l.version.GetConfig())
 	return do(ctx, l)
+}
+
+// checkNeverPublished is for a platform that the brokers do not have. It returns an error if a database shows that the
+// platform is not new, so that publishing it would be wrong. It skips the databases that it cannot read.
+func checkNeverPublished(ctx context.Context, app node.Application, cfg platformfile.Config) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	for _, t := range cfg.GetStorage().GetTargets() {
+		db, err := openTarget(app, t, nil)
+		if err != nil {
+			continue
+		}
+		at, _ := db.Position(ctx)
+		db.Close()
+		if at.Log.Platform == cfg.GetName() && at.Log.Environment == cfg.GetEnvironment() {
+			return txn.Errorf(errcode.FailedPrecondition, "storage target %s was written by platform %s, but the brokers do not "+
+				"have it: they were wiped, or are the wrong cluster; correct their address, or %s",
+				t.GetName(), cfg.GetName(), storage.RecoverRemedy)
+		}
+	}
+	return nil
 }
 
 // withLiveRouter runs the callback, and meanwhile updates the router whenever a new version is

@@ -122,17 +122,27 @@ func RejectedRowsText(target string, rows []storage.RejectedRow) string {
 	return fmt.Sprintf("storage target %s has rejected rows: %s", target, strings.Join(names, "; "))
 }
 
-// checkDatabase returns the position of a database, and reports its rejected rows and any mismatch
-// with the log.
+// checkDatabase returns the position of a database, and reports its locked tables, its rejected rows and any mismatch
+// with the log. If it fails although the database is running, the problems say why.
 func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name string, db Target, published *rkcyv1.PlatformConfig) (at storage.Position, problems []string, err error) {
 	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
-	rows, err := db.RejectedRows(limited)
+	locked, err := db.LockedTables(limited)
+	for _, text := range locked {
+		problems = append(problems, admin.Problem("storage target "+name+": "+text, pg.LockRemedy))
+	}
+	var rows []storage.RejectedRow
+	if err == nil {
+		rows, err = db.RejectedRows(limited)
+	}
 	if err == nil {
 		at, err = db.Position(limited)
 	}
+	if cause, remedy := pg.Diagnose(err); cause != "" {
+		problems = append(problems, admin.Problem("storage target "+name+": "+cause, remedy))
+	}
 	if err != nil {
-		return at, nil, errors.New(pg.Redact(err.Error()))
+		return at, problems, errors.New(pg.Redact(err.Error()))
 	}
 	if len(rows) > 0 {
 		problems = append(problems, admin.Problem(RejectedRowsText(name, rows), fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", a.Name)))

@@ -86,6 +86,18 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 	return checkRules(ctx, t)
 }
 
+// tableNames returns the quoted names of the required tables.
+func (t *Target) tableNames() []string {
+	names := slices.Clone(platformTables)
+	for _, m := range t.cfg.Mappings {
+		names = append(names, nameOf(m))
+		for _, c := range m.Children {
+			names = append(names, pgtype.Quote(c.Table))
+		}
+	}
+	return names
+}
+
 // inspect returns the columns and unique indexes of the required tables that exist. Both maps are
 // keyed by quoted table name.
 func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique map[string][][]string, err error) {
@@ -97,13 +109,7 @@ func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique m
 	if _, err := tx.Exec(ctx, standardSettings); err != nil {
 		return nil, nil, err
 	}
-	names := slices.Clone(platformTables)
-	for _, m := range t.cfg.Mappings {
-		names = append(names, nameOf(m))
-		for _, c := range m.Children {
-			names = append(names, pgtype.Quote(c.Table))
-		}
-	}
+	names := t.tableNames()
 	rows, err := tx.Query(ctx, readColumns, names)
 	if err != nil {
 		return nil, nil, err

@@ -27,11 +27,8 @@ const (
 	// lockPause is the pause after an attempt, as a multiple of its timeout.
 	lockPause = 3
 
-	// readBlockers describes the sessions for which a schema change waits. It omits their statements, which may
-	// contain row values. Without pg_read_all_stats, the transactions of other users have no start time.
-	readBlockers = `SELECT DISTINCT format('session %s (%s)', b.pid, concat_ws(', ', 'user ' || b.usename,
-    'application ' || nullif(b.application_name, ''), nullif(b.backend_type, 'client backend'),
-    'in a transaction since ' || date_trunc('second', b.xact_start)))
+	// readBlockers describes the sessions for which a schema change waits.
+	readBlockers = `SELECT DISTINCT ` + describeSession + `
 FROM pg_stat_activity w, unnest(pg_blocking_pids(w.pid)) AS blocker, pg_stat_activity b
 WHERE w.datname = current_database() AND w.application_name = $1 AND w.wait_event_type = 'Lock' AND b.pid = blocker
 ORDER BY 1`

@@ -20,8 +20,8 @@ type Status struct {
 	// Failing describes the current failures of the target, of the log and of rows. It is empty if
 	// there are none.
 	Failing string
-	// Unavailable is true while the target cannot be written.
-	Unavailable bool
+	// Outage is the error with which the target currently cannot be written, or nil.
+	Outage error
 	// Stopped is the part of Failing that describes why the writer cannot follow the log.
 	Stopped string
 	// Oldest is the log timestamp of the oldest change that has been read but not written, or zero
@@ -36,8 +36,9 @@ type statusBoard struct {
 	counts map[string]Status
 	// oldest holds Status.Oldest, by Concern.
 	oldest map[string]time.Time
-	// outage and stopped are the current failures of the target and of the log, or "".
-	outage, stopped string
+	// outage and stopped are the current failures of the target and of the log, if any.
+	outage  backoff
+	stopped string
 	// values is the current failure to backfill an index, or "".
 	values string
 	// indexObstacle is the reason why a backfill cannot start yet, or "".
@@ -51,8 +52,8 @@ func (w *Writer) Status(concern string) Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := b.counts[concern]
-	s.Unavailable, s.Stopped, s.Oldest = b.outage != "", b.stopped, b.oldest[concern]
-	reasons := []string{b.outage, b.stopped, b.values, b.indexObstacle}
+	s.Outage, s.Stopped, s.Oldest = b.outage.err, b.stopped, b.oldest[concern]
+	reasons := []string{b.outage.reason, b.stopped, b.values, b.indexObstacle}
 	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r storage.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(rows), concern, rows[0].Key, rows[0].Reason))
 	}
@@ -90,11 +91,12 @@ func (w *Writer) publish() {
 	b := &w.status
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.outage, b.stopped, b.oldest, b.indexObstacle = w.outage.reason, stopped, oldest, indexObstacle
+	b.outage, b.stopped, b.oldest, b.indexObstacle = w.outage, stopped, oldest, indexObstacle
 }
 
 // backoff tracks a series of consecutive failures, and schedules the next attempt.
 type backoff struct {
+	err    error
 	reason string
 	pause  time.Duration
 	until  time.Time
@@ -110,7 +112,7 @@ func (s *backoff) due() bool { return s.reason == "" || !time.Now().Before(s.unt
 // fail records a failure. It reports whether the error differs from the previous one, and so should
 // be logged.
 func (s *backoff) fail(longest time.Duration, err error) (changed bool) {
-	s.reason = err.Error()
+	s.err, s.reason = err, err.Error()
 	s.pause = min(max(2*s.pause, 50*time.Millisecond), longest)
 	s.until = time.Now().Add(s.pause/2 + rand.N(s.pause/2+1)) //nolint:gosec // jitter needs no secure randomness
 	same := digits.ReplaceAllString(s.reason, "#")

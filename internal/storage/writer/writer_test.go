@@ -167,7 +167,7 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 	away.Store(true)
 	r.random(5000)
 	r.await("attempts", func() bool { return attempts.Load() > 10 })
-	if got := w.Status(storagetest.First); !got.Unavailable || !strings.Contains(got.Failing, "refused") || got.Oldest.IsZero() {
+	if got := w.Status(storagetest.First); got.Outage == nil || !strings.Contains(got.Failing, "refused") || got.Oldest.IsZero() {
 		t.Errorf("the status is %+v", got)
 	}
 	if n := strings.Count(log.String(), "is unavailable"); n != 1 {

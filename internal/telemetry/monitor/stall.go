@@ -103,8 +103,11 @@ func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rk
 		if m.cfg.targetPaused(w.Target) {
 			continue
 		}
-		if w.Unavailable { // the error may contain the database address, which API callers must not see
-			add("database_unavailable", "the storage worker cannot write to its database", "start the database, or fix the error in the log of that process")
+		const unwritable = "the storage worker cannot write to its database"
+		if cause, remedy := pg.Diagnose(w.Outage); cause != "" {
+			add("database_unavailable", unwritable+": "+cause, remedy)
+		} else if w.Outage != nil { // the error may contain the database address, which API callers must not see
+			add("database_unavailable", unwritable, "if the database is running and no table is locked, fix the error in the log of that process")
 		}
 		if w.Stopped != "" {
 			add("reader_stopped", w.Stopped, "fix the error if there is one; for a missing or damaged change, follow the runbook partition-stalled")
