@@ -9,6 +9,10 @@ import (
 // client's frames.
 const MaxBytesKey = "rkcy-max-frame-bytes"
 
+// MaxCallsKey is the response header with the number of unanswered calls on a gRPC stream at which the client should
+// reject further ones by itself.
+const MaxCallsKey = "rkcy-max-calls"
+
 // SameCredentialsKey is the response header with which an edge asks the client to use a gRPC stream only for calls that
 // have the credentials with which it was opened.
 const SameCredentialsKey = "rkcy-same-credentials" //nolint:gosec // the name of a header

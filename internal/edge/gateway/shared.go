@@ -57,6 +57,10 @@ func respond(r *RequestCtx) {
 	call.Respond(&frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header})
 }
 
+// excessCalls is the number of calls beyond the edge's permits that a client may have on a stream. It bounds the queue
+// in which calls wait to be rejected. With 0, the edge would not notice that a single client overloads it.
+const excessCalls = 256
+
 // callService serves the gRPC streams that calls share.
 type callService struct {
 	edgev1.UnimplementedCallServiceServer
@@ -90,7 +94,7 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 		}
 		s.leave(s.streams, own)
 	}
-	switch err := mux.ServeStream(s.muxConfig(conn, nil), stream, s.cfg.MaxRequestBytes, done); {
+	switch err := mux.ServeStream(s.muxConfig(conn, nil), stream, s.cfg.MaxRequestBytes, s.cfg.MaxInFlight+excessCalls, done); {
 	case errors.Is(err, mux.ErrDrained), errors.Is(err, mux.ErrIdle):
 		return nil
 	case errors.Is(err, mux.ErrSlowReader):

@@ -15,8 +15,10 @@ import (
 // ServeStream serves a call of CallService.Stream on a server whose codec is a frame.GRPCCodec, and returns the reason
 // why it has ended. The handler must then return, because nothing else interrupts gRPC's reads and writes. The
 // connection's goroutines end after that, and call done. A panic in the reader ends only the stream, and is passed to done.
-func ServeStream(cfg Config, stream grpc.ServerStream, maxFrameBytes int, done func(panicked any)) error {
-	if err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, strconv.Itoa(maxFrameBytes))); err != nil {
+// The client is told the two limits.
+func ServeStream(cfg Config, stream grpc.ServerStream, maxFrameBytes, maxCalls int, done func(panicked any)) error {
+	limits := metadata.Pairs(frame.MaxBytesKey, strconv.Itoa(maxFrameBytes), frame.MaxCallsKey, strconv.Itoa(maxCalls))
+	if err := stream.SendHeader(limits); err != nil {
 		done(nil)
 		return err
 	}

@@ -69,7 +69,8 @@ func IsFinal(st *status.Status) bool {
 
 // LeavesDoubt reports whether an attempt that was sent and has failed with st may have taken effect.
 func LeavesDoubt(st *status.Status) bool {
-	if IsUnknown(st) || Info(st).GetMetadata()[errdetail.Saga] == errdetail.SagaStuck {
+	details := Info(st).GetMetadata()
+	if details[errdetail.Outcome] == errdetail.OutcomeUnknown || details[errdetail.Saga] == errdetail.SagaStuck {
 		return true
 	}
 	switch st.Code() {

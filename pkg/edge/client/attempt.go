@@ -22,6 +22,9 @@ func (c *Client) attempt(ctx context.Context, conn *grpc.ClientConn, r *request)
 	r.header = nil
 	s, err := c.attemptShared(ctx, conn, r)
 	sent := s != nil
+	if !sent && err != nil {
+		return err
+	}
 	if !sent {
 		sent, err = c.attemptPlain(ctx, conn, r)
 	} else if lacksCredentials(err) { // a proxy may add or exchange them, which it cannot do inside a frame
@@ -54,7 +57,8 @@ func wasAuthenticated(err error) bool {
 	return err == nil || outcome.Info(st) != nil && st.Code() != codes.Unauthenticated && !blamesEdge(st)
 }
 
-// attemptShared returns the stream on which it has sent the request, or nil if it has not sent it.
+// attemptShared returns the stream on which it has sent the request, or nil if it has not sent it. If the error is nil
+// too, the request needs a plain call.
 func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *request) (*shared, error) {
 	in, isRequest := r.in.(proto.Message)
 	out, isResponse := r.out.(proto.Message)
@@ -67,13 +71,13 @@ func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *re
 	s := c.sharedOn(conn, header)
 	w, _ := c.waiters.Get().(*waiter)
 	defer c.waiters.Put(w)
-	var id uint64
-	if body, err := codec.Append(w.body[:0], in); err == nil {
-		w.body = body
-		id = s.send(&frame.Request{Method: r.method, Key: r.key, Header: header, Timeout: timeout, Body: body}, w)
+	var err error
+	if w.body, err = codec.Append(w.body[:0], in); err != nil {
+		return nil, nil //nolint:nilnil,nilerr // likewise
 	}
+	id, err := s.send(&frame.Request{Method: r.method, Key: r.key, Header: header, Timeout: timeout, Body: w.body}, w)
 	if id == 0 {
-		return nil, nil //nolint:nilnil // the request was not sent
+		return nil, err
 	}
 	response, err := s.wait(ctx, r.deadline, id, w)
 	if err != nil {

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"strconv"
 	"sync"
 	"time"
 
@@ -50,10 +49,9 @@ func (c *Client) runShared(usable context.Context, conn *grpc.ClientConn, s *sha
 	defer work.Wait()
 
 	opened := context.AfterFunc(usable, end) // a proxy that buffers requests never responds
-	stream, maxFrame, err := openShared(ctx, conn)
-	if opened() && err == nil {
-		header, _ := stream.Header() // it has already arrived
-		s.start(maxFrame, len(header.Get(frame.SameCredentialsKey)) > 0, end)
+	stream, header := openShared(ctx, conn)
+	accepted := opened() && s.start(header, end)
+	if accepted {
 		work.Go(func() { s.write(ctx, stream) })
 		work.Go(func() {
 			defer s.retire()
@@ -78,23 +76,15 @@ func (c *Client) runShared(usable context.Context, conn *grpc.ClientConn, s *sha
 	}
 }
 
-// openShared returns a stream that the edge has accepted, and the edge's limit on frames.
-func openShared(ctx context.Context, conn *grpc.ClientConn) (_ grpc.ClientStream, maxFrame int, err error) {
+// openShared opens a stream, and waits for its response header. The header is nil if the stream has failed.
+func openShared(ctx context.Context, conn *grpc.ClientConn) (grpc.ClientStream, metadata.MD) {
 	stream, err := conn.NewStream(ctx, &edgev1.CallService_ServiceDesc.Streams[0], edgev1.CallService_Stream_FullMethodName,
 		grpc.ForceCodecV2(frame.GRPCCodec{CodecV2: grpccodec.New()}))
 	if err != nil {
-		return nil, 0, err
+		return nil, nil
 	}
-	header, err := stream.Header()
-	if err != nil {
-		return nil, 0, err
-	}
-	limit := header.Get(frame.MaxBytesKey)
-	if len(limit) != 1 {
-		return nil, 0, errors.New("the stream was refused")
-	}
-	maxFrame, err = strconv.Atoi(limit[0])
-	return stream, maxFrame, err
+	header, _ := stream.Header()
+	return stream, header
 }
 
 // returnHome undoes a failover if the client's first edge is ready. Otherwise a rolling restart would leave all

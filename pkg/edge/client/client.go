@@ -184,12 +184,15 @@ func (c *Client) withRetries(ctx context.Context, deadline time.Time, repeatable
 		if fresh && outcome.Info(st).GetReason() == errreason.SlowReader {
 			continue // the callback has consumed the backlog, so reopen the stream at once
 		}
-		wait, requested := outcome.RetryDelay(st)
-		unavailable := st.Code() == codes.Unavailable && !outcome.IsFinal(st)
 		if c.life.Err() != nil {
 			return errClosed()
 		}
-		if safe := requested || unavailable && repeatable; !safe || attempt >= c.cfg.Attempts || ctx.Err() != nil {
+		if attempt >= c.cfg.Attempts || ctx.Err() != nil {
+			return err
+		}
+		wait, requested := outcome.RetryDelay(st)
+		unavailable := st.Code() == codes.Unavailable && !outcome.IsFinal(st)
+		if safe := requested || unavailable && repeatable; !safe {
 			return err
 		}
 		if !c.pause(ctx, deadline, attempt, wait) {

@@ -130,7 +130,7 @@ func (s *scripted) Stream(stream edgev1.CallService_StreamServer) error {
 	if !s.shares {
 		return status.Error(codes.Unimplemented, "no streams")
 	}
-	err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, "1000"))
+	err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, "1000", frame.MaxCallsKey, "1000"))
 	for err == nil {
 		var f *edgev1.ClientFrame
 		f, err = stream.Recv()

@@ -5,14 +5,19 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 const (
@@ -42,6 +47,7 @@ type shared struct {
 	private  bool // it takes only calls with the opener's credentials
 	bypassed bool // it takes no calls, because they are authenticated only as plain calls
 	maxFrame int
+	maxCalls int
 	lastID   uint64
 	waiting  map[uint64]*waiter
 	large    map[string]bool // the methods that have returned a large response
@@ -66,23 +72,38 @@ func newWaiter() *waiter {
 	return w
 }
 
-// send queues a request, and returns its number. It returns 0 if the stream cannot take it.
-func (s *shared) send(r *frame.Request, w *waiter) uint64 {
+// errOverloaded rejects a call that would exceed the edge's limit for a stream. Sending it anyway would only lengthen the
+// queue in which it waits for the same answer.
+var errOverloaded = func() error {
+	st, _ := status.New(codes.ResourceExhausted, "this client has as many calls in flight as the edge accepts; nothing was sent, try again later").
+		WithDetails( // fails only for the code OK
+			&errdetails.ErrorInfo{Reason: errreason.Overloaded, Domain: errreason.Domain},
+			&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Second)})
+	return st.Err()
+}()
+
+// send queues a request, and returns its number. Without an error, 0 means that the request needs a plain call.
+func (s *shared) send(r *frame.Request, w *waiter) (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.open || s.bypassed || s.large[r.Method] || len(s.frames) >= queuedFrames || s.private && !s.isOpener(r.Header) {
-		return 0
+	switch {
+	case !s.open || s.bypassed || s.large[r.Method] || s.private && !s.isOpener(r.Header):
+		return 0, nil
+	case len(s.waiting) >= s.maxCalls:
+		return 0, errOverloaded
+	case len(s.frames) >= queuedFrames:
+		return 0, nil
 	}
 	s.lastID++
 	var digits [16]byte
 	numbered := *r
 	numbered.ID = string(strconv.AppendUint(digits[:0], s.lastID, idBase))
 	if w.item = frame.AppendRequest(w.item[:0], &numbered); len(w.item) > s.maxFrame {
-		return 0
+		return 0, nil
 	}
 	s.waiting[s.lastID] = w
 	s.queue(w.item)
-	return s.lastID
+	return s.lastID, nil
 }
 
 // isOpener reports whether header has exactly the opener's credentials.
@@ -166,12 +187,19 @@ func (s *shared) bypass() {
 	s.bypassed = true
 }
 
-// start opens the stream for calls.
-func (s *shared) start(maxFrame int, private bool, end context.CancelFunc) {
+// start opens the stream for calls, unless the edge's response header lacks its limits.
+func (s *shared) start(header metadata.MD, end context.CancelFunc) bool {
+	maxFrame, _ := strconv.Atoi(strings.Join(header[frame.MaxBytesKey], ","))
+	maxCalls, _ := strconv.Atoi(strings.Join(header[frame.MaxCallsKey], ","))
+	if maxFrame <= 0 || maxCalls <= 0 {
+		return false
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open, s.private, s.maxFrame, s.end = true, private, min(maxFrame, frameBytes), end
+	s.open, s.private, s.end = true, len(header[frame.SameCredentialsKey]) > 0, end
+	s.maxFrame, s.maxCalls = min(maxFrame, frameBytes), maxCalls
 	s.waiting, s.large = map[uint64]*waiter{}, map[string]bool{}
+	return true
 }
 
 // stop makes the stream refuse new calls. If broken is not nil, the waiting calls fail with it.

@@ -21,12 +21,15 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/mux/muxtest"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -261,12 +264,18 @@ func BenchmarkCall(b *testing.B) {
 
 func connectBare(t testing.TB) *client.Client {
 	t.Helper()
+	return connectTo(t, func(server *grpc.Server) { rpgv1.RegisterRpgServiceServer(muxtest.Register(server), &echo{}) })
+}
+
+// connectTo returns a client with an open stream to a server that has a clock and the given services.
+func connectTo(t testing.TB, register func(*grpc.Server)) *client.Client {
+	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := grpc.NewServer(muxtest.ServerOption())
-	rpgv1.RegisterRpgServiceServer(muxtest.Register(server), &echo{})
+	register(server)
 	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
@@ -277,6 +286,49 @@ func connectBare(t testing.TB) *client.Client {
 	t.Cleanup(c.Close)
 	c.AwaitStream(t)
 	return c
+}
+
+// backlogged is an edge that accepts two calls on a stream, and never gets to them.
+type backlogged struct {
+	edgev1.UnimplementedCallServiceServer
+	arrived chan struct{}
+}
+
+func (b backlogged) Stream(stream edgev1.CallService_StreamServer) error {
+	err := stream.SendHeader(metadata.Pairs(frame.MaxBytesKey, "1000", frame.MaxCallsKey, "2"))
+	for err == nil {
+		var f *edgev1.ClientFrame
+		f, err = stream.Recv()
+		for range f.GetRequests() {
+			b.arrived <- struct{}{}
+		}
+	}
+	return err
+}
+
+func TestCallsBeyondLimitOfStreamAreRejectedWithoutWaiting(t *testing.T) {
+	b := backlogged{arrived: make(chan struct{}, 3)}
+	c := connectTo(t, func(server *grpc.Server) { edgev1.RegisterCallServiceServer(server, b) })
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	for range 2 {
+		running.Go(func() { _, _ = create(ctx, c, "p") })
+		<-b.arrived
+	}
+	short, stop := context.WithTimeout(t.Context(), 900*time.Millisecond) // too short for a retry
+	defer stop()
+	_, err := create(short, c, "p")
+	_, unknown := errors.AsType[*client.UnknownOutcomeError](err)
+	st := status.Convert(err)
+	if _, retry := outcome.RetryDelay(st); outcome.Info(st).GetReason() != errreason.Overloaded || !retry || unknown {
+		t.Errorf("got %v, want a rejection without effect", err)
+	}
+	cancel()
+	running.Wait()
+	running.Go(func() { _, _ = create(t.Context(), c, "p") })
+	<-b.arrived // the canceled calls have made room
+	c.Close()
+	running.Wait()
 }
 
 // The count includes the server's end, and the messages on both sides. A plain call takes about 150.

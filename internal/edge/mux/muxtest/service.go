@@ -20,6 +20,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
+const maxCalls = 1 << 16
+
 // ServerOption returns the option that a server needs for Register.
 func ServerOption() grpc.ServerOption {
 	return grpc.ForceServerCodecV2(frame.GRPCCodec{CodecV2: grpccodec.New()})
@@ -57,7 +59,7 @@ func (s *services) Stream(stream edgev1.CallService_StreamServer) error {
 	base := context.WithoutCancel(stream.Context()) // the connection cancels its calls
 	return mux.ServeStream(mux.Config{
 		Status: withInfo, Stopping: withInfo(codes.Unavailable, "the stream has ended"),
-		MaxCalls: 1 << 16, Full: withInfo(codes.ResourceExhausted, "the stream has too many calls"),
+		MaxCalls: maxCalls, Full: withInfo(codes.ResourceExhausted, "the stream has too many calls"),
 		OutboxBytes: 8 << 20, WriteTimeout: time.Minute, IdleTimeout: time.Hour,
 		Dispatch: func(calls []*mux.Call) {
 			for _, call := range calls {
@@ -73,7 +75,7 @@ func (s *services) Stream(stream edgev1.CallService_StreamServer) error {
 				}()
 			}
 		},
-	}, stream, defaults.RequestBytes, func(any) {})
+	}, stream, defaults.RequestBytes, maxCalls, func(any) {})
 }
 
 func (s *services) run(ctx context.Context, r *frame.Request) *frame.Response {
