@@ -25,6 +25,9 @@ type changeFeed struct {
 // storage partition.
 const recentOffsets = 50_000
 
+// changesPerOffset converts Config.MaxFeed into a limit on changes. Under heavy load, an offset holds hundreds.
+const changesPerOffset = 32
+
 // recent returns a feed that searches only the recent part of each partition.
 func (f changeFeed) recent() changeFeed {
 	cfg := *f.cfg
@@ -93,15 +96,33 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 }
 
 // start returns the offset at which to start reading p, given a requested offset or kafka.OffsetBeginning.
-// For kafka.OffsetBeginning, it limits the range to the last Config.MaxFeed offsets, and the second result
+// For kafka.OffsetBeginning, it limits the range according to Config.MaxFeed, and the second result
 // is false if that leaves out any records. The limit does not apply to an explicit offset, because skipping
 // changes that are not yet in the database would make an outdated row look like the committed state.
-func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool) {
+func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedPartition, from int64) (begin int64, whole bool, err error) {
 	begin = max(from, p.low)
-	if least := p.end - f.cfg.MaxFeed; f.cfg.MaxFeed > 0 && from == kafka.OffsetBeginning && least > begin {
-		return least, false
+	if f.cfg.MaxFeed == 0 || from != kafka.OffsetBeginning {
+		return begin, true, nil
 	}
-	return begin, true
+	sequenceAt := func(offset int64) (n uint64, err error) {
+		_, err = reader.ReadUntil(ctx, p.at, offset, offset+1, func(r record.Record) error {
+			n = r.Sequence
+			return nil
+		})
+		return n, err
+	}
+	least, limit := max(begin, p.end-f.cfg.MaxFeed), f.cfg.MaxFeed*changesPerOffset
+	for ; (p.end-least)*record.MaxAggregateRecords > limit; least = (least + p.end + 1) / 2 {
+		first, firstErr := sequenceAt(least)
+		last, lastErr := sequenceAt(p.end - 1)
+		if err := cmp.Or(firstErr, lastErr); err != nil {
+			return 0, false, kafkalog.Unavailable(err)
+		}
+		if last <= first+uint64(limit) { //nolint:gosec // the limit is positive
+			break
+		}
+	}
+	return least, least == begin, nil
 }
 
 // readChanges calls visit for each change of an instance in the offset range [begin, end).
@@ -145,8 +166,11 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 	var newest order.Newest
 	out := &latestChange{partition: places[len(places)-1].at.Partition, offset: -1}
 	for _, p := range slices.Backward(places) {
-		begin, whole := f.start(p, from)
-		for end, back := p.end, int64(1000); out.offset < 0 && end > begin; back *= 10 {
+		begin, whole, err := f.start(ctx, reader, p, from)
+		if err != nil {
+			return nil, err
+		}
+		for end, back := p.end, int64(100); out.offset < 0 && end > begin; back *= 10 {
 			least := max(begin, end-back)
 			err := readChanges(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
 				if !newest.Take(&r) {

@@ -40,7 +40,10 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 	out := &adminv1.InstanceHistoryResponse{Incomplete: !complete}
 	var all []change
 	for _, p := range places {
-		begin, whole := s.feed.start(p, kafka.OffsetBeginning)
+		begin, whole, err := s.feed.start(ctx, reader, p, kafka.OffsetBeginning)
+		if err != nil {
+			return nil, err
+		}
 		out.Incomplete = out.GetIncomplete() || !whole
 		err = readChanges(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r record.Record, m *rkcyv1.Change) {
 			c := change{InstanceChange: &adminv1.InstanceChange{

@@ -57,6 +57,25 @@ func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 	}
 }
 
+// Under heavy load, MaxFeed offsets hold far more changes than a request should read.
+func TestInstanceHistoryReadsFewerOffsetsIfTheyAreFull(t *testing.T) {
+	l := newFixture(t)
+	var records []record.Record
+	for n := range uint64(8 * record.MaxAggregateRecords) {
+		records = append(records, record.Record{Topic: l.names.StorageTopic("thing"), Key: []byte("k"), Value: []byte{}, Sequence: n + 1})
+	}
+	if _, err := l.producer.Deliver(t.Context(), record.AggregateChanges(records)).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for offsets, incomplete := range map[int]bool{8: false, 4: true} {
+		l.MaxFeed = int64(offsets * record.MaxAggregateRecords / changesPerOffset)
+		h, err := l.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "thing", Key: "k", PageSize: 1})
+		if err != nil || h.GetIncomplete() != incomplete || len(h.GetChanges()) != 1 {
+			t.Errorf("with room for %d of 8 offsets: %v, %v", offsets, h, err)
+		}
+	}
+}
+
 // A storage target's lag counts changes, not offsets.
 func TestLagCountsAggregatedChanges(t *testing.T) {
 	l := newFixture(t)

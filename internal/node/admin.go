@@ -156,9 +156,8 @@ func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name s
 	return at, problems, nil
 }
 
-// maxFeed limits the number of offsets that one API request reads from a storage partition. Each
-// offset holds up to 32 changes. The limit is needed because portal pages repeat their requests
-// periodically; it does not apply to the command line.
+// maxFeed limits the number of offsets that one API request reads from a storage partition. The limit is needed
+// because portal pages repeat their requests periodically; it does not apply to the command line.
 const maxFeed = 50_000
 
 // startAdmin starts the admin services of the edge and the portal.

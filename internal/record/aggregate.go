@@ -21,11 +21,8 @@ const aggregateKey = "\x00pack"
 const (
 	// MaxAggregateBytes bounds the keys, values and headers in an aggregated record.
 	MaxAggregateBytes = 256 << 10
-	// maxAggregateRecords bounds the number of inner records.
-	maxAggregateRecords = 512
-	// maxAggregateChanges bounds the number of inner records in storage topics. A higher bound
-	// would save little, and readers of those topics size their batches by counting offsets.
-	maxAggregateChanges = 32
+	// MaxAggregateRecords bounds the number of inner records.
+	MaxAggregateRecords = 512
 )
 
 // Field numbers of rkcy.v1.AggregatedRecord, InnerRecord and RecordHeader.
@@ -55,7 +52,7 @@ type load struct{ records, bytes int }
 // add reports whether one more record fits, and counts it if so.
 func (l *load) add(r *Record) bool {
 	size := r.Size()
-	if l.records == maxAggregateRecords || l.records > 0 && l.bytes+size > MaxAggregateBytes {
+	if l.records == MaxAggregateRecords || l.records > 0 && l.bytes+size > MaxAggregateBytes {
 		return false
 	}
 	l.records, l.bytes = l.records+1, l.bytes+size
@@ -132,7 +129,7 @@ func fields(raw []byte, fn func(field protowire.Number, value []byte) error) err
 func split(to []Record, aggregate Record) ([]Record, error) {
 	before, n := len(to), 0
 	_ = fields(aggregate.Value, func(protowire.Number, []byte) error { n++; return nil }) // the second pass reports errors
-	to = slices.Grow(to, min(n, maxAggregateRecords))
+	to = slices.Grow(to, min(n, MaxAggregateRecords))
 	err := fields(aggregate.Value, func(field protowire.Number, value []byte) error {
 		if field != fieldRecords {
 			return nil // skip a field added by a later version
@@ -251,7 +248,7 @@ func AggregateChanges(lists ...[]Record) []Record { return AggregateChangesIn(ni
 func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
 	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
 		first, taken, start := rest[0], load{}, len(buffer)
-		for _, r := range rest[:min(len(rest), maxAggregateChanges)] {
+		for _, r := range rest {
 			if r.Partition != first.Partition || r.Topic != first.Topic || !canAggregate(r) || !taken.add(r) {
 				break
 			}

@@ -76,7 +76,7 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 		r("a", 0, "1", true), r("a", 1, "2", true), r("b", 0, "3", false), r("a", 0, "4", true), r("a", 0, "5", false), r("a", 0, "6", true),
 		r("a", 0, "7", true), r("a", 0, long, true), r("a", 0, "8", true), {Topic: "a", Key: []byte("gone"), Aggregatable: true},
 	}
-	for range maxAggregateRecords + 1 {
+	for range MaxAggregateRecords + 1 {
 		in = append(in, r("c", 0, "many", true))
 	}
 	for range 5 {
@@ -111,7 +111,7 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 	if got := byPartition(read); fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("written %.500v\nwant %.500v", got, want)
 	}
-	if got := fmt.Sprint(sizes); got != fmt.Sprintf("map[a:[2 1 1 2 1 1 1] b:[1] c:[%d 1] d:[2 2 1]]", maxAggregateRecords) {
+	if got := fmt.Sprint(sizes); got != fmt.Sprintf("map[a:[2 1 1 2 1 1 1] b:[1] c:[%d 1] d:[2 2 1]]", MaxAggregateRecords) {
 		t.Errorf("inner records per log record: %s", got)
 	}
 }
@@ -155,7 +155,7 @@ func TestAggregateChanges(t *testing.T) {
 		in = append(in, r)
 	}
 	var other []Record
-	for i := range maxAggregateChanges + 2 {
+	for i := range MaxAggregateRecords + 2 {
 		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Sequence: uint64(i + 1), CreateTimeMs: int64(101 + i)})
 	}
 	var sizes []int
@@ -175,14 +175,14 @@ func TestAggregateChanges(t *testing.T) {
 		}
 		sizes, want = append(sizes, len(list)), want[len(list):]
 	}
-	if !slices.Equal(sizes, []int{5, 1, 2, maxAggregateChanges, 2}) {
+	if !slices.Equal(sizes, []int{5, 1, 2, MaxAggregateRecords, 2}) {
 		t.Errorf("changes per record: %v", sizes)
 	}
 }
 
 func TestBuilderAggregatesUntilFull(t *testing.T) {
 	var b Builder
-	for n := 1; n <= maxAggregateRecords; n++ {
+	for n := 1; n <= MaxAggregateRecords; n++ {
 		if !b.Add(&Record{Key: []byte("k"), Value: []byte("v"), Sequence: uint64(n)}) {
 			t.Fatalf("record %d does not fit", n)
 		}
@@ -198,8 +198,8 @@ func TestBuilderAggregatesUntilFull(t *testing.T) {
 
 func TestAggregateCountsHeaders(t *testing.T) {
 	r := Record{Value: []byte("v"), Headers: []Header{{"tracestate", make([]byte, 16<<10)}}, Aggregatable: true}
-	for _, out := range Aggregate(slices.Repeat([]Record{r}, maxAggregateRecords)) {
-		if limit := MaxAggregateBytes + 32*maxAggregateRecords; out.Size() > limit {
+	for _, out := range Aggregate(slices.Repeat([]Record{r}, MaxAggregateRecords)) {
+		if limit := MaxAggregateBytes + 32*MaxAggregateRecords; out.Size() > limit {
 			t.Fatalf("an aggregated record has %d bytes, want at most %d", out.Size(), limit)
 		}
 	}
