@@ -31,6 +31,22 @@ type message struct {
 	// declined is set if the message came directly from an edge and the engine will not process it. The edge
 	// then has to append the record to the process topic instead.
 	declined bool
+
+	// memory holds the visit. The next message reuses it if ended is set, because an isolated transaction has ended
+	// while this message was processed.
+	memory *visitMemory
+	ended  bool
+}
+
+// visitMemory is a process record with the usual parts of a visit.
+type visitMemory struct {
+	record      rkcyv1.ProcessRecord
+	kind        rkcyv1.ProcessRecord_Visit
+	visit       rkcyv1.Visit
+	txn         rkcyv1.Transaction
+	call        rkcyv1.Step
+	key         rkcyv1.Idempotency
+	coordinator rkcyv1.Participant
 }
 
 // decoder decodes and validates the records of process topics.
@@ -65,12 +81,17 @@ func (d *decoder) decode(r record.Record) *message {
 
 // recycle adds a message that is no longer referenced to the free list.
 func (d *decoder) recycle(m *message) {
-	*m = message{}
+	var memory *visitMemory
+	if m.ended && m.memory != nil {
+		memory = m.memory
+		*memory = visitMemory{} // at once, so that tests notice a visit that was wrongly kept
+	}
+	*m = message{memory: memory}
 	d.free = append(d.free, m)
 }
 
 func (d *decoder) decodeValue(m *message) error {
-	pr, err := decodeProcessRecord(m.record.Value)
+	pr, err := m.decodeProcessRecord()
 	if err != nil {
 		return fmt.Errorf("not a process record: %w", err)
 	}
@@ -100,23 +121,19 @@ func (d *decoder) decodeValue(m *message) error {
 	return err
 }
 
-// decodeProcessRecord decodes the value of a process record. The usual parts of a visit share two allocations, and
-// those that are empty count as absent.
-func decodeProcessRecord(value []byte) (*rkcyv1.ProcessRecord, error) {
+// decodeProcessRecord decodes the value of m.record. The parts of a visit that are in m.memory count as absent if they
+// are empty.
+func (m *message) decodeProcessRecord() (*rkcyv1.ProcessRecord, error) {
 	const visitTag = 1<<3 | 2
+	value := m.record.Value
 	if len(value) == 0 || value[0] != visitTag {
 		r := &rkcyv1.ProcessRecord{}
 		return r, codec.MergeUntrusted(value, r)
 	}
-	all := &struct {
-		record      rkcyv1.ProcessRecord
-		kind        rkcyv1.ProcessRecord_Visit
-		visit       rkcyv1.Visit
-		txn         rkcyv1.Transaction
-		call        rkcyv1.Step
-		key         rkcyv1.Idempotency
-		coordinator rkcyv1.Participant
-	}{}
+	if m.memory == nil {
+		m.memory = &visitMemory{}
+	}
+	all := m.memory
 	ids := new([3][16]byte) // separate, because locks and idempotency records outlive the visit
 	v, t, key := &all.visit, &all.txn, &all.key
 	all.record.Kind, all.kind.Visit, v.Txn = &all.kind, v, t

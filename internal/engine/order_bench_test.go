@@ -104,7 +104,7 @@ func TestAllocationBudget(t *testing.T) {
 		warmup, n      int
 		objects, bytes uint64
 	}{
-		"trade":     {rpgTrades(0), 5000, 5000, 52, 6 << 10},
+		"trade":     {rpgTrades(0), 5000, 5000, 52, 4608},
 		"new order": {newOrders(), 500, 500, 1100, 100 << 10},
 	} {
 		var before, after runtime.MemStats

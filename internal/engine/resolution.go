@@ -42,6 +42,9 @@ func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	case v.GetTxn().GetPending():
 		x.out.endPending(p, v.GetTxn().GetId())
 	}
+	if m := x.env.current; m != nil && m.visit == v { // another driver may have passed parts of v to a new transaction
+		_, m.ended = x.env.cfg.driverOf(v).(driver.Isolated)
+	}
 }
 
 // respond sends the response of a transaction to its submitter, and to the coordinator of its idempotency key. It

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -55,7 +56,8 @@ func TestDecodedVisitHasNoExtraParts(t *testing.T) {
 		{Idempotency: &rkcyv1.Idempotency{Key: "k", Fingerprint: []byte("0123456789abcdefg"), Signature: id, Coordinator: &rkcyv1.Participant{Partition: 1}}},
 	} {
 		want := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: sent}}}
-		if got, err := decodeProcessRecord(marshal(want)); err != nil || !proto.Equal(got, want) {
+		m := message{record: record.Record{Value: marshal(want)}}
+		if got, err := m.decodeProcessRecord(); err != nil || !proto.Equal(got, want) {
 			t.Errorf("got %v, %v; want %v", got, err, want)
 		}
 	}
