@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"errors"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -88,7 +89,8 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 
 // SubmitLocal is like Submit for an edge in this process, but does not block. It returns the indexes of the records
 // that no worker of this processor owns. For each other record, it calls done with the result that a kafka.Owner
-// reports, after the given timeout at the latest. Each worker has its own goroutine for that, so it delays no other.
+// reports. It gives up on a worker that serves no request within the timeout. Each worker has its own goroutine for that,
+// so it delays no other.
 //
 // The caller must deliver the responses that done receives, because they are not written to the response topic.
 func (p *Processor) SubmitLocal(edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error)) (foreign []int) {
@@ -106,7 +108,7 @@ func (p *Processor) SubmitLocal(edge uint64, records []record.Record, timeout ti
 		default:
 		}
 		go func() {
-			ctx, cancel := context.WithTimeout(context.Background(), timeout)
+			ctx, cancel := submissionOf(list[0]).worker.whileServing(timeout)
 			defer cancel()
 			taken := queued || enqueue(ctx, queue, list)
 			for i := range all {
@@ -122,6 +124,29 @@ func (p *Processor) SubmitLocal(edge uint64, records []record.Record, timeout ti
 		}()
 	}
 	return foreign
+}
+
+// whileServing returns a context that ends after a period of the given length in which the worker has served no
+// request. A queue that moves is worth the wait, however long it is: the log would lead to the same worker, and take
+// more of its time.
+func (w *worker) whileServing(period time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.Background())
+	served := w.served.Load()
+	var check *time.Timer
+	check = time.AfterFunc(math.MaxInt64, func() {
+		before := served
+		served = w.served.Load()
+		if served == before || ctx.Err() != nil {
+			cancel()
+		} else {
+			check.Reset(period)
+		}
+	})
+	check.Reset(period) // only now, because the function uses the variable
+	return ctx, func() {
+		cancel()
+		check.Stop()
+	}
 }
 
 // enqueue passes submissions to a worker. It returns false if ctx ends first.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
@@ -24,6 +25,10 @@ const (
 	idleTickInterval = 250 * time.Millisecond
 	idleAfter        = 3 * time.Second
 )
+
+// maxTurn is the time after which a worker interrupts a series of new requests, to commit what it has done and to take
+// the messages of other workers. Their senders cannot respond to anyone until then, and the transactions hold locks.
+const maxTurn = 10 * time.Millisecond
 
 // sendTimeout is the time within which the brokers must acknowledge a record. After that, the
 // worker treats the commit as failed and restores its partitions.
@@ -61,6 +66,8 @@ type worker struct {
 	// submissions and relayed carry records from Processor.Submit to the worker goroutine: the requests of edges, and
 	// the messages of other workers.
 	submissions, relayed chan []*engine.Submission
+	// served changes whenever the worker runs requests after a new commit. Any goroutine may load it.
+	served atomic.Uint64
 	// callbacks carries functions from the assigner to the worker goroutine.
 	callbacks chan func()
 	// released is closed once the worker has stopped and released its partitions.
@@ -70,6 +77,8 @@ type worker struct {
 
 	// engine holds the state of the running partitions. The restart method replaces it.
 	engine *engine.Engine
+	// requests holds the submissions of edges that the worker has received, but has had no time to run; see maxTurn.
+	requests []*engine.Submission
 	// paused is the set of pauses that the worker has applied.
 	paused *PauseSet
 	// stopped is the set of partitions in which an invariant of the engine was violated.
@@ -234,6 +243,9 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	} else if err := w.await(tick, full); err != nil {
 		return err
 	}
+	if len(w.pipeline.inFlight) > 0 {
+		w.finishCommit(<-w.pipeline.inFlight)
+	}
 	if w.pipeline.inFlight == nil {
 		// Engine.Tick can run command handlers, so it is called here but not in worker.drain. That method runs
 		// during a rebalance, when the worker could not abandon a handler that hangs.
@@ -259,9 +271,14 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	if w.poller.lagging { // transactions in progress take priority over new ones
 		submissions = nil
 	}
+	if submissions != nil && len(w.requests) > 0 {
+		submissions = make(chan []*engine.Submission)
+		close(submissions) // always ready, and adds nothing
+	}
 	select {
 	case first := <-submissions:
-		w.process(nil, gatherSubmissions(first, submissions))
+		w.requests = gatherSubmissions(append(w.requests, first...), w.submissions)
+		w.runRequests()
 	case first := <-relayed:
 		w.process(nil, gatherSubmissions(first, relayed))
 	case r := <-callResults:
@@ -296,6 +313,24 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	return nil
 }
 
+// runRequests runs the waiting messages of other workers, and then requests for about maxTurn. The first step has one
+// submission, and each further one has as many as should fit in the remaining time.
+func (w *worker) runRequests() {
+	if len(w.relayed) > 0 {
+		w.step(nil, gatherSubmissions(<-w.relayed, w.relayed))
+	}
+	w.served.Store(w.status.counts.Commits)
+	began := time.Now()
+	for n, done := 1, 0; n > 0 && w.engine.Room() > 0; {
+		next := w.requests[:n:n]
+		w.requests, done = w.requests[n:], done+n // before the step, which may be abandoned
+		w.step(nil, next)
+		took := max(time.Since(began), 1)
+		n = min(int(time.Duration(done)*(maxTurn-took)/took), len(w.requests))
+	}
+	w.startReads()
+}
+
 // isIdle reports whether the worker has had no event for idleAfter, and has no work that depends on ticks.
 func (w *worker) isIdle() bool {
 	if time.Since(w.lastEvent) < idleAfter || w.status.waiting != (engine.Waiting{}) {
@@ -305,9 +340,19 @@ func (w *worker) isIdle() bool {
 	return !hasTimer && len(w.restorer.running)+len(w.database.scans) == 0
 }
 
-// process runs one step of the engine with records, submissions, and the results of background
-// work.
+// process runs one step of the engine, and starts the reads of the database that it needs.
 func (w *worker) process(records []record.Record, direct []*engine.Submission) {
+	w.step(records, direct)
+	w.startReads()
+}
+
+func (w *worker) startReads() {
+	w.database.startLoads(w.engine)
+	w.database.startScans(w.engine)
+}
+
+// step runs one step of the engine with records, submissions, and the results of background work.
+func (w *worker) step(records []record.Record, direct []*engine.Submission) {
 	began := time.Now()
 	in := engine.Input{
 		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), CutLog: w.reporter.permit(),
@@ -320,8 +365,6 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	decline(w.engine.Step(in))
 	w.recordAttempts()
 	w.status.addBusy(began)
-	w.database.startLoads(w.engine)
-	w.database.startScans(w.engine)
 }
 
 // startCommit closes the open batch and passes it to the commit pipeline, unless the batch is empty

@@ -3,6 +3,7 @@ package processor
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
@@ -43,6 +44,55 @@ func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 	if err := w.await(nil, false); err != nil || len(w.submissions) != waiting-2 {
 		t.Errorf("%d submissions wait after the log was read: %v", len(w.submissions), err)
 	}
+}
+
+// Other workers cannot respond until their messages are committed, so slow requests must not keep those waiting.
+func TestMessagesOvertakeSlowRequests(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	w.cfg.Now = func() time.Time { // each step calls it
+		time.Sleep(maxTurn)
+		return time.Now()
+	}
+	done := make(chan submissionResult, 4) // the worker has no partition, so it declines them all
+	submissions := func(n int) (list []*engine.Submission) {
+		for range n {
+			list = append(list, &engine.Submission{Tag: &submission{done: done}})
+		}
+		return list
+	}
+	w.submissions <- submissions(3)
+	if err := w.await(nil, false); err != nil || len(done) != 1 {
+		t.Fatalf("the first turn has run %d requests, want 1: %v", len(done), err)
+	}
+	w.relayed <- submissions(1)
+	if err := w.await(nil, false); err != nil || len(w.relayed) > 0 || len(w.requests) == 0 {
+		t.Fatalf("%d messages and %d requests wait after the second turn: %v", len(w.relayed), len(w.requests), err)
+	}
+	for len(done) < cap(done) { // the remaining requests need no further event
+		if err := w.await(nil, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// Sending the queue of an overloaded worker through the log would only add to its work.
+func TestLocalEdgeWaitsWhileRequestsAreServed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var w worker
+		ctx, cancel := w.whileServing(time.Second)
+		defer cancel()
+		for range 10 {
+			w.served.Add(1)
+			time.Sleep(900 * time.Millisecond)
+		}
+		if ctx.Err() != nil {
+			t.Fatal("the edge has given up on a worker that serves requests")
+		}
+		time.Sleep(2 * time.Second)
+		if ctx.Err() == nil {
+			t.Error("the edge still waits for a worker that has stopped")
+		}
+	})
 }
 
 // An idle worker ticks slowly, so any event must end that state, and an empty poll must not.

@@ -12,7 +12,7 @@ import (
 )
 
 // directTimeout is how long a partition's owner may take to commit a first visit that was sent to it directly.
-// After that, the edge also writes the visit's record to the process topic.
+// After that, the edge also writes the visit's record to the process topic. A local owner has that long to serve any request.
 const directTimeout = time.Second
 
 // Owners gives access to the processors that own partitions.
@@ -24,8 +24,8 @@ type Owners struct {
 }
 
 // A Processor runs first visits for an edge, without blocking. It returns the indexes of the records that it does not
-// own. For each other record, it calls done within the timeout, with the result that a kafka.Owner reports and the
-// serialized responses.
+// own. For each other record, it calls done with the result that a kafka.Owner reports and the serialized responses. It
+// gives up on a worker that serves no request within the timeout.
 type Processor func(edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error)) (foreign []int)
 
 // Peers gives access to the other nodes of the cluster.

@@ -13,9 +13,9 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// submitCalls limits the concurrent Submit calls to one node. A worker commits one batch while it
-// builds the next, so additional calls would only queue there.
-const submitCalls = 3
+// submitCalls limits the concurrent Submit calls to one node. A call lasts until other workers have committed the
+// messages of its batch, which takes several batches. With too few calls, the worker would run out of requests meanwhile.
+const submitCalls = 8
 
 // Submitter sends an edge's first visits directly to other nodes. It batches records for the same
 // node into one call, so the cost does not grow with the number of partitions. It is safe for
