@@ -21,6 +21,12 @@ func (w *depot) command(app platform.Application, args ...string) {
 	w.must(w.tryCommand(app, args...))
 }
 
+// replaceDatabase makes an empty database the primary.
+func (w *depot) replaceDatabase() {
+	w.dsn = platformtest.Database(w.t)
+	w.file.GetStorage().GetTargets()[0].Dsn = new(w.dsn)
+}
+
 // tryCommand is like command, but returns the command's error.
 func (w *depot) tryCommand(app platform.Application, args ...string) error {
 	w.t.Helper()
@@ -56,7 +62,7 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	create(4, "ann")
 	p.stop()
 
-	w.dsn = platformtest.Database(t)
+	w.replaceDatabase()
 	w.command(app, "db", "restore", dir)
 	p = w.start(app, node.AllRoles())
 	wantList(t, p, "ann", 1, 3, 4)

@@ -109,7 +109,7 @@ func TestScheduledCallsAreInBackups(t *testing.T) {
 	w.command(app, "db", "backup", dir)
 	p.stop()
 
-	w.dsn = platformtest.Database(t)
+	w.replaceDatabase()
 	w.command(app, "db", "restore", dir)
 	w.command(app, "log", "recover", "--yes")
 	p = w.start(app, node.AllRoles())
