@@ -75,7 +75,7 @@ func TestDatabaseOutageDoesNotUndoSaga(t *testing.T) {
 	x.wantPaths(s, 1, "alpha/k0", "beta/k0")
 }
 
-// After a step that cannot be undone, a failure that the function has not chosen leaves the saga stuck. It stays stuck
+// After a step that cannot be undone, a failure leaves the saga stuck. It stays stuck
 // across takeovers, until an operator lets it finish or abandons it.
 func TestSagaHaltsAfterIrreversibleStep(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -134,6 +134,43 @@ func TestSagaHaltsAfterIrreversibleStep(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The obvious code returns the error of the second credit. Refunding the debit would keep the first credit, and create money.
+func TestErrorAfterIrreversibleStepDoesNotRefund(t *testing.T) {
+	x := newTable(t)
+	s := x.submitSaga(request{}, func(_ txn.Saga, call func(string) txn.Future[*list]) error {
+		call("alpha/k0 Append")
+		call("beta/k0 Append noundo")
+		_, err := call("beta/k1 Refuse").Get()
+		return err
+	})
+	x.restAll()
+	x.takeOver("beta")
+	x.resume(s) // the function returns the same error
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
+	x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+	if n := x.engines["beta"].engine.Waiting().Stuck; n != 1 {
+		t.Errorf("the status has %d stuck sagas, want 1", n)
+	}
+	x.abandon(s)
+	wantSaga(t, s, errcode.Cancelled, errdetail.SagaCompensated)
+	wantKept(t, s, "2")
+	x.wantPaths(s, 0, "alpha/k0")
+}
+
+// A step that may remain, such as sending a notification, has a compensation that does nothing.
+func TestErrorAfterHarmlessStepUndoesSaga(t *testing.T) {
+	x := newTable(t)
+	s := x.submitSaga(request{}, func(s txn.Saga, call func(string) txn.Future[*list]) error {
+		call("alpha/k0 Append")
+		txn.Call(s, parseLine(s.ID(), "beta/k0 Pay").CompensatedBy(txn.CommandRead))
+		_, err := call("beta/k1 Refuse").Get()
+		return err
+	})
+	x.restAll()
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
+	x.wantPaths(s, 0, "alpha/k0")
 }
 
 // The first card is charged, but the response is lost, and the provider rejects the retry.
@@ -203,7 +240,8 @@ func TestUndoOfCreateKeepsIrreversibleStep(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/n0 create", "alpha/n0 Append noundo", "beta/k0 Refuse")
 	x.restAll()
-	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
+	x.abandon(s)
+	wantSaga(t, s, errcode.Cancelled, errdetail.SagaStuck)
 	x.wantPaths(s, 2, "alpha/n0")
 }
 

@@ -275,21 +275,24 @@ func TestUnknownCompensation(t *testing.T) {
 	}
 }
 
-// Undo skips reads and steps that have no compensation.
+// Abandoning a saga skips reads and steps that have no compensation.
 func TestUndoSkipsStepsWithoutCompensation(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append noundo <0", "alpha/k1 Look", "beta/k1 Refuse <1")
 	x.restAll()
-	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 	if details := s.response.GetError().GetDetails(); details[errdetail.Kept] != "2" || details[errdetail.Step] != "4" {
 		t.Errorf("unexpected error details %v", details)
 	}
+	x.abandon(s)
+	wantSaga(t, s, errcode.Cancelled, errdetail.SagaCompensated)
+	wantKept(t, s, "2")
 	x.wantPaths(s, 0, "alpha/k0")
 	x.wantPaths(s, 1, "beta/k0")
 	x.wantFree()
 	s = x.submitAs(request{saga: true}, "alpha/k0 Append noundo", "beta/k1 Refuse <0")
 	x.restAll()
-	wantSaga(t, s, errcode.FailedPrecondition, "")
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck) // even though there is nothing to undo
 	if details := s.response.GetError().GetDetails(); details[errdetail.Kept] != "1" || details[errdetail.Step] != "2" {
 		t.Errorf("unexpected error details %v", details)
 	}

@@ -19,8 +19,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file has a workload of sagas that move money between accounts and a payment provider. The sagas follow the
-// guide: a credit cannot be undone, and no function fails after one. Every transaction must therefore conserve money,
+// This file has a workload of sagas that move money between accounts and a payment provider. A credit cannot be
+// undone, and some functions fail after one. Every transaction must nevertheless conserve money,
 // whatever deadlines, cancellations, panics and outages it meets, unless it is visibly stuck.
 
 const (
@@ -129,7 +129,7 @@ func (l *simLedger) saga(s txn.Saga, in *list) (*list, error) {
 		if _, err := credit(to, price-1); err != nil {
 			return nil, err
 		}
-		if out, err := credit(volatile, 1); txn.CodeOf(err) != errcode.NotFound {
+		if out, err := credit(volatile, 1); txn.CodeOf(err) != errcode.NotFound || s.ID()[4]%2 == 0 {
 			return out, err
 		}
 		return credit(from, 1)
@@ -273,7 +273,7 @@ func TestSimulationLedger(t *testing.T) {
 	t.Logf("%d seeds: %v", last-first+1, seen)
 	for _, kind := range []string{
 		"succeeded", "compensated", "resumed", "abandoned",
-		"stuck with CANCELLED", "stuck with INTERNAL", "stuck with UNAVAILABLE", "stuck with FAILED_PRECONDITION",
+		"stuck with CANCELLED", "stuck with INTERNAL", "stuck with UNAVAILABLE", "stuck with FAILED_PRECONDITION", "stuck with NOT_FOUND",
 	} {
 		if seen[kind] == 0 && *simSeed == 0 {
 			t.Errorf("the runs had no outcome of kind %q", kind)

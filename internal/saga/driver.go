@@ -94,8 +94,6 @@ func (d Driver) Replayed(p driver.Partition, v *rkcyv1.Visit, out function.Outco
 		return d.queue(p, v, out.Calls)
 	case function.Waiting:
 		return keepWaiting(p, v)
-	case function.Failed:
-		return rollBack(v, out.Err)
 	default:
 		return stop(v, out.Err)
 	}

@@ -92,7 +92,7 @@ func retry(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
 }
 
 // rollBack fails a saga that holds no locks, and undoes those of its steps that have a compensation. If it has others,
-// only its function or an operator may decide that.
+// only an operator may decide that.
 func rollBack(v *rkcyv1.Visit, err *txn.Error) driver.Next {
 	interrupt(v)
 	if !hasUndo(v) {

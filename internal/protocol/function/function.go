@@ -91,10 +91,8 @@ const (
 	Suspended
 	// Waiting means that the last step of a saga has read an instance that is not ready.
 	Waiting
-	// Failed means that the function has returned an error, or that a transaction has ignored the error of a call.
+	// Failed means that the function has returned an error, or has ignored the error of a call.
 	Failed
-	// Ignored means that a saga has ignored the error of a step. Unlike Failed, that is not a decision to roll back.
-	Ignored
 	// Invalid means that the function has broken a rule or a limit, or that the Host has failed the transaction.
 	Invalid
 	// Diverged means that the function has not repeated its recorded calls, or that this program lacks a
@@ -109,7 +107,7 @@ type Outcome struct {
 	State State
 	// Result holds the function's response and the version of its subject, if State is Returned.
 	Result *rkcyv1.StepResult
-	// Err is set if State is Failed, Ignored, Invalid, Diverged or Panicked.
+	// Err is set if State is Failed, Invalid, Diverged or Panicked.
 	Err *txn.Error
 	// Panic and Stack describe the panic if State is Panicked.
 	Panic any

@@ -61,9 +61,9 @@ func TestRulesOfSagas(t *testing.T) {
 
 func TestSagaFailsAtNextCallAfterIgnoredError(t *testing.T) {
 	w := newWorld(t, asSaga(calling(add("a", limit+1))))
-	want(t, w.finish(), Ignored, "a is full")
+	want(t, w.finish(), Failed, "a is full")
 	w.f = asSaga(calling(add("a", limit+1), add("b", 1)))
-	want(t, w.run(), Ignored, "a is full")
+	want(t, w.run(), Failed, "a is full")
 	w.f = saga(func(s txn.Saga) error {
 		_, _ = txn.Call(s, add("a", limit+1)).Get()
 		txn.Call(s, add("b", 1))

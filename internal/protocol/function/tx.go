@@ -313,7 +313,7 @@ func (t *tx) callHost(s *rkcyv1.Step, payload proto.Message) {
 func (t *tx) check(s *rkcyv1.Step) {
 	switch n := len(t.calls); {
 	case t.saga && n > 0 && t.calls[n-1].ignoredError() != nil:
-		t.stop(Ignored, t.calls[n-1].ignoredError())
+		t.stop(Failed, t.calls[n-1].ignoredError())
 	case t.readOnly && s.GetAccess() != rkcyv1.Access_ACCESS_READ:
 		t.invalid("it is read-only, but calls " + protocol.Describe(s))
 	case !t.saga && (s.GetFunction() != "" || s.GetWait() != nil):
@@ -520,9 +520,7 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		return Outcome{State: Diverged, Err: t.errMissing(nil)}
 	}
 	for _, c := range t.calls {
-		if err := c.ignoredError(); err != nil && t.saga {
-			return Outcome{State: Ignored, Err: err}
-		} else if err != nil {
+		if err := c.ignoredError(); err != nil {
 			return Outcome{State: Failed, Err: err}
 		}
 	}

@@ -1012,7 +1012,7 @@ type CommandOptions struct {
 	// Name of the command that undoes this one in a saga. Its payload type must match this command's
 	// payload or result type, and it receives the corresponding value.
 	Compensation string `protobuf:"bytes,2,opt,name=compensation,proto3" json:"compensation,omitempty"`
-	// The command needs no compensation in a saga.
+	// The command cannot be undone, so a saga that fails after it is stuck.
 	NoCompensation bool `protobuf:"varint,3,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
 	// The command makes external calls. Its handler may block, and is retried if it fails. It can
 	// read the instance but not modify it. Only sagas can contain such steps. Use {} for the
@@ -1155,7 +1155,7 @@ type FunctionOptions struct {
 	// Name of the function of the same service that undoes this one in a saga. Its request type must match
 	// this function's request or response type, and it receives the corresponding value.
 	Compensation string `protobuf:"bytes,3,opt,name=compensation,proto3" json:"compensation,omitempty"`
-	// The function needs no compensation in a saga.
+	// The function cannot be undone, so a saga that fails after it is stuck.
 	NoCompensation bool `protobuf:"varint,4,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
 	// Version of a saga. Increase it when a change alters the calls that the saga makes.
 	Version uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
