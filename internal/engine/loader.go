@@ -198,9 +198,11 @@ func (p *partition) hasTarget(v *rkcyv1.Visit) bool {
 	return !protocol.UsesInstance(v) || p.has(v, protocol.Target(v))
 }
 
-// has reports whether a call of v can run without a load: its instance is cached, or is known not to exist.
+// has reports whether a call of v can run without a load: its instance is cached, or is known not to exist. A claim
+// needs only the lock. Its holder still loads the instance, which the scheduled call is likely to use.
 func (p *partition) has(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return protocol.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) || p.cacheAbsence(s)
+	return protocol.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) || p.cacheAbsence(s) ||
+		s.GetCommand() == protocol.CommandClaim && !protocol.IsHolder(v)
 }
 
 // apply ends a fetch with the result of its Load.

@@ -522,12 +522,9 @@ func (r *run) gather() {
 // scheduled call. Releases go first, so that a transaction can pass unique values between its instances.
 func (r *run) addConstraints() *txn.Error {
 	r.gather()
-	if s := r.v.GetTxn().GetScheduled(); s != nil && !r.returned && !protocol.OnlyClaims(r.v) {
-		claim := protocol.Claim(s)
-		claim.Owner = protocol.OwnerOf(s.GetConcern(), s.GetKey())
-		r.v.Constraints = append(r.v.Constraints, claim)
-	}
-	if len(r.v.GetConstraints()) == 0 {
+	scheduled := r.v.GetTxn().GetScheduled()
+	claims := scheduled != nil && !r.returned && !protocol.OnlyClaims(r.v)
+	if len(r.v.GetConstraints()) == 0 && !claims {
 		return nil
 	}
 	steps, from := r.v.GetConstraints(), len(r.v.GetSteps())
@@ -535,6 +532,11 @@ func (r *run) addConstraints() *txn.Error {
 	slices.SortStableFunc(steps, func(a, b *rkcyv1.Step) int { // "read", then "delete", then "create"
 		return cmp.Or(protocol.CompareInstances(a, b), cmp.Compare(b.GetCommand(), a.GetCommand()))
 	})
+	if claims { // it does not load its instance, so no step may follow it there
+		claim := protocol.Claim(scheduled)
+		claim.Owner = protocol.OwnerOf(claim.GetConcern(), claim.GetKey())
+		steps = append(steps, claim)
+	}
 	for _, s := range steps {
 		if err := r.record(s); err != nil {
 			return err

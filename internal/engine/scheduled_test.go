@@ -45,6 +45,9 @@ func TestCancelStopsScheduledCallThatHasStarted(t *testing.T) {
 	if x.part("beta").locks.Holders() != 1 {
 		t.Fatal("the call has not started")
 	}
+	if oldest := x.engines["beta"].engine.Waiting().OldestMs; oldest != x.now.UnixMilli() {
+		t.Errorf("the call's lock is %d ms old", x.now.UnixMilli()-oldest)
+	}
 	x.restAll()
 	if err := cancel.response.GetError(); err != nil {
 		t.Fatal(err)
@@ -72,6 +75,23 @@ func TestScheduledCallRunsOnceAfterRecovery(t *testing.T) {
 		x.wantPending(0)
 		x.wantFree()
 	}
+}
+
+// A claim that waited for the database would keep the call's other instances locked meanwhile.
+func TestClaimNeedsNoLoad(t *testing.T) {
+	x := newTable(t)
+	x.cache("beta/k0")
+	x.submitStep(txn.ScheduleCall("alpha", "absent", "call", x.function(lines("beta/k0 Append")).At(x.now.Add(time.Minute))))
+	x.rest()
+	call := &simTxn{id: x.part("alpha").timers.Holder("absent", "call").ID()}
+	x.now = x.now.Add(time.Minute)
+	for !x.part("alpha").timers.Holder("absent", "call").Started() {
+		x.work("alpha")
+	}
+	x.database.held = true
+	x.rest()
+	x.wantPaths(call, 1, "beta/k0")
+	x.wantFree()
 }
 
 // expiry returns the holder of a typical call.

@@ -22,9 +22,11 @@ func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
 		return d.Isolated.Due(p, t)
 	}
 	v := p.Timers().Start(t)
-	s := v.GetTxn().GetScheduled()
+	call, s := v.GetTxn(), v.GetTxn().GetScheduled()
 	v.Visit, v.Target = 0, protocol.Place(s.GetConcern(), s.GetKey())
-	v.Txn.Pending = false // the claim writes the tombstone
+	call.Pending = false // the claim writes the tombstone
+	// Its age counts from its start, or its locks would be reported as overdue at once.
+	call.SubmitTimeMs = min(call.GetNotBeforeMs(), p.Env().NowMs)
 	return Next{Do: Admit, Visit: v}
 }
 
@@ -50,7 +52,7 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 	switch {
 	case cause == Transient && MayRetry(v, err), cause == Refused && protocol.OnlyClaims(v): // the latter has lost its name
 		return d.Isolated.Failed(p, v, cause, err)
-	case v.GetTxn().GetScheduled().GetFailure() != nil: // for example, the instance cannot be read
+	case v.GetTxn().GetScheduled().GetFailure() != nil: // the claim must not be given up
 		return d.Isolated.Failed(p, v, Transient, txn.Errorf(errcode.Unavailable, "%s", err.Message))
 	}
 	t := codec.Clone(v.GetTxn())

@@ -102,8 +102,8 @@ func (p *partition) add(r record.Record) {
 	c.sequence = p.sequence
 	if c.Change, c.decodeErr = record.DecodeChange(r.Value); c.decodeErr != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
-	} else if len(c.GetTxnId()) == 0 {
-		return // internal change: idempotency records, or a parent's copy of its children
+	} else if c.GetKey() == "" {
+		return // an internal record: outcomes, or a pending transaction
 	}
 	p.pending, p.bytes = append(p.pending, c), p.bytes+c.size
 	key := c.GetKey()

@@ -235,6 +235,19 @@ type assigned struct{}
 func (assigned) Assigned([]record.TopicPartition)      {}
 func (assigned) Revoked([]record.TopicPartition, bool) {}
 
+// The Pending record of a scheduled call has the id of a transaction, like the change of an instance.
+func TestScheduledCallIsNoChange(t *testing.T) {
+	f, id := newFeed(t), txn.NewID()
+	value, _ := proto.Marshal(&rkcyv1.Change{TxnId: id[:], Pending: &rkcyv1.Pending{TxnId: id[:]}})
+	if _, err := f.producer.Deliver(t.Context(), []record.Record{{Topic: f.topic, Key: []byte{0}, Value: value, Sequence: 1}}).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	f.write("a 2")
+	_, stop := f.run(f.config("mails"))
+	defer stop()
+	f.gets("a 2")
+}
+
 // A panic counts as an error, and an undecodable record blocks its instance.
 func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 	f := newFeed(t)
