@@ -142,6 +142,7 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 		update = nil
 		select {
 		case <-s.replaced:
+			time.Sleep(w.pace.Reserve().Delay()) // at most a turn for each other subscriber
 			next := w.state.Load()
 			if !slices.Equal(next.rows, s.rows) {
 				update = next.since(s)

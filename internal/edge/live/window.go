@@ -2,10 +2,12 @@ package live
 
 import (
 	"context"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -23,6 +25,9 @@ const (
 	maxBytes = 4 << 20
 	// minReserve is the number of rows that a window keeps beyond its limit, in addition to a quarter of that limit.
 	minReserve = 32
+	// updatesPerCore limits the updates per second that one window sends, after a burst of burstUpdates. Writing one
+	// to a socket takes about 35 µs. Waking thousands of subscribers at once would delay every request at the edge.
+	updatesPerCore, burstUpdates = 8000, 100
 )
 
 // query identifies a window. Subscribers with equal queries share it.
@@ -45,6 +50,8 @@ type window struct {
 	need, capacity int
 	// state is the list as of the last cut for which the window had enough entries.
 	state atomic.Pointer[state]
+	// pace makes the subscribers take turns.
+	pace *rate.Limiter
 
 	// ctx is done once the window has ended.
 	ctx    context.Context //nolint:containedctx // it sets the lifetime of the window
@@ -71,6 +78,7 @@ type entry struct {
 // newWindow returns the window that a caller needs, without any entries.
 func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Caller) *window {
 	w := &window{query: query{s.Where, s.OrderBy, limit, caller}, Selection: s, rule: rules.Concern(s.Concern), level: access.Shared}
+	w.pace = rate.NewLimiter(rate.Limit(updatesPerCore*runtime.GOMAXPROCS(0)), burstUpdates)
 	w.need, w.capacity = limit, limit+limit/4+minReserve
 	if limit == 0 { // one more row than a list may have proves that it is too large
 		w.need, w.capacity = maxRows+1, maxRows+1

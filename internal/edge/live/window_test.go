@@ -113,10 +113,15 @@ func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 			}
 			synctest.Wait()
 			w.commit(ladder(20, 100, false))
-			synctest.Wait()
+			time.Sleep(time.Second)
 			own := rich("u0", 500)
 			own.Fullname = "secret"
 			w.put("own", own)
+			synctest.Wait()
+			if waiting := slices.ContainsFunc(clients, func(c *client) bool { return c.received() < 3 }); waiting != (n > 100) {
+				t.Errorf("it is %t that some of %d subscribers wait for their turn", waiting, n)
+			}
+			time.Sleep(time.Second)
 			events := map[*gateway.Prepared]bool{}
 			for i, c := range clients {
 				c.expect("[k99] [-k99 k19] [-k19 own]")

@@ -442,6 +442,12 @@ func (c *client) expect(want string) {
 	c.updates = nil
 }
 
+func (c *client) received() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.events)
+}
+
 // failure waits until the edges are idle, and returns the error that has ended the stream.
 func (c *client) failure() error {
 	synctest.Wait()

@@ -106,7 +106,7 @@ func (s shared) list() (want func(...string)) {
 	}
 }
 
-func TestSubscriptionsAndListsShareOneReader(t *testing.T) {
+func TestSubscriptionsAndListsShareOneReaderOfChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShared(t, emptyDatabase{})
 		w := s.subscribe()
