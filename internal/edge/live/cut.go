@@ -35,7 +35,9 @@ func newCutter(concern *rkcyv1.ConcernConfig, at storage.Position) (*cutter, err
 	if err != nil {
 		return nil, err
 	}
-	return &cutter{concern, f, frontier.NewCollector(at, maxWaiting), cut(f.Next()), cut(f.Next())}, nil
+	c := &cutter{concern, f, frontier.NewCollector(at, maxWaiting), cut(f.Next()), cut(f.Next())}
+	_, err = c.check() // the database may know of a later generation
+	return c, err
 }
 
 func (c *cutter) partition(p int32) storage.Partition {

@@ -80,6 +80,22 @@ func TestWindowRefillsWithoutShowingAShortList(t *testing.T) {
 	})
 }
 
+// The rows between the snapshot's last and a recent change are unknown, so that change must not fill the window.
+func TestLoadRepeatsIfItsRowsLeaveMeanwhile(t *testing.T) {
+	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+		w.commit(ladder(0, 100, true))
+		w.apply()
+		w.put("far", rich("ann", 500))
+		w.afterQuery = func() {
+			w.commit(ladder(0, 60, false))
+			time.Sleep(time.Second)
+		}
+		c := w.client(txn.Caller{}, "").first(1, "currency.gold").subscribe(h)
+		time.Sleep(2 * time.Second)
+		c.expect("[k60]")
+	})
+}
+
 func TestTransactionWaitsForAllItsChanges(t *testing.T) {
 	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
 		c := w.client(txn.Caller{}, "").subscribe(h)
