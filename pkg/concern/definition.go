@@ -154,6 +154,7 @@ func (d Definition) Validate() error {
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
 		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true,
+		txn.CommandScan: true, txn.CommandLookup: true, // the platform recognizes them by name, and AsCaller does not restrict a lookup
 	}
 	for _, c := range d.Commands {
 		if seen[c.Name] || c.Name == "" {

@@ -249,3 +249,14 @@ func TestLookupRevealsNoPrivateField(t *testing.T) {
 		}
 	}
 }
+
+// A command with the name of the lookup would run with full rights in spite of AsCaller.
+func TestCommandCannotPoseAsIndexRead(t *testing.T) {
+	for _, name := range []string{txn.CommandLookup, txn.CommandScan} {
+		d := realm.NewPurse(nil)
+		d.Commands = append(d.Commands, concern.Command{Name: name})
+		if err := d.Validate(); err == nil || !strings.Contains(err.Error(), "not built in") {
+			t.Errorf("a command named %s: got %v, want an error about its name", name, err)
+		}
+	}
+}
