@@ -73,15 +73,18 @@ type Offer struct {
 // engine keeps the remaining records for the next one; see Pending. Step returns the submissions
 // that it has declined. Check Halted afterwards.
 func (e *Engine) Step(in Input) (declined []*Submission) {
-	if e.violation != nil {
+	var now time.Time
+	e.guard(func() {
+		e.env.assertResumed()
+		now = in.Now()
+		e.env.nowMs, e.env.logRouting = now.UnixMilli(), in.LogRouting
+		e.syncDatabase(&in)
+	})
+	if e.violation != nil { // Discard knows only the submissions that were queued
 		return in.Submissions
 	}
 	d := e.dispatcher
 	e.guard(func() {
-		e.env.assertResumed()
-		now := in.Now()
-		e.env.nowMs, e.env.logRouting = now.UnixMilli(), in.LogRouting
-		e.syncDatabase(&in)
 		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.CutLog, e.out.reports.log)
 		queued := len(d.queue)
 		d.enqueue(in.Records, in.Submissions)

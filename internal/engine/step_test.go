@@ -205,10 +205,14 @@ func TestSubmissionIsReturnedExactlyOnce(t *testing.T) {
 func TestViolationEndsOutputAndDirectReads(t *testing.T) {
 	s := newStepper(t, 0)
 	s.step(s.request("Append", "a"))
-	s.Step(Input{Now: func() time.Time {
+	submissions := []*Submission{{Record: s.request("Append", "b")}}
+	declined := s.Step(Input{Submissions: submissions, Now: func() time.Time {
 		invariant.Fail(s.tp, "on purpose")
 		return stepTime()
 	}})
+	if !slices.Equal(declined, submissions) { // its edge would wait for as long as the worker serves other partitions
+		t.Errorf("the step has declined %d submissions, want 1", len(declined))
+	}
 	if !s.View(s.tp).Closed() || s.Room() != 0 {
 		t.Error("the engine still serves reads or accepts input")
 	}
