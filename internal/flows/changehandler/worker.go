@@ -71,7 +71,7 @@ const (
 	// list of pending changes to fit in the offset metadata.
 	maxPending, maxPendingBytes = 400, 16 << 20
 	// maxPollRecords limits the number of records in one poll. A partition can exceed maxPending by
-	// up to this many changes.
+	// up to this many changes, plus the rest of an aggregated record.
 	maxPollRecords = 100
 	// minBackoff and maxBackoff bound the delay before a failed call is retried.
 	minBackoff, maxBackoff = 100 * time.Millisecond, time.Minute
