@@ -49,6 +49,8 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 		{Concern: "thing", Key: "b", Command: txn.CommandUpdate, Payload: marshal(t, &rkcyv1.UpdatePayload{Value: entry(t, "updated"), Paths: []string{"owner"}})},
 		{Concern: "other", Key: "c", Command: "Unknown", Payload: []byte("zzz")},
 	}
+	scheduled := &rkcyv1.Lock{TxnId: id[:], Key: "a", Calls: []*rkcyv1.CallChange{{Name: "n", Txn: marshal(t, transaction)}}}
+	schedule := &rkcyv1.Step{Concern: "thing", Key: "a", Command: txn.CommandSchedule, Payload: marshal(t, &rkcyv1.SchedulePayload{Call: transaction.GetCall()})}
 	d := NewDecoder(types())
 	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: transaction, Attempt: 2, Visit: 1, Steps: steps, Target: protocol.Hint(steps[1])}}}
 	for _, c := range []struct {
@@ -64,6 +66,8 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a", []string{`"owner":"before"`}},
 		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "a", Intent: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "lock", "a", []string{`"owner":"pending"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: scheduled}}, "lock", "a", []string{`"owner":"request"`, `"secret":"(masked)"`}},
+		{topology.KindDeadLetter, &rkcyv1.DeadLetter{TxnId: id[:], Key: []byte("a"), Value: marshal(t, schedule)}, "dead_letter", "a", []string{`"owner":"request"`}},
 		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, txnlog.StateStuck, "b", []string{`"owner":"payload"`}},
 		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, steps[0])}, "dead_letter", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
 		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "dead_letter", "", []string{`"owner":"payload"`}},

@@ -64,6 +64,8 @@ func (t Types) payload(s *rkcyv1.Step) proto.Message {
 		return &rkcyv1.UpdatePayload{}
 	case txn.CommandRead, txn.CommandDelete:
 		return &rkcyv1.Empty{}
+	case txn.CommandSchedule, txn.CommandCancel:
+		return &rkcyv1.SchedulePayload{}
 	}
 	if own := m.Payload[s.GetCommand()]; own != nil {
 		return own()
@@ -102,7 +104,8 @@ func (t Types) ResultName(s *rkcyv1.Step) protoreflect.FullName {
 
 // commands returns the names of a Concern's commands.
 func (t Types) commands(concern string) []string {
-	return append(slices.Sorted(maps.Keys(t.Concerns[concern].Payload)), txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete)
+	return append(slices.Sorted(maps.Keys(t.Concerns[concern].Payload)), txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete,
+		txn.CommandUpsert, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel)
 }
 
 // returnsInstance reports whether a step's result has the type of its instance.
@@ -149,7 +152,7 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 			out["paths"] = m.GetPaths()
 		}
 		return out
-	case *rkcyv1.StepList, *rkcyv1.ResultList: // they hold application messages as bytes
+	case *rkcyv1.StepList, *rkcyv1.ResultList, *rkcyv1.SchedulePayload: // they hold application messages as bytes
 		x.step = nil
 		return x.message(m.ProtoReflect())
 	}
@@ -279,6 +282,12 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 		}
 		if proto.Unmarshal(value, t) != nil {
 			return x.untyped(value)
+		}
+		return x.message(t.ProtoReflect())
+	case *rkcyv1.CallChange:
+		t := &rkcyv1.Transaction{}
+		if proto.Unmarshal(value, t) != nil {
+			return sensitive.MaskText // it may have a secret
 		}
 		return x.message(t.ProtoReflect())
 	case *rkcyv1.DeadLetter:

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
@@ -152,5 +153,14 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	}
 	if payload, result := types.Describe(&rkcyv1.Step{Function: "Make", Payload: secret, Result: &rkcyv1.StepResult{Value: secret}}); payload != `{"code":"(masked)","id":"t1"}` || result != payload {
 		t.Errorf("Describe = %s, %s", payload, result)
+	}
+}
+
+// A search by Concern finds only the transactions that have called one of these commands.
+func TestCommandsIncludeAllBuiltInOnes(t *testing.T) {
+	for _, name := range []string{txn.CommandUpsert, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel} {
+		if got := types().commands("thing"); !slices.Contains(got, name) {
+			t.Errorf("%v lacks %s", got, name)
+		}
 	}
 }
