@@ -30,7 +30,7 @@ type operand struct {
 	byValue map[any]windowSet
 }
 
-// listed is an instance that is in at least one window. All of them share its row.
+// listed is an instance that is in at least one window. They share its row, unless their loads disagree.
 type listed struct {
 	row     *row
 	windows map[*window]pgtype.SortKey
@@ -71,8 +71,9 @@ func (x *index) set(w *window, entries []entry, bound pgtype.SortKey) {
 		byValue[t.value][w] = struct{}{}
 	}
 	for i, e := range entries {
-		if known := x.byKey[e.key]; known != nil { // an unchanged row must keep its identity
-			entries[i] = w.entryOf(known.row)
+		// An unchanged row must keep its identity. It may belong elsewhere if someone has changed it with SQL since.
+		if known := x.byKey[e.key]; known != nil && w.includes(known.row) && w.Sorter.Compare(w.entryOf(known.row).sort, e.sort) == 0 {
+			entries[i].row = known.row
 		}
 	}
 	x.clear(w)
@@ -113,7 +114,7 @@ func (x *index) dispatch(r *row, changed windowSet) {
 		return
 	}
 	for _, o := range x.byTerm {
-		for w := range o.byValue[o.read(r.message.ProtoReflect())] {
+		for w := range o.byValue[o.read(&r.fields)] {
 			if x.contains(w, r.key) || !w.includes(r) { // a row can satisfy several terms of a window
 				continue
 			}

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -71,6 +72,8 @@ type row struct {
 	version uint64
 	// message is nil if the instance was deleted.
 	message proto.Message
+	// fields is message as filters and sort orders read it. Once the row is shared, the tracker's mutex guards it.
+	fields pgtype.Frozen
 	// size is the size of the encoded message in bytes.
 	size int
 }
@@ -187,6 +190,7 @@ func (t *tracker) decode(key string, instance *rkcyv1.Instance) (*row, error) {
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(instance.GetValue(), r.message); err != nil {
 		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be decoded: %w", t.concern.GetName(), key, err)
 	}
+	r.fields.Message = r.message.ProtoReflect()
 	return r, nil
 }
 

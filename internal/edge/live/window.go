@@ -106,11 +106,11 @@ func (w *window) isPrivate(p pgtype.Path) bool {
 
 // includes reports whether a row is a member.
 func (w *window) includes(r *row) bool {
-	return r.message != nil && w.Filter.Matches(r.message.ProtoReflect()) && w.rule.Level(w.audience, r.message) >= w.level
+	return r.message != nil && w.Filter.Matches(&r.fields) && w.rule.Level(w.audience, r.message) >= w.level
 }
 
 func (w *window) entryOf(r *row) entry {
-	return entry{r, w.Sorter.Key(r.key, r.message.ProtoReflect())}
+	return entry{r, w.Sorter.Key(r.key, &r.fields)}
 }
 
 // within reports whether a sort key is not beyond a bound, which may be nil.

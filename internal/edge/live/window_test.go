@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -325,4 +326,42 @@ func (r *randomRun) transact() {
 	r.history = append(r.history, slices.Collect(maps.Values(r.instances)))
 	r.historyMu.Unlock()
 	r.commit(changes)
+}
+
+// Two windows disagree about a row if someone has changed it with SQL between their loads.
+func TestRowThatWasChangedByHandDoesNotCorruptAWindow(t *testing.T) {
+	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+		w.commit(ladder(1, 4, true))
+		w.apply()
+		w.client(txn.Caller{}, "").first(5, "currency.gold").subscribe(h).expect("[k1 k2 k3]")
+		w.do(func() {
+			edited := rich("ann", 9)
+			edited.Id = "k1"
+			w.rows["k1"] = &rkcyv1.Instance{Version: 1, Value: w.encode(edited)}
+		})
+		c := w.client(txn.Caller{}, "").first(6, "currency.gold").subscribe(h)
+		c.expect("[k2 k3 k1]")
+		w.put("k3", nil)
+		c.expect("[-k3]")
+		w.put("k1", rich("ann", 1))
+		c.expect("[k1]")
+	})
+}
+
+// A nested field compares as unset if its column cannot be stored as JSON. Finding that out takes as long as encoding
+// the column, so a user with many lists must not make the tracker repeat it.
+func TestNestedFiltersShareTheWorkOnAChange(t *testing.T) {
+	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+		const lists, comparisons = 50, 16
+		for i := range lists {
+			w.client(txn.Caller{}, strings.Repeat("currency.gold < 0 OR ", comparisons-1)+fmt.Sprint("currency.gold < -", i+1)).subscribe(h).expect("[]")
+		}
+		allocations := testing.AllocsPerRun(5, func() {
+			w.put("k", rich("ann", 1))
+			synctest.Wait()
+		})
+		if allocations > lists*comparisons/2 {
+			t.Errorf("a change has taken %v allocations", allocations)
+		}
+	})
 }

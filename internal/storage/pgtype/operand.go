@@ -65,16 +65,37 @@ func (o *Operand) checkComparable() error {
 	return nil
 }
 
+// Frozen is an instance that no longer changes, so that all filters and sort orders together encode each of its JSON
+// columns only once. It is not safe for concurrent use.
+type Frozen struct {
+	protoreflect.Message
+	// opaque caches the results of Operand.isOpaque by column.
+	opaque map[string]bool
+}
+
+// isOpaque reports whether the column of a nested field is stored in the wire format, inside which SQL does not see.
+func (o *Operand) isOpaque(m protoreflect.Message) bool {
+	if f, ok := m.(*Frozen); ok {
+		if f.opaque == nil {
+			f.opaque = map[string]bool{}
+		}
+		if _, known := f.opaque[o.In]; !known {
+			f.opaque[o.In] = o.isOpaque(f.Message)
+		}
+		return f.opaque[o.In]
+	}
+	row, err := o.json.Encode(m.Interface())
+	if err != nil {
+		return true
+	}
+	text, _ := row[0].([]byte)
+	return bytes.HasPrefix(text, []byte(`{"`+wireKey+`"`))
+}
+
 // read returns the field's value, which is invalid if SQL has NULL.
 func (o *Operand) read(m protoreflect.Message) (null protoreflect.Value) {
-	if o.json != nil { // SQL does not see inside a field that is stored in the wire format
-		row, err := o.json.Encode(m.Interface())
-		if err != nil {
-			return null
-		}
-		if text, _ := row[0].([]byte); bytes.HasPrefix(text, []byte(`{"`+wireKey+`"`)) {
-			return null
-		}
+	if o.json != nil && o.isOpaque(m) {
+		return null
 	}
 	for _, fd := range o.parents {
 		m = m.Get(fd).Message()
