@@ -136,7 +136,8 @@ func New(def concern.Definition) (*Concern, error) {
 		s.byName[c.Name] = &Command{Name: c.Name, readOnly: c.ReadOnly, raw: s.executeIndex}
 	}
 	if def.Mapping.InsertOnly {
-		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete} {
+		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete, txn.CommandUpsert, txn.CommandEnsure} {
+			s.byName[name].upserts = false
 			s.byName[name].run = func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 				return nil, nil, s.errInsertOnly()
 			}

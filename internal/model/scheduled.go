@@ -46,7 +46,9 @@ func newScheduled(call *seam.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transacti
 	id, secret := protocol.Derive(v, txn.JoinKey(s.GetConcern(), s.GetKey(), in.GetName(), strconv.Itoa(len(call.Instance.Calls))))
 	nowMs := protocol.EffectiveTimeMs(v)
 	dueMs := max(in.GetNotBeforeMs(), nowMs, 1)
-	if parent.GetScheduled() != nil { // time must advance, or a call that schedules itself would occupy its worker
+	// Time must advance, or a call that schedules itself would occupy its worker. A running saga does not know whether it
+	// was scheduled.
+	if parent.GetScheduled() != nil || protocol.IsSaga(parent) && in.GetSaga() {
 		dueMs = max(dueMs, nowMs+1)
 	}
 	t := &rkcyv1.Transaction{

@@ -103,6 +103,8 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 		return errors.New("an external call cannot be rolled back or run under a lock; call it from a saga function")
 	case saga && s.Access != rkcyv1.Access_ACCESS_READ && s.Compensation == "" && !s.NoCompensation:
 		return errors.New("a saga cannot undo this step: declare a compensation in the options of its rpc, or use CompensatedBy or WithoutCompensation")
+	case out.GetCompensation() == txn.CommandDelete && (s.Command == txn.CommandEnsure || s.Command == txn.CommandUpsert):
+		return errors.New("a delete cannot undo this step, because the instance may have existed before; use Create, and handle ALREADY_EXISTS")
 	case s.Function == "":
 		return checkCommand(out)
 	case s.AsCaller:

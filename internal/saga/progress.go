@@ -27,11 +27,20 @@ func trackOwnVersions(v *rkcyv1.Visit) {
 		next := protocol.OwnVersion(s) + 1
 		if slices.ContainsFunc(v.GetSteps(), func(call *rkcyv1.Step) bool {
 			r := call.GetResult()
-			return r.GetVersion() == next && r.GetError() == nil && call.GetAccess() == rkcyv1.Access_ACCESS_WRITE && protocol.SameInstance(call, s)
+			return r.GetVersion() == next && r.GetError() == nil && changesInstance(call) && protocol.SameInstance(call, s)
 		}) {
 			s.Result.OwnVersion = next
 		}
 	}
+}
+
+// changesInstance reports whether a call that succeeds is certain to have made the version that it returns.
+func changesInstance(call *rkcyv1.Step) bool {
+	switch call.GetCommand() {
+	case txn.CommandRead, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel: // a compensation always has write access
+		return false
+	}
+	return call.GetAccess() == rkcyv1.Access_ACCESS_WRITE
 }
 
 // hasUndo reports whether a failure of v's transaction would have to run compensations.

@@ -9,7 +9,8 @@ func (s Step) step() Step { return s }
 
 // ScheduleCall returns a step with which a function schedules a command, a transaction function or a saga. If the
 // transaction commits, call runs exactly once, as a transaction of its own with the same caller. It starts at the time
-// given to TypedStep.At, or else right after the commit. If it fails, it becomes a dead letter.
+// given to TypedStep.At, or else right after the commit. A command or function that fails becomes a dead letter. A
+// saga that fails is compensated as usual, and leaves none.
 //
 // The name belongs to the given instance, which need not exist, and has at most 512 bytes. The call replaces any other
 // with that name. A call with an empty name can be neither replaced nor cancelled.

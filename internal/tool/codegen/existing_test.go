@@ -227,7 +227,11 @@ func TestInsertOnlyConcernOnlyCreates(t *testing.T) {
 	if _, err := txn.Do(t.Context(), r, existing.PriceCreate(price)); err != nil {
 		t.Fatal(err)
 	}
-	for _, step := range []txn.TypedStep[*existing.Price]{existing.PriceRead("a"), existing.PriceUpdate(price, "amount"), existing.PriceDelete("a")} {
+	for _, step := range []txn.TypedStep[*existing.Price]{
+		existing.PriceRead("a"), existing.PriceUpdate(price, "amount"), existing.PriceDelete("a"),
+		// These would append another row whenever the instance is not in memory.
+		existing.PriceEnsure(&existing.Price{Id: "b", Amount: "1"}), existing.PriceUpsert(&existing.Price{Id: "c", Amount: "1"}, "amount"),
+	} {
 		if _, err := txn.Do(t.Context(), r, step); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "can only be created") {
 			t.Errorf("%s: %v", step.Command, err)
 		}

@@ -165,3 +165,62 @@ func TestNewKeysSortInCallOrder(t *testing.T) {
 		}
 	}).Ok()
 }
+
+// A saga that schedules itself without a delay lets the clock advance too.
+func TestRecurringSagaTakesTime(t *testing.T) {
+	var tick txn.Function
+	tick = txn.NewSaga("bank.Tick", func(s txn.Saga, in *account.Amount) (*account.Amount, error) {
+		bob, err := txn.Call(s, account.AccountCredit("bob", in).CompensatedBy("Debit")).Get()
+		if err == nil && bob.GetBalance() < 20 {
+			next := txn.Invoke[*account.Amount](tick, in)
+			txn.Call(s, txn.ScheduleCall("account", "bob", "tick", next).CompensatedBy(txn.CommandCancel))
+		}
+		return in, err
+	})
+	p := newPlanner(t, tick)
+	p.schedule("tick", txn.Invoke[*account.Amount](tick, amount(1)).Step, 0)
+	p.Advance(4 * time.Millisecond)
+	wantBalances(t, p.Runner, 10, 5)
+}
+
+// These commands lock the instance and return its version, which another transaction has made.
+func TestUndoKeepsInstanceThatSagaHasOnlyLocked(t *testing.T) {
+	carol := &account.Account{Id: "carol"}
+	for name, step := range map[string]txn.Step{
+		"ensure":   account.AccountEnsure(carol).CompensatedBy(txn.CommandRead).Step,
+		"schedule": txn.ScheduleCall("account", "carol", "n", payStep(1).At(concerntest.Epoch().AddDate(1, 0, 0))).CompensatedBy(txn.CommandCancel).Step,
+		"cancel":   txn.CancelCall("account", "carol", "n").CompensatedBy(txn.CommandCancel).Step,
+	} {
+		open := txn.NewSaga("bank.Open", func(s txn.Saga, in *account.Amount) (*account.Amount, error) {
+			account.Accounts(s).Create(carol)
+			if err := s.Sleep(time.Hour); err != nil {
+				return nil, err
+			}
+			if _, err := s.Call(step).Get(); err != nil {
+				return nil, err
+			}
+			return in, txn.Errorf(errcode.FailedPrecondition, "declined")
+		})
+		r := newRunner(t, open)
+		concerntest.Start(t, r, txn.Invoke[*account.Amount](open, amount(0))).Waiting()
+		concerntest.Start(t, r, account.AccountCredit("carol", amount(7))).Ok()
+		r.Advance(time.Hour)
+		if len(r.Instances(account.AccountConcern)) != 3 {
+			t.Errorf("%s: the saga has deleted another transaction's credit", name)
+		}
+	}
+}
+
+func TestDeleteCannotUndoUpsertOrEnsure(t *testing.T) {
+	for _, step := range []txn.TypedStep[*account.Account]{account.AccountEnsure(alice(0)), account.AccountUpsert(alice(0), "id")} {
+		open := txn.NewSaga("bank.Open", func(s txn.Saga, in *account.Amount) (*account.Amount, error) {
+			if _, err := txn.Call(s, step.CompensatedBy(txn.CommandDelete)).Get(); err != nil {
+				return nil, err
+			}
+			return in, txn.Errorf(errcode.FailedPrecondition, "declined")
+		})
+		r := newRunner(t, open)
+		concerntest.Start(t, r, txn.Invoke[*account.Amount](open, amount(0))).Rejected(errcode.InvalidArgument, "existed before")
+		wantBalances(t, r, 10, 0)
+	}
+}
