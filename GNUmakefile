@@ -12,10 +12,10 @@ help: ## list the targets
 	@awk -F':.*## ' '/^[a-z][a-zA-Z0-9_-]*:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: build
-build: ## build rpg, shop, tpcc, rkcy and protoc-gen-rkcy in build/bin; the rpg's web page needs Node.js
+build: ## build the examples, rkcy and protoc-gen-rkcy in build/bin; the web pages need Node.js
 	@mkdir -p $(BIN)
-	@GO=$(GO) tools/typescript.sh build || { echo "the rpg's web page was not built; nothing else needs it" >&2; test -z "$$CI"; }
-	$(GO) build -o $(BIN)/ ./examples/rpg ./examples/shop ./examples/tpcc ./cmd/...
+	@GO=$(GO) tools/typescript.sh build || { echo "the examples' web pages were not built; nothing else needs them" >&2; test -z "$$CI"; }
+	$(GO) build -o $(BIN)/ ./examples/exchange ./examples/rpg ./examples/shop ./examples/tpcc ./cmd/...
 
 .PHONY: run
 run: build ## run the rpg example with its own Kafka-compatible broker and PostgreSQL
@@ -24,6 +24,10 @@ run: build ## run the rpg example with its own Kafka-compatible broker and Postg
 .PHONY: shop
 shop: build ## run the shop example, with a fake payment provider and mail service
 	@$(BIN)/shop partners & trap "kill $$! 2>/dev/null" EXIT; $(BIN)/shop run --embedded
+
+.PHONY: exchange
+exchange: build ## run the exchange example, with bots that trade
+	@$(BIN)/exchange bots & trap "kill $$! 2>/dev/null" EXIT; $(BIN)/exchange run --embedded
 
 .PHONY: test
 test: ## run the quick tests

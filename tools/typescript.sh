@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the build steps that need Node.js. Their output contains third-party libraries, and is not committed.
 #
-#   tools/typescript.sh build      generate the TypeScript types, compile the client and bundle the rpg's page
+#   tools/typescript.sh build      generate the TypeScript types, compile the client and bundle the examples' pages
 #   tools/typescript.sh test       run the tests of the TypeScript client
 #   tools/typescript.sh pack       write the client's npm package to build/
 #   tools/typescript.sh tour URL   run the example of docs/guide/typescript.md against an edge
@@ -31,7 +31,7 @@ if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versi
 fi
 
 # Install the locked versions, unless the last installation used the same files.
-manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/rpg/web/package.json test/integration/signin/package.json | cksum)
+manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/*/web/package.json test/integration/signin/package.json | cksum)
 if [ "$(cat node_modules/.installed 2>/dev/null)" != "$manifest" ]; then
 	npm ci --include=dev --no-audit --no-fund --loglevel=error >/dev/null
 	echo "$manifest" >node_modules/.installed
@@ -39,7 +39,8 @@ fi
 
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
-page=examples/rpg/edge/page
+play=examples/rpg/edge/page/play.js
+trade=examples/exchange/page/trade.js
 
 # types DIR ARGUMENT... generates DIR from the .proto files in the arguments.
 types() {
@@ -50,18 +51,25 @@ types() {
 	"$out/protogen" -I proto -plugin "node_modules/.bin/protoc-gen-es:$dir:target=ts,import_extension=js" "$@"
 }
 
-sources=$(find proto examples/rpg/proto examples/rpg/web clients/typescript tools/typescript.sh \
+# bundle WORKSPACE SCRIPT builds the script of a page, and moves it into place when it is complete.
+bundle() {
+	npm run --silent build --workspace "$1" -- "$out/page/${2##*/}"
+	mv "$out"/page/* "${2%/*}"
+}
+
+sources=$(find proto examples/{rpg,exchange}/{proto,web} clients/typescript tools/{typescript.sh,bundle.mjs} \
 	\( -name gen -o -name dist -o -name build -o -name node_modules \) -prune -o -type f ! -name '*.go' -exec cksum {} + | sort | cksum)
-if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -e $page/play.js ] || [ ! -d clients/typescript/dist ]; then
+if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -e $play ] || [ ! -e $trade ] || [ ! -d clients/typescript/dist ]; then
 	rm -f node_modules/.built
 	"${GO:-go}" build -o "$out/protogen" ./internal/tool/protogen
 	imports=(rkcy/{edge/v1,v1}/options.proto google/api/{annotations,http}.proto)
 	types clients/typescript/src/gen rkcy/edge/v1/{clock,envelope,push,read}.proto rkcy/admin/v1/admin.proto rkcy/v1/txn.proto google/rpc/{error_details,status}.proto "${imports[@]}"
 	types examples/rpg/web/src/gen -I examples/rpg/proto rpg/v1/{edge,model}.proto "${imports[@]}"
+	types examples/exchange/web/src/gen -I examples/exchange/proto exchange/v1/exchange.proto "${imports[@]}"
 	types clients/typescript/test/gen -I clients/typescript/test test.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
 	npm run --silent build --workspace clients/typescript
-	npm run --silent build --workspace examples/rpg/web -- "$out/page"
-	mv "$out/page/licenses.txt" "$out/page/play.js" $page
+	bundle examples/rpg/web $play
+	bundle examples/exchange/web $trade
 	echo "$sources" >node_modules/.built
 fi
 

@@ -278,6 +278,19 @@ func TestShop(t *testing.T) {
 	}
 }
 
+// The commands in the exchange's README work.
+func TestExchange(t *testing.T) {
+	g, n := run(t, "exchange"), 0
+	for _, f := range fences(t, "examples/exchange/README.md") {
+		if f.language == "console" {
+			n += console(t, f, map[string]string{}, g.shell)
+		}
+	}
+	if n < 7 {
+		t.Errorf("ran only %d commands", n)
+	}
+}
+
 // The console blocks produce the output that they show. The README runs first, because the guides
 // use the instances that it creates.
 func TestConsole(t *testing.T) {

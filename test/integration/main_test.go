@@ -18,14 +18,19 @@ var built struct {
 	path string
 }
 
+// buildPages bundles the scripts that the examples embed.
+func buildPages(t testing.TB) {
+	t.Helper()
+	if out, err := exec.Command("../../tools/typescript.sh", "build").CombinedOutput(); err != nil {
+		t.Fatalf("build the pages: %v\n%s", err, out)
+	}
+}
+
 // program returns the path of the rpg binary.
 func program(t testing.TB) string {
 	t.Helper()
 	built.once.Do(func() {
-		// The binary embeds the bundle of its page.
-		if out, err := exec.Command("../../tools/typescript.sh", "build").CombinedOutput(); err != nil {
-			t.Fatalf("build the page: %v\n%s", err, out)
-		}
+		buildPages(t)
 		var flags []string
 		if raceEnabled {
 			flags = []string{"-race"}

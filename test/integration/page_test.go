@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/browser"
 )
 
-var screenshots = flag.String("screenshots", "", "directory in which TestBrowsersTradeWhileEdgesAreKilled saves pictures of the page")
+var screenshots = flag.String("screenshots", "", "directory in which the browser tests save pictures of the examples' pages")
 
 // Two players trade on the game's page. The edge that both use is killed during each of three requests, so the page
 // must repeat the request and resume its live lists at the next edge.

@@ -63,7 +63,7 @@ var push = slice{"push", "the quick tests", once(
 	short("pkg/platform/...", "pkg/storage/..."),
 	short("pkg/edge/..."),
 	short("internal/processor", "internal/kafka/...", "internal/admin"),
-	short("examples/shop/..."),
+	short("examples/shop/...", "examples/exchange/..."),
 	short("test/guide").skip(consoleTests),
 	short("internal/tool/scaffold").skip(projectTests),
 	short("internal/tool/...", "internal/dev/..."),
@@ -98,9 +98,9 @@ var checkedSuites = []string{
 
 // The tests of other packages that push leaves to check.
 const (
-	browserTests = "^TestBrowser"                                              // they run Chromium
-	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|ReadmeCommands)$" // they build and run the examples
-	projectTests = "^TestNew$"                                                 // it builds a new project
+	browserTests = "^TestBrowser"                                                       // they run Chromium
+	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands)$" // they build and run the examples
+	projectTests = "^TestNew$"                                                          // it builds a new project
 )
 
 // once makes each call leave out the packages that an earlier call tests.

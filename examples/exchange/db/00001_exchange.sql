@@ -1,0 +1,85 @@
+-- +goose Up
+-- Account: the instances of Concern account.
+CREATE TABLE account (
+    id           text        PRIMARY KEY,
+    balances     jsonb       NOT NULL,
+    volume       bigint      NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+CREATE INDEX ON account (volume DESC, id DESC);
+
+-- Market: the instances of Concern market.
+CREATE TABLE market (
+    id           text        PRIMARY KEY,
+    name         text        NOT NULL,
+    sequence     bigint      NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- Order: the instances of Concern order.
+CREATE TABLE orders (
+    id           text                     PRIMARY KEY,
+    owner        text                     NOT NULL,
+    market       text                     NOT NULL,
+    side         integer                  NOT NULL,
+    price        bigint                   NOT NULL,
+    quantity     bigint                   NOT NULL,
+    remaining    bigint                   NOT NULL,
+    sequence     bigint                   NOT NULL,
+    expires      timestamp with time zone,
+    rkcy_version bigint                   NOT NULL,
+    rkcy_time    timestamptz              NOT NULL
+);
+CREATE INDEX ON orders (market, side, price, id);
+CREATE INDEX ON orders (owner, market, sequence DESC, id DESC);
+
+-- The lists of index bids of Order.
+CREATE TABLE order_bids (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- The lists of index asks of Order.
+CREATE TABLE order_asks (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- Trade: the instances of Concern trade.
+CREATE TABLE trade (
+    id           text                     PRIMARY KEY,
+    taker        text                     NOT NULL,
+    maker        text                     NOT NULL,
+    market       text                     NOT NULL,
+    price        bigint                   NOT NULL,
+    quantity     bigint                   NOT NULL,
+    side         integer                  NOT NULL,
+    sequence     bigint                   NOT NULL,
+    time         timestamp with time zone,
+    rkcy_version bigint                   NOT NULL,
+    rkcy_time    timestamptz              NOT NULL
+);
+CREATE INDEX ON trade (market, sequence DESC, id DESC);
+CREATE INDEX ON trade (taker, id);
+CREATE INDEX ON trade (maker, id);
+
+-- Withdrawal: the instances of Concern withdrawal.
+CREATE TABLE withdrawal (
+    id           text        PRIMARY KEY,
+    owner        text        NOT NULL,
+    funds        jsonb,
+    address      text        NOT NULL,
+    reference    text        NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+CREATE INDEX ON withdrawal (owner, id);
+
+-- +goose Down
+DROP TABLE withdrawal, trade, order_asks, order_bids, orders, market, account;

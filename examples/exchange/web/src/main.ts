@@ -1,0 +1,41 @@
+import { EdgeClient } from "@rocketcycle/client";
+import { startTerminal } from "./terminal.js";
+import { byId, report } from "./view.js";
+
+/** developmentToken stands in for an identity provider. Only an edge in development mode issues these tokens. */
+async function developmentToken(user: string, role?: string): Promise<string> {
+  const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ user, role }) };
+  const response = await fetch("/dev/token", request);
+  if (!response.ok) {
+    throw new Error(response.status === 400 ? `“${user}” is not a valid name.` : "This edge issues no development tokens.");
+  }
+  return (await response.json()).token;
+}
+
+const connect = (user: string, role?: string) => new EdgeClient({ urls: [location.origin], token: () => developmentToken(user, role) });
+
+async function signIn(user: string): Promise<string> {
+  await developmentToken(user);
+  sessionStorage.setItem("user", user); // per tab, so that two tabs can be two users
+  byId("user").textContent = user;
+  form.hidden = true;
+  byId("user").hidden = byId("terminal").hidden = false;
+  startTerminal(user, connect(user), connect("bank", "submitter"));
+  return `Signed in as ${user}. Deposit adds play money.`;
+}
+
+const form = byId<HTMLFormElement>("sign-in");
+form.hidden = false;
+form.onsubmit = (event) => {
+  event.preventDefault();
+  void report(signIn(form.user.value.trim()));
+};
+byId("user").onclick = () => {
+  sessionStorage.clear();
+  location.reload();
+};
+byId("unbuilt").remove();
+const user = sessionStorage.getItem("user");
+if (user) {
+  void report(signIn(user));
+}
