@@ -32,9 +32,10 @@ const (
 
 // Values of nodeConfig.App.
 const (
-	appRPG  = ""
-	appBank = "bank"
-	appTPCC = "tpcc"
+	appRPG      = ""
+	appBank     = "bank"
+	appTPCC     = "tpcc"
+	appExchange = "exchange"
 )
 
 // application returns the rpg example.
@@ -93,6 +94,8 @@ func (c nodeConfig) application() node.Application {
 		return bankApplication(c.Block)
 	case appTPCC:
 		return tpccApplication()
+	case appExchange:
+		return exchangeApplication()
 	default:
 		return application()
 	}

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	exchangev1 "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -30,12 +31,15 @@ import (
 	bankv1 "github.com/rocketcycle/rocketcycle/test/bench/proto/bank/v1"
 )
 
+// requestTable holds the idempotency keys of the handwritten service.
+const requestTable = `CREATE TABLE request (
+	key uuid PRIMARY KEY, fingerprint bytea NOT NULL, response text[] NOT NULL, at timestamptz NOT NULL DEFAULT now());`
+
 // serviceSchema is the database of the handwritten service. A request takes one statement and one round trip, so its
 // row locks are held only within PostgreSQL. The functions update rows in key order to avoid deadlocks, and store the
 // response under the idempotency key. A repeated key violates the primary key, which rolls the updates back.
-const serviceSchema = baselineTable + `;
+const serviceSchema = requestTable + baselineTable + `;
 CREATE TABLE account (id text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
-CREATE TABLE request (key uuid PRIMARY KEY, fingerprint bytea NOT NULL, response text[] NOT NULL, at timestamptz NOT NULL DEFAULT now());
 
 CREATE FUNCTION trade(key uuid, fingerprint bytea, lhs text, rhs text, g bigint, f bigint) RETURNS text[] LANGUAGE plpgsql AS $$
 DECLARE l bench_character; r bench_character; response text[];
@@ -72,9 +76,6 @@ func (r deployer) deployService(ctx context.Context, name string, data dataset) 
 	if err != nil {
 		return nil, err
 	}
-	if err := execute(ctx, dsn, serviceSchema); err != nil {
-		return nil, err
-	}
 	table, balance, row := "account", "balance", "i::text, 1000000000"
 	if data.app == appRPG {
 		table, balance = "bench_character", "gold"
@@ -83,6 +84,13 @@ func (r deployer) deployService(ctx context.Context, name string, data dataset) 
 	}
 	data.insert = fmt.Sprintf("INSERT INTO %s SELECT %s FROM generate_series(0, $1::bigint - 1) AS i", table, row)
 	data.audit = fmt.Sprintf("SELECT (SELECT count(*) FROM request), sum(%s)::bigint FROM %s", balance, table)
+	schema := serviceSchema
+	if data.app == appExchange {
+		schema, data.insert, data.audit = requestTable+exchangeSchema, insertExchangeRows, auditExchangeRows
+	}
+	if err := execute(ctx, dsn, schema); err != nil {
+		return nil, err
+	}
 	d, err := r.newDeployment(ctx, sysService, dsn, nodeConfig{DSN: fmt.Sprintf("%s&pool_max_conns=%d", dsn, r.o.Conns)}, data)
 	if err != nil {
 		return nil, err
@@ -94,7 +102,7 @@ func (r deployer) deployService(ctx context.Context, name string, data dataset) 
 	return d, nil
 }
 
-// runService serves Trade and Transfer with pgx, in a child process.
+// runService serves Trade, Transfer and PlaceOrder with pgx, in a child process.
 func runService(ctx context.Context, cfg nodeConfig) error {
 	heap.Tune(0)
 	pool, err := pgxpool.New(ctx, cfg.DSN)
@@ -112,6 +120,7 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 	streamed, s := muxtest.Register(server), &pgxService{pool: pool}
 	rpgv1.RegisterRpgServiceServer(streamed, s)
 	bankv1.RegisterBankServer(streamed, s)
+	exchangev1.RegisterExchangeServer(streamed, s)
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
 	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: l.Addr().String()}, childHooks{})
@@ -123,6 +132,7 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 type pgxService struct {
 	rpgv1.UnimplementedRpgServiceServer
 	bankv1.UnimplementedBankServer
+	exchangev1.UnimplementedExchangeServer
 	pool *pgxpool.Pool
 }
 

@@ -46,8 +46,8 @@ func (r deployer) run(ctx context.Context) (err error) {
 	}{
 		{wlService, r.service}, {wlCeiling, r.ceiling}, {wlPublished, r.published}, {wlLatency, r.latency},
 		{wlOverload, r.overload}, {wlIdle, r.idle}, {wlScale, r.scale}, {wlScaleOut, r.scaleOut}, {wlColocation, r.colocation},
-		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlReplicated, r.replicated}, {wlRules, r.rules}, {wlBytes, r.bytes},
-		{wlMemory, r.memory},
+		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlExchange, r.exchange}, {wlReplicated, r.replicated},
+		{wlRules, r.rules}, {wlBytes, r.bytes}, {wlMemory, r.memory},
 		{wlHold, r.hold}, // last, because PostgreSQL's work on its large tables would slow down the baselines
 	} {
 		if r.o.has(w.name) {

@@ -73,6 +73,7 @@ const (
 	wlFailover   = "failover"
 	wlMisses     = "misses"
 	wlTPCC       = "tpcc"
+	wlExchange   = "exchange"
 	wlReplicated = "replicated"
 	wlBytes      = "bytes"
 	wlMemory     = "memory"
@@ -118,7 +119,7 @@ const (
 func defaultWorkloads() []string {
 	return []string{
 		wlHold, wlService, wlCeiling, wlPublished, wlLatency, wlOverload, wlIdle, wlScale, wlScaleOut, wlColocation,
-		wlFailover, wlMisses, wlTPCC, wlReplicated, wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
+		wlFailover, wlMisses, wlTPCC, wlExchange, wlReplicated, wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
 	}
 }
 

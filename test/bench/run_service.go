@@ -67,29 +67,34 @@ func (r deployer) withService(ctx context.Context, name string, data dataset, f 
 	return f(ours, theirs)
 }
 
-// againstService measures each workload alternately on the platform and on the handwritten service.
+// againstService compares the platform with the handwritten service in each workload.
 func (r deployer) againstService(ctx context.Context, name string, data dataset, workloads []comparison) error {
 	return r.withService(ctx, name, data, func(ours, theirs *deployment) error {
-		if err := r.warmBroker(ctx, ours, workloads[0].call); err != nil {
-			return err
-		}
-		for _, w := range workloads {
-			var ratios []float64
-			for range r.o.Rounds {
-				a, err := ours.cell(ctx, w.name, w.inFlight, w.call)
-				if err != nil {
-					return err
-				}
-				b, err := theirs.cell(ctx, w.name, w.inFlight, w.call)
-				if err != nil {
-					return err
-				}
-				ratios = append(ratios, a.Rate/b.Rate)
-			}
-			r.record(ratio{Name: fmt.Sprintf("%s, %d in flight: rate / %s", w.name, w.inFlight, sysService), Target: w.target}, ratios...)
-		}
-		return nil
+		return r.alternate(ctx, ours, theirs, workloads)
 	})
+}
+
+// alternate measures each workload on two deployments in turn, and records the ratio of their rates.
+func (r deployer) alternate(ctx context.Context, ours, theirs *deployment, workloads []comparison) error {
+	if err := r.warmBroker(ctx, ours, workloads[0].call); err != nil {
+		return err
+	}
+	for _, w := range workloads {
+		var ratios []float64
+		for range r.o.Rounds {
+			a, err := ours.cell(ctx, w.name, w.inFlight, w.call)
+			if err != nil {
+				return err
+			}
+			b, err := theirs.cell(ctx, w.name, w.inFlight, w.call)
+			if err != nil {
+				return err
+			}
+			ratios = append(ratios, a.Rate/b.Rate)
+		}
+		r.record(ratio{Name: fmt.Sprintf("%s, %d in flight: rate / %s", w.name, w.inFlight, sysService), Target: w.target}, ratios...)
+	}
+	return nil
 }
 
 // warmBroker puts load on Apache Kafka if no platform has done so yet. Until the JVM has compiled the code that a
