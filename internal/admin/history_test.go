@@ -80,7 +80,7 @@ func TestInstanceHistoryReadsFewerOffsetsIfTheyAreFull(t *testing.T) {
 func TestLagCountsAggregatedChanges(t *testing.T) {
 	l := newFixture(t)
 	written := 0
-	for _, changes := range []int{30, 3*countLimit + 30} {
+	for _, changes := range []int{30, 6030} {
 		var records []record.Record
 		for ; written < changes; written++ {
 			records = append(records, record.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Sequence: uint64(written + 1)})

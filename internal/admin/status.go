@@ -179,9 +179,14 @@ func members(list []*rkcyv1.Member, s *registry.State, alive map[string]bool) []
 	return out
 }
 
-// countLimit is the largest lag, in offsets, for which the records are counted exactly. Counting
-// requires reading them, because several records may share an offset.
-const countLimit = 2000
+// countLimit returns the largest lag of a group, in offsets, for which the records are counted exactly. Counting
+// requires reading them, because hundreds may share an offset. Sequence numbers give a close estimate for less.
+func (l *statusCollector) countLimit(group string) int64 {
+	if l.positions.appliedSequence[group] != nil {
+		return 200
+	}
+	return 2000
+}
 
 // statusCollector holds the connections and the intermediate results of one GetStatus call.
 type statusCollector struct {
@@ -344,7 +349,7 @@ func (l *statusCollector) close() {
 // lag returns the number of records that a group has yet to process. Above countLimit it returns an
 // estimate, from sequence numbers if possible and otherwise from offsets.
 func (l *statusCollector) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
-	if n := l.positions.end[tp] - l.position(group, tp); n > countLimit {
+	if n := l.positions.end[tp] - l.position(group, tp); n > l.countLimit(group) {
 		if has, known := l.positions.appliedSequence[group][tp]; known {
 			n = max(n, int64(l.positions.lastSequence[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
 		}
@@ -375,10 +380,10 @@ func (l *statusCollector) count(ctx context.Context) error {
 				l.positions.backlog[group][tp] = max(end-at, 0)
 				continue
 			}
-			if end-at > countLimit && l.positions.appliedSequence[group] != nil {
+			if end-at > l.countLimit(group) && l.positions.appliedSequence[group] != nil {
 				at = end - 1 // read only the last record, for its sequence number
 			}
-			if at >= end || end-at > countLimit {
+			if at >= end || end-at > l.countLimit(group) {
 				continue
 			}
 			if first, ok := from[tp]; !ok || at < first {
