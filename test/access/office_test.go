@@ -199,10 +199,16 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 	ref := func(key string) proto.Message { return &officev1.Ref{Id: key} }
 	compare := func(who caller, path, invisible string, in request, headers ...string) {
 		t.Helper()
-		c, st := w.grpc(t, who, path, in(invisible), headers...)
-		got := outcome(c, st, invisible)
-		c, st = w.grpc(t, who, path, in("key0"), headers...)
-		if want := outcome(c, st, "key0"); got != want {
+		probe := func(key string) string {
+			c, st := w.grpc(t, who, path, in(key), headers...)
+			return outcome(c, st, key)
+		}
+		got, want := probe(invisible), probe("key0")
+		// A subscription starts at the end of its partition, to which the outcomes of earlier probes are still being added.
+		for i := 0; i < 3 && got != want && path == edgev1.PushService_Subscribe_FullMethodName; i++ {
+			got, want = probe(invisible), probe("key0")
+		}
+		if got != want {
 			t.Errorf("%s %v as %s:\ninvisible: %s\nmissing:   %s", path, headers, who.label, got, want)
 		}
 	}
