@@ -110,7 +110,7 @@ func (s *Concern) restrict(call *seam.Call) error {
 
 // lookUp implements txn.CommandLookup. It returns the entry of a unique value as the transaction's changes so far would
 // leave it. The steps that reserve and release the value have not run yet, because they are deferred.
-func (s *Concern) lookUp(call *seam.Call) (*rkcyv1.UniqueEntry, error) {
+func lookUp(call *seam.Call) (*rkcyv1.UniqueEntry, error) {
 	raw, reserved := call.Instance.Current.GetValue(), false
 	for _, step := range call.Visit.GetConstraints() {
 		if !reserved && protocol.SameInstance(step, call.Step) {

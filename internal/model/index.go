@@ -47,7 +47,7 @@ func (s *Concern) executeIndex(call *seam.Call, out *seam.Effect) (err error) {
 	var result proto.Message
 	switch call.Step.GetCommand() {
 	case txn.CommandLookup:
-		result, err = s.lookUp(call)
+		result, err = lookUp(call)
 	case txn.CommandScan:
 		result, err = s.scanList(call)
 	case commandRestrict:

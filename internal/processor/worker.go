@@ -63,11 +63,7 @@ type worker struct {
 	stalls       stallSet
 	status       workerStatus
 
-	// submissions and relayed carry records from Processor.Submit to the worker goroutine: the requests of edges, and
-	// the messages of other workers.
-	submissions, relayed chan []*engine.Submission
-	// served changes whenever the worker runs requests after a new commit. Any goroutine may load it.
-	served atomic.Uint64
+	intake
 	// callbacks carries functions from the assigner to the worker goroutine.
 	callbacks chan func()
 	// released is closed once the worker has stopped and released its partitions.
@@ -77,8 +73,6 @@ type worker struct {
 
 	// engine holds the state of the running partitions. The restart method replaces it.
 	engine *engine.Engine
-	// requests holds the submissions of edges that the worker has received, but has had no time to run; see maxTurn.
-	requests []*engine.Submission
 	// paused is the set of pauses that the worker has applied.
 	paused *PauseSet
 	// stopped is the set of partitions in which an invariant of the engine was violated.
@@ -91,6 +85,16 @@ type worker struct {
 	failures commitFailures
 }
 
+// intake carries records from Processor.Submit to the worker goroutine.
+type intake struct {
+	// submissions has the requests of edges, and relayed the messages of other workers.
+	submissions, relayed chan []*engine.Submission
+	// served changes whenever the worker runs requests after a new commit. Any goroutine may load it.
+	served atomic.Uint64
+	// requests holds the submissions that the worker goroutine has received, but has had no time to run; see maxTurn.
+	requests []*engine.Submission
+}
+
 func newWorker(p *Processor) *worker {
 	m := &member{p: p, cfg: p.cfg, wake: make(chan struct{}, 1), renewNow: make(chan struct{}, 1)}
 	w := &worker{
@@ -101,10 +105,9 @@ func newWorker(p *Processor) *worker {
 		reporter:     &cutReporter{member: m, wake: make(chan struct{}, 1)},
 		recorder:     newStepRecorder(p.telemetry),
 		watchdog:     watchdog{now: p.cfg.Now},
-		submissions:  make(chan []*engine.Submission, 256),
+		intake:       intake{submissions: make(chan []*engine.Submission, 256), relayed: make(chan []*engine.Submission, 256)},
 		callbacks:    make(chan func()),
 		released:     make(chan struct{}),
-		relayed:      make(chan []*engine.Submission, 256),
 		stopped:      map[record.TopicPartition]bool{},
 		fetched:      map[record.TopicPartition]int64{},
 	}

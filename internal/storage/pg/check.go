@@ -87,12 +87,12 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 }
 
 // tableNames returns the quoted names of the required tables.
-func (t *Target) tableNames() []string {
+func (c Config) tableNames() []string {
 	names := slices.Clone(platformTables)
-	for _, m := range t.cfg.Mappings {
+	for _, m := range c.Mappings {
 		names = append(names, nameOf(m))
-		for _, c := range m.Children {
-			names = append(names, pgtype.Quote(c.Table))
+		for _, child := range m.Children {
+			names = append(names, pgtype.Quote(child.Table))
 		}
 	}
 	return names
@@ -109,7 +109,7 @@ func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique m
 	if _, err := tx.Exec(ctx, standardSettings); err != nil {
 		return nil, nil, err
 	}
-	names := t.tableNames()
+	names := t.cfg.tableNames()
 	rows, err := tx.Query(ctx, readColumns, names)
 	if err != nil {
 		return nil, nil, err

@@ -33,7 +33,7 @@ ORDER BY 2`
 func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) {
 	type lock struct{ Transaction, Text string }
 	read := func() ([]lock, error) {
-		rows, err := t.pool.Query(ctx, readTableLocks, t.tableNames())
+		rows, err := t.pool.Query(ctx, readTableLocks, t.cfg.tableNames())
 		if err != nil {
 			return nil, err
 		}

@@ -126,7 +126,7 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		if len(have[nameOf(m)]) == 0 {
 			continue
 		}
-		indexes, err := t.missingIndexes(ctx, m)
+		indexes, err := missingIndexes(ctx, t.pool, m)
 		if err != nil {
 			return "", schemaError(err)
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -101,11 +102,11 @@ const readIndexes = `SELECT substring(pg_get_indexdef(indexrelid) from ' USING .
 
 // missingIndexes returns the indexes of a mapping that its table lacks. PostgreSQL normalizes index
 // expressions, so they are created on an empty temporary table for comparison and then rolled back.
-func (t *Target) missingIndexes(ctx context.Context, m storage.Mapping) (missing []string, err error) {
+func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m storage.Mapping) (missing []string, err error) {
 	if len(m.Indexes) == 0 {
 		return nil, nil
 	}
-	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
+	tx, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {
 		return nil, err
 	}
