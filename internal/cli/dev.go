@@ -50,7 +50,7 @@ func Dev(generate func(*cobra.Command) error) *cobra.Command {
 
 After each change, the command generates the code, builds the program, drafts and applies a
 migration for new tables, columns and indexes, and replaces the running program. The broker
-and PostgreSQL keep running. If a step fails, so does the previous program.
+and PostgreSQL keep running. If a step fails, the previous program stays.
 
 Drafts are written to --migrations; review and commit them. A draft that needs a decision,
 such as for a renamed field, is not applied until you have edited it.

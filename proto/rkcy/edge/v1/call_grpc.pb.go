@@ -29,8 +29,9 @@ const (
 // CallService carries many unary calls on one gRPC stream, which costs much less than a stream for each.
 type CallServiceClient interface {
 	// Runs the requests in the client's frames. Opening the stream needs credentials, but the requests do
-	// not inherit them: each carries its own. The edge accepts the stream with the response header
-	// rkcy-max-frame-bytes. If it also sends rkcy-same-credentials, send only requests that have the
+	// not inherit them: each carries its own. The edge accepts the stream with the response headers
+	// rkcy-max-frame-bytes, and rkcy-max-calls, which is the number of unanswered requests at which the client
+	// should reject further ones. If it also sends rkcy-same-credentials, send only requests that have the
 	// credentials of the stream. If the stream ends, requests without a response may have taken effect.
 	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ClientFrame, ServerFrame], error)
 }
@@ -63,8 +64,9 @@ type CallService_StreamClient = grpc.BidiStreamingClient[ClientFrame, ServerFram
 // CallService carries many unary calls on one gRPC stream, which costs much less than a stream for each.
 type CallServiceServer interface {
 	// Runs the requests in the client's frames. Opening the stream needs credentials, but the requests do
-	// not inherit them: each carries its own. The edge accepts the stream with the response header
-	// rkcy-max-frame-bytes. If it also sends rkcy-same-credentials, send only requests that have the
+	// not inherit them: each carries its own. The edge accepts the stream with the response headers
+	// rkcy-max-frame-bytes, and rkcy-max-calls, which is the number of unanswered requests at which the client
+	// should reject further ones. If it also sends rkcy-same-credentials, send only requests that have the
 	// credentials of the stream. If the stream ends, requests without a response may have taken effect.
 	Stream(grpc.BidiStreamingServer[ClientFrame, ServerFrame]) error
 	mustEmbedUnimplementedCallServiceServer()
