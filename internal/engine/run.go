@@ -548,7 +548,11 @@ func (r *run) addConstraints() *txn.Error {
 // canReload reports whether a suspended run should be discarded, so that it holds no locks while its uncached instances
 // are loaded. That is possible only if no earlier visit of the attempt has made calls.
 func (r *run) canReload() bool {
-	if r.resumed || r.v.GetReloads() >= maxReloads || r.unit.GetFunction() == "" {
+	if r.resumed || r.v.GetReloads() >= maxReloads {
+		return false
+	}
+	// A single command would lock only its own instance, unless it waits for a page of a list that others need too.
+	if r.unit.GetFunction() == "" && !slices.ContainsFunc(r.entries, func(e *entry) bool { return e.awaited != nil }) {
 		return false
 	}
 	failed := func(e *entry) bool { return e.Committed == nil && r.x.loader.errOf(e.part, e.key) != nil }

@@ -234,7 +234,7 @@ func (s *Concern) scanList(call *seam.Call) (*rkcyv1.IndexKeys, error) {
 func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
 	of, key := s.Definition.IndexOf, step.GetKey()
 	for _, x := range of.Indexes {
-		known := x.Name == s.Definition.Name && x.Inputs != nil && indextree.RootKey(key) == key
+		known := x.Name == s.Definition.Name && !x.Retired && x.Inputs != nil && indextree.RootKey(key) == key
 		if known && step.GetCommand() == txn.CommandScan && s.indexedRule.SeesList(caller, x.Inputs(key)) {
 			return nil
 		}

@@ -73,3 +73,13 @@ func ExamplePartitioner_Partition() {
 	// 1/6 1
 	// 2/5 0
 }
+
+func TestPagesShareThePartitionOfTheirInstance(t *testing.T) {
+	for _, p := range []record.Partitioner{record.NoPartitionKey, record.WholeKey, 1, 2, 3} {
+		for _, key := range []string{"all", "7", "7/a%2Fb", "idempotency:{x"} {
+			if page := key + record.PageInfix + "12"; p.Partition(page, 1000) != p.Partition(key, 1000) {
+				t.Errorf("partition key %v: %q has another partition than %q", p, page, key)
+			}
+		}
+	}
+}

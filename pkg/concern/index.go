@@ -115,7 +115,7 @@ type Index struct {
 	// Inputs returns the fields on which Value and Order depend, given a result of Value. If it is nil, the index cannot
 	// be read with the rights of an end user.
 	Inputs func(value string) []IndexInput
-	// Retired is true if the index is no longer maintained. The fields above, except for Name, are then ignored.
+	// Retired is true if the index is no longer maintained. Value, Order, Layout and Inputs are then ignored.
 	Retired bool
 }
 

@@ -208,7 +208,8 @@ func TestEndUserScansOnlyVisibleLists(t *testing.T) {
 		}, "a"},
 	} {
 		d := indexed.NewTicket(nil)
-		if d.Visibility = c.rule; c.rule.GetCustom() {
+		d.Visibility = c.rule
+		if c.rule.GetCustom() {
 			d.Level = func(txn.Caller, proto.Message) concern.Level { return concern.Full }
 		}
 		got := evaluate(t, d, txn.Caller{ID: c.caller, Name: c.caller, Tenant: c.caller, EndUser: true}, func(r *concerntest.Runner) {

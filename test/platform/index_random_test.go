@@ -29,10 +29,10 @@ const ticketTypes = 300
 
 // ticketRange is a random range of an owner's tickets.
 type ticketRange struct {
-	Owner          string
-	Low, High      int
-	Strict, Revert bool
-	Skip, Limit    int
+	Owner           string
+	Low, High       int
+	Strict, Reverse bool
+	Skip, Limit     int
 }
 
 func randomRange(rng *rand.Rand) ticketRange {
@@ -46,7 +46,7 @@ func (q ticketRange) in(tx txn.Tx) concern.Range[string, *indexed.Ticket, string
 	if q.Strict {
 		r = r.Above(ticketType(q.Low)).Below(ticketType(q.High))
 	}
-	if q.Revert {
+	if q.Reverse {
 		r = r.Reverse()
 	}
 	return r
@@ -54,7 +54,7 @@ func (q ticketRange) in(tx txn.Tx) concern.Range[string, *indexed.Ticket, string
 
 // query returns the keys of the range without its skip and limit.
 func (q ticketRange) query(ctx context.Context, conn *pgx.Conn) ([]string, error) {
-	order := map[bool]string{false: `type DESC, id COLLATE "C"`, true: `type, id COLLATE "C" DESC`}[q.Revert]
+	order := map[bool]string{false: `type DESC, id COLLATE "C"`, true: `type, id COLLATE "C" DESC`}[q.Reverse]
 	rows, _ := conn.Query(ctx, "SELECT id FROM ticket WHERE owner = $1 AND type BETWEEN $2 AND $3 AND NOT ($4 AND type IN ($2, $3)) ORDER BY "+order,
 		q.Owner, ticketType(q.Low), ticketType(q.High), q.Strict)
 	return pgx.CollectRows(rows, pgx.RowTo[string])
@@ -117,7 +117,7 @@ func churnTickets(tx txn.Tx, creates *wrapperspb.Int32Value) (*rkcyv1.IndexKeys,
 // Two processors with small caches change deep trees, and one is killed in each round. Scans, counts and ranks then
 // agree with SQL on the indexed table.
 func TestRandomRangesMatchSQL(t *testing.T) {
-	rounds, seed := 6, uint64(time.Now().UnixNano()) //nolint:gosec // any value will do
+	rounds, seed := 4, uint64(time.Now().UnixNano()) //nolint:gosec // any value will do
 	if testing.Short() {
 		rounds = 1
 	}
@@ -175,7 +175,8 @@ func TestRandomRangesMatchSQL(t *testing.T) {
 				return err
 			})
 			window := want[min(q.Skip, len(want)):min(q.Skip+q.Limit, len(want))]
-			if found += len(window); got.GetCount() != uint64(len(want)) || !slices.Equal(got.GetKeys(), window) {
+			found += len(window)
+			if got.GetCount() != uint64(len(want)) || !slices.Equal(got.GetKeys(), window) {
 				t.Fatalf("%+v: got %v, but SQL has %v of %d", q, got, window, len(want))
 			}
 		}

@@ -46,7 +46,8 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	if testing.Short() {
 		t.Skip("restores and recovers a platform")
 	}
-	app := depotApplication("INSERT INTO shipment VALUES (1, 1, 'ann'), (1, 2, 'bob')")
+	app := depotApplication("INSERT INTO shipment VALUES (1, 1, 'ann'), (1, 2, 'bob')",
+		"INSERT INTO shipment SELECT 1, i, 'cy' FROM generate_series(100, 2000) AS i") // the list of unsent shipments is a tree
 	w := newDepot(t, app)
 	p := w.start(app, node.AllRoles())
 	create := func(id int64, customer string) {

@@ -28,7 +28,7 @@ func (n *node) middle() (left, right item, count uint64) {
 	if len(n.items) <= n.capacity() {
 		return left, right, 0
 	}
-	var all []item
+	all := make([]item, 0, 128)
 	for it := range n.all() {
 		all = append(all, *it)
 	}
@@ -79,15 +79,18 @@ func (e *edit) run() ([]Page, error) {
 		if whole.page, err = e.newPage(); err != nil {
 			return nil, err
 		}
-		if root.items, err = e.store(root, whole, 0); err != nil {
+		items, err := e.store(root, whole, 0)
+		if err != nil {
 			return nil, err
 		}
-		root.height++
+		root = node{height: root.height + 1, items: items}
 	} else if root.hasOneChild() {
 		merged := &e.pages[len(e.pages)-1]
 		root, merged.Content = decode(merged.Content), nil
 	}
-	root.lastPage = e.lastPage
+	if root.lastPage != e.lastPage {
+		root.lastPage, root.content = e.lastPage, nil
+	}
 	return append(e.pages, Page{e.Root, root.encode()}), nil
 }
 
@@ -99,9 +102,9 @@ func (e *edit) apply(n node) (node, error) {
 		case found == e.insert:
 			e.unchanged = true
 		case e.insert:
-			n.items = slices.Concat(n.items[:it.end], appendEntry(make([]byte, 0, 128), e.entry), n.items[it.end:])
+			n = n.replace(it.end, it.end, appendEntry(make([]byte, 0, 128), e.entry))
 		default:
-			n.items = slices.Concat(n.items[:it.start], n.items[it.end:])
+			n = n.replace(it.start, it.end, nil)
 		}
 		return n, nil
 	}
@@ -124,8 +127,7 @@ func (e *edit) apply(n node) (node, error) {
 		}
 	}
 	items, err := e.store(child, it, spare)
-	n.items = slices.Concat(n.items[:it.start], items, n.items[it.end:])
-	return n, err
+	return n.replace(it.start, it.end, items), err
 }
 
 // merge extends child, and its item in parent, by a neighbor. previous is the start of the preceding item. merge returns
@@ -145,22 +147,20 @@ func (e *edit) merge(parent, child *node, it *item, previous int) (spare uint64,
 		slices.Reverse(items)
 	}
 	left.count, left.end = left.count+right.count, right.end
-	*it, child.items = left, slices.Concat(items...)
+	*it, *child = left, node{height: child.height, items: slices.Concat(items...)}
 	return right.page, err
 }
 
 // store writes n to the page of it, and returns the items that replace it in the parent. If n is too large, its second
 // half goes to spare or, if that is 0, to a new page. Otherwise spare is deleted.
 func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
-	write := func(page uint64, items []byte) {
-		e.pages = append(e.pages, Page{pageKey(e.Root, page), node{height: n.height, items: items}.encode()})
-	}
+	write := func(page uint64, n node) { e.pages = append(e.pages, Page{pageKey(e.Root, page), n.encode()}) }
 	left, right, count := n.middle()
 	if count == 0 {
 		if spare != 0 {
-			write(spare, nil)
+			write(spare, node{})
 		}
-		write(it.page, n.items)
+		write(it.page, n)
 		return appendChild(make([]byte, 0, 32), it), nil
 	}
 	second := item{Entry: right.Entry, page: spare, count: it.count - count}
@@ -171,8 +171,8 @@ func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
 		second.page, err = e.newPage()
 	}
 	it.count = count
-	write(it.page, n.items[:right.start])
-	write(second.page, n.items[right.start:])
+	write(it.page, node{height: n.height, items: n.items[:right.start]})
+	write(second.page, node{height: n.height, items: n.items[right.start:]})
 	return appendChild(appendChild(nil, it), second), err
 }
 

@@ -93,6 +93,8 @@ type node struct {
 	lastPage uint64
 	// items is never modified in place.
 	items []byte
+	// content is the encoding of the fields above, or nil.
+	content []byte
 }
 
 // item is an entry of a leaf, or a child of an inner page. The Entry of a child is the lower bound of its entries.
@@ -111,16 +113,28 @@ func decode(content []byte) node {
 	if n <= 0 || m <= 0 {
 		return node{}
 	}
-	return node{height, last, content[n+m:]}
+	return node{height, last, content[n+m:], content}
+}
+
+// replace returns the page that has other bytes in place of items[start:end].
+func (n node) replace(start, end int, with []byte) node {
+	content := make([]byte, 0, 8+len(n.items)+len(with)-(end-start))
+	content = binary.AppendUvarint(binary.AppendUvarint(content, n.height), n.lastPage)
+	header := len(content)
+	n.content = append(append(append(content, n.items[:start]...), with...), n.items[end:]...)
+	n.items = n.content[header:]
+	return n
 }
 
 // encode returns nil if n is empty.
 func (n node) encode() []byte {
-	if len(n.items) == 0 {
+	switch {
+	case len(n.items) == 0:
 		return nil
+	case n.content == nil:
+		return n.replace(0, 0, nil).content
 	}
-	header := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, len(n.items)+8), n.height), n.lastPage)
-	return append(header, n.items...)
+	return n.content
 }
 
 func appendEntry(items []byte, e Entry) []byte {
@@ -135,19 +149,30 @@ func appendChild(items []byte, child item) []byte {
 func (n *node) read(start int, it *item) bool {
 	var a, b, c, d int
 	rest := n.items[start:]
-	if it.Order, a = protowire.ConsumeBytes(rest); a < 0 {
-		return false
+	if it.Order, a = shortBytes(rest); a == 0 {
+		it.Order, a = protowire.ConsumeBytes(rest)
 	}
-	if it.Key, b = protowire.ConsumeBytes(rest[a:]); b < 0 {
+	if it.Key, b = shortBytes(rest[max(a, 0):]); b == 0 {
+		it.Key, b = protowire.ConsumeBytes(rest[max(a, 0):])
+	}
+	if a < 0 || b < 0 {
 		return false
 	}
 	it.count = 1
 	if n.height > 0 {
-		it.page, c = protowire.ConsumeVarint(rest[a+b:])
-		it.count, d = protowire.ConsumeVarint(rest[a+b+max(c, 0):])
+		it.page, c = binary.Uvarint(rest[a+b:])
+		it.count, d = binary.Uvarint(rest[a+b+max(c, 0):])
 	}
 	it.start, it.end = start, start+a+b+c+d
-	return c >= 0 && d >= 0
+	return n.height == 0 || c > 0 && d > 0
+}
+
+// shortBytes is the common case of protowire.ConsumeBytes, which the compiler can inline. n is 0 in all other cases.
+func shortBytes(b []byte) (value []byte, n int) {
+	if len(b) == 0 || b[0] >= 0x80 || int(b[0]) >= len(b) {
+		return nil, 0
+	}
+	return b[1 : 1+b[0]], 1 + int(b[0])
 }
 
 // all yields the same variable for each item.
@@ -165,11 +190,13 @@ func (n *node) all() iter.Seq[*item] {
 // seek returns the last item that does not follow e, which is zero if there is none. It also returns the start of the
 // item before that, and the number of entries below all earlier items.
 func (n *node) seek(e Entry) (found item, previous int, skipped uint64) {
-	for it := range n.all() {
-		if it.Compare(e) > 0 {
-			break
-		}
-		found, previous, skipped = *it, found.start, skipped+found.count
+	var next item
+	start, count := 0, uint64(0)
+	for n.read(next.end, &next) && next.Compare(e) <= 0 {
+		previous, start, skipped, count = start, next.start, skipped+count, next.count
+	}
+	if count > 0 {
+		n.read(start, &found)
 	}
 	return found, previous, skipped
 }

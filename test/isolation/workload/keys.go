@@ -131,7 +131,8 @@ func (k *keys) wrote(ctx context.Context, written isolation.Object) error {
 		}
 	}
 	if written == k.ranged.object {
-		if k.ranged.writes++; k.ranged.writes >= perRangedKey {
+		k.ranged.writes++
+		if k.ranged.writes >= perRangedKey {
 			k.renew(&k.ranged, element, "range")
 		}
 	}
