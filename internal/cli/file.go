@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // fileFlags select the platform file and override its keys.
@@ -95,7 +96,10 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 	}
 	var defined []string
 	for _, c := range app.AllConcerns() {
-		defined = append(defined, c.Name)
+		listed := slices.ContainsFunc(cfg.GetConcerns(), func(f *platformv1.Concern) bool { return f.GetName() == c.Name })
+		if listed || c.IndexOf == nil && c.Taken == nil { // an index is added together with its Concern
+			defined = append(defined, c.Name)
+		}
 	}
 	more, _ := errors.AsType[protofile.Faults](cfg.CheckConcerns(app.Name, defined))
 	calls, _ := errors.AsType[protofile.Faults](cfg.CheckCalls(gateway.CheckCall))

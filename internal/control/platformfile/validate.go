@@ -62,7 +62,7 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 	}
 	for _, name := range defined {
 		if !has[name] {
-			k.errorf("concerns", "%s is missing; %s defines that Concern", name, program)
+			k.errorf("concerns", "%s is missing; %s defines that Concern, so add \"- name: %[1]s\"", name, program)
 		}
 	}
 	return k.errs.Err()
