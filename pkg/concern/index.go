@@ -76,7 +76,9 @@ func (u Unique) Definition() Definition {
 // Unique.Value. Use the generated methods instead.
 func Lookup[M proto.Message](tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string) (none M, _ error) {
 	// The error is the same for an instance that the caller may not see, or whose field is private.
-	missing := func() error { return txn.Errorf(errcode.NotFound, "no instance has the value %q in %s", value, index) }
+	missing := func() error {
+		return txn.Errorf(errcode.NotFound, "no %s has the unique value %q", read("").Concern, value)
+	}
 	if txnlimit.CheckKey(value) != nil {
 		return none, missing()
 	}
