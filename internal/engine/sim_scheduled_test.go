@@ -228,7 +228,7 @@ func (w *simScheduled) check() error {
 	for _, c := range w.sim.concerns {
 		seen := map[string]bool{} // a dead letter is sent again after a takeover
 		for _, r := range w.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
-			q, sent := &rkcyv1.DeadLetter{}, fmt.Sprint(r.Value)
+			q, sent := &rkcyv1.DeadLetter{}, string(r.Value)
 			if w.sim.unmarshal(r.Value, q); seen[sent] {
 				continue
 			}

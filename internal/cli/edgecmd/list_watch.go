@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 	"time"
@@ -122,6 +121,6 @@ func showUpdate(out io.Writer, update *edgev1.ListEvent, rows int, opts *options
 			return err
 		}
 	}
-	_, err := fmt.Fprintf(out, "rows: %d\n", rows)
+	_, err := terminal.Fprintf(out, "rows: %d\n", rows)
 	return err
 }

@@ -199,7 +199,7 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	case err != nil:
 		return none, err
 	case operator != ":" && opposites[operator] == "":
-		return none, fmt.Errorf("%s %s: unknown operator; use one of = != < <= > >= :", name, operator)
+		return none, fmt.Errorf("%s %s: unknown operator; use one of : = != < <= > >=", name, operator)
 	case len(paths) > 1:
 		return compareKey(paths, negated(operator, not), value)
 	case operator == ":":
