@@ -382,7 +382,7 @@ func oneHotAccount(rnd *rand.Rand, n int) (a, b int) { return 0, otherThan(rnd, 
 // record adds a ratio to the result. Its value is the median of the values of all rounds.
 func (r deployer) record(one ratio, values ...float64) {
 	slices.Sort(values)
-	one.Broker, one.Value = r.at.kind, values[len(values)/2]
+	one.Broker, one.Value = r.at.kind, median(values)
 	if len(values) > 1 {
 		one.Note = fmt.Sprintf("%.2f to %.2f", values[0], values[len(values)-1])
 	}

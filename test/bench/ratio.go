@@ -96,7 +96,7 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 		if slices.Sort(all); len(all) > 0 {
 			add(ratio{
 				Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", t.name, t.inFlight, t.rival),
-				Value: all[len(all)/2], Target: t.target, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),
+				Value: median(all), Target: t.target, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),
 			})
 		}
 	}
@@ -255,4 +255,9 @@ func number(v float64) string {
 		return fmt.Sprintf("%.0f", v)
 	}
 	return fmt.Sprintf("%.2f", v)
+}
+
+// median returns the median of values, which must be sorted and not empty.
+func median(values []float64) float64 {
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
 }

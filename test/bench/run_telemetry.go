@@ -105,7 +105,7 @@ func (r *result) median(broker, workload string, of func(cell) float64) float64 
 		return 0
 	}
 	slices.Sort(all)
-	return all[len(all)/2]
+	return median(all)
 }
 
 // judgeTelemetry adds the ratios of a trade's CPU cost with telemetry to its cost without, using
