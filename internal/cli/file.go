@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -97,7 +98,7 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 	var defined []string
 	for _, c := range app.AllConcerns() {
 		listed := slices.ContainsFunc(cfg.GetConcerns(), func(f *platformv1.Concern) bool { return f.GetName() == c.Name })
-		if listed || c.IndexOf == nil && c.Taken == nil { // an index is added together with its Concern
+		if listed || c.IndexOf == nil && c.Taken == nil && c.Name != jobrun.ConcernName { // Complete adds the others
 			defined = append(defined, c.Name)
 		}
 	}

@@ -98,6 +98,10 @@ func New(app node.Application) *cobra.Command {
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))
 	}
+	if len(app.Jobs) > 0 {
+		instance.Short = "Inspect, repair and erase instances, and run bulk jobs"
+		instance.AddCommand(newJob(app))
+	}
 	if len(app.Services) > 0 {
 		platform.AddCommand(newToken(app))
 	}

@@ -15,10 +15,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -36,6 +38,7 @@ type Application struct {
 	Functions          []txn.Function
 	ConfigConcerns     []concern.ConfigDefinition
 	ChangeHandlers     []ChangeHandler
+	Jobs               []job.Definition
 	Services           []Service
 	Interceptors       []grpc.UnaryServerInterceptor
 	StreamInterceptors []grpc.StreamServerInterceptor
@@ -66,9 +69,9 @@ type Servers = interface {
 	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }
 
-// AllFunctions returns the application's own functions and those of its services.
+// AllFunctions returns the application's own functions, and those of its services and jobs.
 func (a Application) AllFunctions() []txn.Function {
-	all := slices.Clone(a.Functions)
+	all := slices.Concat(a.Functions, jobrun.Functions(a.ValidJobs()))
 	for _, s := range a.Services {
 		all = append(all, s.Functions...)
 	}
@@ -158,7 +161,8 @@ func (a Application) Validate() error {
 		errs = append(errs, errors.New("application: Name and at least one Concern are required"))
 	}
 	_, err := function.NewSet(a.AllFunctions()...)
-	errs = append(errs, err)
+	_, jobErr := jobrun.Bind(a.Jobs, a.Concerns)
+	errs = append(errs, err, jobErr)
 	known := map[string]Concern{}
 	for _, c := range a.AllConcerns() {
 		name := c.Name
@@ -202,7 +206,7 @@ func (a Application) Validate() error {
 	return errors.Join(errs...)
 }
 
-// AllConcerns returns each Concern, followed by its index Concerns.
+// AllConcerns returns each Concern, followed by its index Concerns, and at the end the Concern of the jobs.
 func (a Application) AllConcerns() []Concern {
 	var out []Concern
 	topics := append([]string{}, a.eventTopics()...)
@@ -221,6 +225,9 @@ func (a Application) AllConcerns() []Concern {
 				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout, Retired: x.Retired,
 			})))
 		}
+	}
+	if len(a.Jobs) > 0 {
+		out = append(out, jobrun.Concern())
 	}
 	return out
 }
@@ -241,6 +248,8 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	for _, c := range a.AllConcerns() {
 		if m := c.Mapping; m.Index != nil {
 			cfg = cfg.WithIndex(m.Concern, m.Index.Of.Concern, topology.IndexLayout(m.Index))
+		} else if c.Name == jobrun.ConcernName && len(a.Concerns) > 0 {
+			cfg = cfg.WithConcernLike(c.Name, a.Concerns[0].Name)
 		}
 		cfg = cfg.WithPartitionKey(c.Name, c.PartitionKey)
 	}

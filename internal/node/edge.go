@@ -22,18 +22,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // newEdge creates the server of the edge and its services.
 func (n *Node) newEdge() (err error) {
-	n.database = &query.Database{
-		Target: n.targets[n.cfg.Platform.Primary().GetName()], Client: n.runner.Client,
-		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) {
-			v, changed := n.versions.Current()
-			return v.GetConfig(), changed
-		},
-	}
+	n.database = &query.Database{Target: n.targets[n.cfg.Platform.Primary().GetName()], Client: n.runner.Client, Published: n.currentConfig}
 	n.edgeID = newEdgeID()
 	n.push, n.reads = n.newPush(), n.newReads()
 	operations, err := n.adminServices(n.cfg.Platform.GetEdge().GetAdminApi())

@@ -87,6 +87,7 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 		return
 	}
 	c.Go(func() { n.serveInbox(ctx, router, c) })
+	n.startJobs(ctx, router, c)
 }
 
 // runWriter runs the storage worker of a target. Each element of readers reports the worker's status for
@@ -165,17 +166,17 @@ func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *compo
 	primary := n.cfg.Platform.Primary().GetName()
 	cfg := inbox.Config{
 		Table: n.targets[primary], Concerns: n.cfg.Application.Concerns, Logger: n.cfg.Logger,
-		Connect:           func(ctx context.Context) (inbox.Client, error) { return n.inboxClient(ctx, router, c) },
+		Connect:           func(ctx context.Context) (inbox.Client, error) { return n.storageClient(ctx, router, c) },
 		Paused:            func() bool { return n.member.TargetPaused(primary) },
 		IdempotencyWindow: func() time.Duration { return topology.IdempotencyWindow(router.Config()) },
 	}
 	inbox.Run(ctx, cfg)
 }
 
-// inboxClient returns the client through which the inbox submits transactions. On a node with the
-// edge role, this is the edge's client. Otherwise inboxClient opens a session that lasts until ctx
+// storageClient returns the client through which the inbox or the jobs submit transactions. On a node with the
+// edge role, this is the edge's client. Otherwise storageClient opens a session that lasts until ctx
 // is done.
-func (n *Node) inboxClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {
+func (n *Node) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {
 	if n.cfg.Roles.Edge {
 		return n.runner.Client()
 	}
@@ -185,7 +186,7 @@ func (n *Node) inboxClient(ctx context.Context, router *topology.Router, c *comp
 	}
 	c.Go(func() {
 		defer session.Close()
-		supervise.Run(ctx, n.cfg.Logger, "inbox responses", session.Run)
+		supervise.Run(ctx, n.cfg.Logger, "responses", session.Run)
 	})
 	if !await(ctx, session.Ready()) {
 		return nil, ctx.Err()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,6 +30,9 @@ type Application struct {
 	ConfigConcerns []concern.ConfigDefinition
 	// ChangeHandlers react to committed changes. They run in processes with the storage role.
 	ChangeHandlers []ChangeHandler
+	// Jobs lists backfills and other bulk jobs. They run in processes with the storage role. The first one adds a
+	// Concern for their state; see package job.
+	Jobs []job.Definition
 	// Services lists the gRPC services that the edge serves, with their functions. The edge role
 	// requires at least one.
 	Services []Service

@@ -35,7 +35,7 @@ var layers = [][]component{
 	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
 	{{"internal/protocol/access"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
-	{{"pkg/concern"}, {"pkg/service"}},
+	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}},
 	{{"pkg/storage", "internal/storage/pgtype"}},
 	{{"pkg/txn", "internal/protocol"}},
 	{{"internal/record"}},

@@ -10,7 +10,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
+func TestMain(m *testing.M) {
+	if dir := os.Getenv(envBankMigrations); dir != "" {
+		os.Exit(bankMain(dir))
+	}
+	os.Exit(devpostgres.Main(m))
+}
 
 // built caches the path of the program under test.
 var built struct {

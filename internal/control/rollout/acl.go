@@ -48,7 +48,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		l.add("group", l.names.ProcessGroup(), false, "Read")
 		l.add("group", own+"storage.", true, "Describe")
 	case "storage":
-		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}}) // the inbox submits transactions
+		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}}) // the inbox and jobs submit transactions
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
 		l.add("group", own+"storage.", true, "Read")
 		for _, t := range c.Proto().GetEventTopics() {

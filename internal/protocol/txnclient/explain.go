@@ -53,6 +53,24 @@ func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.T
 	return resultOf(txn.ID(t.GetId()), r)
 }
 
+// DryRun is like Run for a transaction function, but rolls the transaction back instead of committing it.
+func (c *Client) DryRun(ctx context.Context, s txn.Step) (*txn.Result, error) {
+	ctx, cancel, t, err := c.build(ctx, s, true)
+	defer cancel()
+	if err != nil {
+		return nil, err
+	}
+	t.Explain = true
+	r, err := c.exchange(ctx, t, &s, waitMode{})
+	if err != nil {
+		return nil, err
+	}
+	if r.GetError().GetDetails()[errdetail.Plan] != "" {
+		r.Error = nil
+	}
+	return resultOf(txn.ID(t.GetId()), r)
+}
+
 // plansError returns an error that carries the plans in e. The caller holds e's lock.
 func plansError(e *txnctx.Explanation) error {
 	return txn.Errorf(errcode.Aborted, "%s", strings.Join(e.Plans, "then, using that result:\n")).With(errdetail.Plan, "explained")

@@ -40,21 +40,29 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 		return nil, err
 	}
 	var page *Page
+	var count uint64
 	read := func(db querier) error {
-		if page, err = q.read(ctx, db, q.preamble(t)); err == nil && in.Caller.EndUser {
+		work := q.preamble(t)
+		if in.Extent {
+			work.Queue("SELECT count(*) FROM " + nameOf(tbl.mapping)).QueryRow(func(row pgx.Row) error { return row.Scan(&count) })
+		}
+		if page, err = q.read(ctx, db, work); err == nil && in.Caller.EndUser {
 			page, err = q.visible(ctx, db, in, page)
 		}
 		return err
 	}
-	if tbl.several() || q.scope.inexact { // several queries must read from one snapshot
+	switch {
+	case in.Complete:
+		err = t.Read(ctx, true, func(tx pgx.Tx) error { return read(tx) })
+	case tbl.several() || q.scope.inexact: // several queries must read from one snapshot
 		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error { return read(tx) })
-	} else {
+	default:
 		err = read(t.pool)
 	}
 	if err != nil {
 		return nil, listError(in, err)
 	}
-	page.MissingSQLIndex = missing
+	page.MissingSQLIndex, page.Count = missing, count
 	page.Next, err = sealToken(t.log.Load(), in.Caller, page.Next)
 	return page, err
 }
@@ -141,6 +149,7 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 		return nil, err
 	}
 	for i, o := range q.orders {
+		q.orders[i].Desc = o.Desc || in.Extent
 		if slices.Contains(in.bytewise, o.In) {
 			q.orders[i].SQL = "(" + o.SQL + ` COLLATE "C")`
 		}
@@ -153,6 +162,11 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 		where = and(where, allowed)
 	}
 	q.args = q.filter.args
+	bounds, err := q.keyRange(in.After, in.Last)
+	if err != nil {
+		return nil, err
+	}
+	where = and(where, bounds)
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", in.Concern, in.Filter, in.OrderBy))
 	q.state = base64.RawURLEncoding.EncodeToString(sum[:9])
 	if in.PageToken != "" {
@@ -246,6 +260,26 @@ func (q *listQuery) after(text string) (string, error) {
 		out = fmt.Sprintf("(%[1]s %[2]s= %[3]s AND (%[1]s %[2]s %[3]s OR %[4]s))", names[i], s, values[i], out)
 	}
 	return out, nil
+}
+
+// keyRange returns the condition for ListRequest.After and Last.
+func (q *listQuery) keyRange(after, last string) (where string, err error) {
+	// Without statistics, PostgreSQL takes a pair of bounds for a narrow range, and sorts all of it. IS TRUE prevents that.
+	for _, bound := range []struct{ key, format string }{{after, "(%s) > (%s)"}, {last, "((%s) <= (%s)) IS TRUE"}} {
+		if bound.key == "" {
+			continue
+		}
+		parts, err := txn.SplitKey(bound.key, len(q.orders))
+		if err != nil {
+			return "", err
+		}
+		var names, values []string
+		for i, o := range q.orders {
+			names, values = append(names, o.SQL), append(values, parameter(&q.args, parts[i], o.Type))
+		}
+		where = and(where, fmt.Sprintf(bound.format, strings.Join(names, ", "), strings.Join(values, ", ")))
+	}
+	return where, nil
 }
 
 // read runs the statements in work and then the query, in one round trip.

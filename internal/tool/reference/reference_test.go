@@ -19,6 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 var update = flag.Bool("update", false, "write the pages of docs/reference")
@@ -41,6 +43,7 @@ func rpg(t *testing.T) *cobra.Command {
 			rpgv1.NewOffer(logic.Offer{}),
 		},
 		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		Jobs:           []job.Definition{job.New("example", func(txn.Tx, *rpgv1.Character) error { return nil })}, // for the job commands
 		Services:       edge.Services(),
 		Migrations:     db.Migrations(), PlatformFile: file,
 	}

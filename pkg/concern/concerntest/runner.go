@@ -15,11 +15,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/rehearsal"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,6 +37,8 @@ type Config struct {
 	// Functions lists the functions under test. A function is replayed whenever it needs a result, even if a single
 	// processor would never replay it. The test fails if a replay makes different calls.
 	Functions []txn.Function
+	// Jobs lists the jobs that Runner.RunJob can run.
+	Jobs []job.Definition
 	// Now is the initial time of the clock. The default is the result of Epoch().
 	Now time.Time
 	// Impure runs each handler only once, without the purity check, and does not fail the test if the replay of a
@@ -57,6 +61,7 @@ type Change struct {
 type Runner struct {
 	t        testing.TB
 	concerns []concern.Definition // including the index Concerns for unique fields
+	jobs     []*jobrun.Job
 	client   *txnclient.Client
 
 	mu        sync.Mutex
@@ -100,7 +105,14 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		}
 		checked = append(checked, d)
 	}
-	functions, err := function.NewSet(cfg.Functions...)
+	var err error
+	if r.jobs, err = jobrun.Bind(cfg.Jobs, cfg.Concerns); err != nil {
+		t.Fatal(err)
+	}
+	if len(r.jobs) > 0 {
+		r.concerns, checked = append(r.concerns, jobrun.Concern()), append(checked, jobrun.Concern())
+	}
+	functions, err := function.NewSet(slices.Concat(cfg.Functions, jobrun.Functions(r.jobs))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -204,6 +216,9 @@ func (r *Runner) work(advance func(due time.Time) bool) error {
 			}
 		}
 		for _, c := range r.rehearsal.Changes() {
+			if c.Concern == jobrun.ConcernName {
+				continue
+			}
 			change := Change{Concern: c.Concern, Key: c.GetKey(), Before: r.message(c.Concern, c.Before), After: r.message(c.Concern, c.GetAfter())}
 			for _, e := range c.GetEvents() {
 				found, err := protoregistry.GlobalTypes.FindMessageByURL(e.GetType())

@@ -1,0 +1,253 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// jobCommand is one of the "instance job" commands. They need access to the brokers: edges have no API for jobs.
+type jobCommand struct {
+	opsFlags
+	app     node.Application
+	cmd     *cobra.Command
+	request jobv1.Control
+	reason  string
+	// follows is true if the command can wait for the end of the job.
+	follows, detach, dryRun bool
+}
+
+func newJob(app node.Application) *cobra.Command {
+	var names []string
+	for _, j := range app.Jobs {
+		names = append(names, j.Name)
+	}
+	parent := group("job", "Start, pause and inspect backfills and other bulk jobs")
+	for _, sub := range [][2]string{
+		{"list", "Show the progress of all jobs"},
+		{"start NAME", "Start a job, unless it is running, and wait for its end"},
+		{"pause NAME", "Stop a job until it is resumed"},
+		{"resume NAME", "Continue a job or change its rate, and wait for its end"},
+		{"cancel NAME", "End a job, and keep what it has done"},
+		{"failures NAME", "List the instances for which a job has failed"},
+		{"retry NAME", "Run a finished job again for the instances that have failed, and wait for its end"},
+	} {
+		cmd := &cobra.Command{
+			Use: sub[0], Short: sub[1], Args: cobra.ArbitraryArgs, ValidArgs: names,
+			Annotations: map[string]string{responseAnnotation: "message `rkcy.job.v1.Job`"},
+		}
+		c := &jobCommand{app: app, cmd: cmd, follows: slices.Contains([]string{"start", "resume", "retry"}, cmd.Name())}
+		c.addFlags()
+		cmd.RunE = func(_ *cobra.Command, args []string) error { return c.run(args, names) }
+		parent.AddCommand(cmd)
+	}
+	return parent
+}
+
+func (c *jobCommand) addFlags() {
+	c.add(c.cmd, c.app, 0)
+	flags := c.cmd.Flags()
+	c.request.Action = c.cmd.Name()
+	switch c.cmd.Name() {
+	case "list":
+		c.cmd.Annotations[responseAnnotation] += ", one per line"
+		return
+	case "failures":
+		c.cmd.Annotations[responseAnnotation] = "message `rkcy.job.v1.Failure`, one per line"
+		return
+	case "start":
+		flags.Uint32Var(&c.request.Run, "run", 1, "number of the run; give the next one to run a finished or cancelled job again, for all instances")
+		flags.BoolVar(&c.dryRun, "dry-run", false, "run the job from this command, roll back every batch, and show the failures")
+	}
+	flags.StringVar(&c.reason, "reason", "", "reason to record in the audit log")
+	if c.follows {
+		flags.Uint32Var(&c.request.Rate, "rate", 0, fmt.Sprintf("most instances per second (initially %d); ten that the filter skips count as one", jobrun.DefaultRate))
+		flags.Uint32Var(&c.request.Batch, "batch", 0, fmt.Sprintf("most instances per transaction (initially %d)", jobrun.DefaultBatch))
+		flags.BoolVar(&c.detach, "detach", false, "do not wait; the job runs without this command in any case")
+	}
+}
+
+func (c *jobCommand) run(args, names []string) error {
+	switch want := strings.Count(c.cmd.Use, " "); {
+	case len(args) != want:
+		return usagef("%[1]s takes %[2]s, but got %[3]d; see %[1]s --help", c.cmd.CommandPath(), plural(want, "argument"), len(args))
+	case c.request.GetBatch() > jobrun.MaxBatch:
+		return usagef("--batch: %d is too large; the limit is %d", c.request.GetBatch(), jobrun.MaxBatch)
+	case len(c.reason) > admin.MaxReason:
+		return usagef("--reason: the reason has %d bytes; the limit is %d", len(c.reason), admin.MaxReason)
+	}
+	names, err := choose("job", args, names)
+	if err := cmp.Or(err, c.app.Validate()); err != nil {
+		return err
+	}
+	jobs := slices.DeleteFunc(c.app.ValidJobs(), func(j *jobrun.Job) bool { return !slices.Contains(names, j.Name) })
+	return c.withPlatform(c.cmd, c.app, func(ctx context.Context, l *platformAccess) error {
+		if l.router.Partitions(jobrun.ConcernName) == 0 {
+			return txn.Errorf(errcode.FailedPrecondition, "the published platform has no jobs yet; run \"%s platform update\"", c.app.Name)
+		}
+		return l.withLiveRouter(ctx, func(ctx context.Context) error {
+			return l.withClient(ctx, func(client *txnclient.Client) error {
+				switch {
+				case c.cmd.Name() == "list":
+					return c.list(ctx, client, jobs)
+				case c.cmd.Name() == "failures":
+					return c.failures(ctx, client, jobs[0])
+				case c.dryRun:
+					return c.rehearse(ctx, l, client, jobs[0])
+				}
+				return c.control(ctx, l, client, jobs[0])
+			})
+		})
+	})
+}
+
+func (c *jobCommand) list(ctx context.Context, client *txnclient.Client, jobs []*jobrun.Job) error {
+	for _, j := range jobs {
+		s, err := jobrun.Read(ctx, client, j.Name)
+		if err != nil {
+			return err
+		}
+		c.print(c.cmd.OutOrStdout(), s, jobText(s))
+	}
+	return nil
+}
+
+func (c *jobCommand) failures(ctx context.Context, client *txnclient.Client, j *jobrun.Job) error {
+	s, err := jobrun.Read(ctx, client, j.Name)
+	if err != nil {
+		return err
+	}
+	return jobrun.Failures(ctx, client, s, func(f *jobv1.Failure) { c.print(c.cmd.OutOrStdout(), f, failureText(f)) })
+}
+
+// control sends the request, records it in the audit log, and follows the job.
+func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txnclient.Client, j *jobrun.Job) error {
+	auditor := admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }})
+	op, err := auditor.Begin(ctx, c.reason, c.request.GetAction()+" job", j.Name, nil)
+	if err != nil {
+		return err
+	}
+	s, err := txn.Do(ctx, client, j.Control(&c.request))
+	if err != nil {
+		_ = auditor.End(ctx, op, "failed: "+txn.AsError(err).Message) // the first error matters more
+		return txn.AsError(err)
+	}
+	if err := auditor.End(ctx, op, jobText(s)); err != nil {
+		return err
+	}
+	if !c.follows || c.detach {
+		c.print(c.cmd.OutOrStdout(), s, jobText(s))
+		return nil
+	}
+	return c.withProgress(func(progress func(*jobv1.Job)) (*jobv1.Job, error) {
+		for s.GetState() == jobv1.Job_STATE_RUNNING {
+			progress(s)
+			select {
+			case <-time.After(250 * time.Millisecond):
+			case <-ctx.Done():
+				return nil, txn.Errorf(errcode.Cancelled, "stopped waiting, but the job continues; to stop it, run \"%s instance job pause %s\"", c.app.Name, j.Name)
+			}
+			if now, err := jobrun.Read(ctx, client, j.Name); err == nil {
+				s = now
+			} else if !protocol.MayRunAgain(txn.AsError(err).ToProto()) {
+				return nil, err
+			}
+		}
+		return s, nil
+	})
+}
+
+// rehearse makes a dry run.
+func (c *jobCommand) rehearse(ctx context.Context, l *platformAccess, client *txnclient.Client, j *jobrun.Job) error {
+	if l.cfg.Primary().GetDsn() == "" {
+		return usagef("--dry-run reads the primary database; set its dsn in the platform file, or override it with --set")
+	}
+	target, err := openTarget(c.app, l.cfg.Primary(), l.log.Logger)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	connect := func() (*txnclient.Client, error) { return client, nil }
+	database := &query.Database{Target: target, Client: connect, Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) { return l.router.Config(), nil }}
+	d := &jobrun.Driver{Job: j, Database: database}
+	return c.withProgress(func(progress func(*jobv1.Job)) (*jobv1.Job, error) {
+		return d.DryRun(ctx, client, &c.request, progress, func(f *jobv1.Failure) { c.print(c.cmd.ErrOrStderr(), f, failureText(f)) })
+	})
+}
+
+// withProgress shows a progress bar while run works, and then its result. It fails unless all instances have succeeded.
+func (c *jobCommand) withProgress(run func(progress func(*jobv1.Job)) (*jobv1.Job, error)) error {
+	stderr, problem := c.cmd.ErrOrStderr(), ""
+	bar := &progressBar{out: stderr, width: terminalWidth(stderr), percent: -1}
+	s, err := run(func(s *jobv1.Job) {
+		if s.GetProblem() != problem && s.GetProblem() != "" {
+			bar.clear()
+			_, _ = terminal.Fprintf(stderr, "%s\n", jobText(s))
+		}
+		problem = s.GetProblem()
+		bar.set(float64(s.GetScanned()) / float64(max(s.GetTotal(), 1)))
+	})
+	bar.clear()
+	if err != nil {
+		return err
+	}
+	c.print(c.cmd.OutOrStdout(), s, jobText(s))
+	if c.dryRun {
+		_, _ = terminal.Fprintf(stderr, "dry run: nothing was changed\n")
+	}
+	switch {
+	case s.GetFailed() > 0 && c.dryRun:
+		return txn.Errorf(errcode.FailedPrecondition, "the job would fail for %s", plural(int(s.GetFailed()), "instance"))
+	case s.GetFailed() > 0:
+		return txn.Errorf(errcode.FailedPrecondition, "the job has failed for %s; run \"%s instance job failures %s\"", plural(int(s.GetFailed()), "instance"), c.app.Name, s.GetName())
+	case s.GetState() != jobv1.Job_STATE_DONE:
+		return txn.Errorf(errcode.FailedPrecondition, "the job was %s", jobrun.StateText(s))
+	}
+	return nil
+}
+
+// print prints one line: text, or m if the command has --json.
+func (c *jobCommand) print(out io.Writer, m proto.Message, text string) {
+	if !c.json {
+		_, _ = terminal.Fprintf(out, "%s\n", text)
+		return
+	}
+	raw, _ := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(m) // it was decoded, so it is valid
+	_ = terminal.WriteJSON(out, json.RawMessage(raw))
+}
+
+func jobText(s *jobv1.Job) string {
+	text := s.GetName() + ": " + jobrun.StateText(s)
+	if s.GetSequence() > 0 {
+		text += fmt.Sprintf(", %d of %d scanned, %d applied, %d failed", s.GetScanned(), s.GetTotal(), s.GetApplied(), s.GetFailed())
+	}
+	if s.GetProblem() != "" {
+		text += "; " + s.GetProblem()
+	}
+	return text
+}
+
+func failureText(f *jobv1.Failure) string {
+	return fmt.Sprintf("%q: %s: %s", f.GetKey(), f.GetCode(), f.GetMessage())
+}

@@ -1,0 +1,262 @@
+package jobrun
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// pollInterval is the time between two checks for a running job, and the pause after an error.
+	pollInterval = time.Second
+	// awaitInterval is how often a job waits for the database. That keeps it from filling the processors' memory with
+	// unflushed changes, which would reject the writes of users.
+	awaitInterval = 5 * time.Second
+	// batchTimeout limits the time for which a batch holds locks while it waits for something.
+	batchTimeout = 10 * time.Second
+	// maxStreak is the number of failures in a row after which a job pauses.
+	maxStreak = 100
+	// skipsPerInstance is the number of skipped rows that count as one instance toward the rate.
+	skipsPerInstance = 10
+)
+
+// Database is the primary database. query.Database implements it.
+type Database interface {
+	// Await waits until the database has all acknowledged changes of a Concern, if after is nil.
+	Await(ctx context.Context, concern string, after []string) error
+	// Extent returns the number of instances of a Concern, and the highest key, or "" if there is none.
+	Extent(ctx context.Context, concern string) (count uint64, last string, err error)
+	// Range calls each for one page of the instances whose keys are above after and at most last, in key order.
+	Range(ctx context.Context, concern, after, last string, each func(key string, value []byte)) error
+}
+
+// Driver submits the batches of a job. Any number of Drivers may do so at once. A Driver belongs to one goroutine.
+type Driver struct {
+	Job      *Job
+	Database Database
+	// Unthrottled ignores the job's rate.
+	Unthrottled bool
+
+	// size is the most instances in the next batch, or 0 for the job's own limit. An error halves it, until the batch
+	// consists of the instance that is to blame. A success doubles it.
+	size int
+}
+
+// Loader returns those of the given instances that exist in the primary database.
+type Loader func(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
+
+// Serve drives the job whenever it is running, until ctx is done. It calls connect only then.
+func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txnclient.Client, error), logger *slog.Logger) {
+	for sleep(ctx, pollInterval) == nil {
+		// The row may be out of date, but it saves an idle platform from running transactions.
+		rows, err := load(ctx, ConcernName, []string{d.Job.Name})
+		r := newRecord()
+		if err != nil || proto.Unmarshal(rows[d.Job.Name].GetValue(), r) != nil || r.GetJob().GetState() != jobv1.Job_STATE_RUNNING {
+			continue
+		}
+		client, err := connect()
+		if err == nil {
+			err = d.Drive(ctx, client)
+		}
+		if err != nil && ctx.Err() == nil {
+			logger.WarnContext(ctx, "a job is waiting", "job", d.Job.Name, "error", err)
+		}
+	}
+}
+
+// Drive submits batches until the job stops running, another Driver overtakes this one, or an error occurs.
+func (d *Driver) Drive(ctx context.Context, runner txn.Runner) error {
+	state, err := Read(ctx, runner, d.Job.Name)
+	if err != nil {
+		return err
+	}
+	p := &pass{Driver: d, runner: runner, state: state, paced: time.Now()}
+	err = p.run(ctx, func(*jobv1.Job) {})
+	if err == nil || txn.AsError(err).Details[detailOvertaken] != "" {
+		return nil
+	}
+	if shown, _ := txn.Redact(err); shown.Message != p.state.GetProblem() {
+		next := p.next(nil)
+		next.Problem = shown.ToProto().GetMessage()
+		_ = p.commit(ctx, &jobv1.Batch{Next: next}) // it only informs the operator, and may fail for the same reason
+	}
+	return err
+}
+
+// DryRun runs the job from its start, and rolls back every batch. It neither reads nor changes the stored state.
+func (d *Driver) DryRun(
+	ctx context.Context, client *txnclient.Client, in *jobv1.Control, progress func(*jobv1.Job), failed func(*jobv1.Failure),
+) (*jobv1.Job, error) {
+	p := &pass{Driver: d, runner: dryRunner{client}, state: d.Job.begin(in), dryFailure: failed}
+	err := p.run(ctx, progress)
+	return p.state, err
+}
+
+type dryRunner struct{ client *txnclient.Client }
+
+func (r dryRunner) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
+	return r.client.DryRun(ctx, s)
+}
+
+// pass is the work of a Driver from reading the job's state until the first error.
+type pass struct {
+	*Driver
+	runner txn.Runner
+	// dryFailure is set only in a dry run.
+	dryFailure func(*jobv1.Failure)
+	state      *jobv1.Job
+	// rows holds the next rows after the cursor.
+	rows []row
+	// paced is the time of the previous batch, and awaited that of the previous wait for the database.
+	paced, awaited time.Time
+}
+
+type row struct {
+	key     string
+	matches bool
+}
+
+func (p *pass) run(ctx context.Context, progress func(*jobv1.Job)) error {
+	for p.state.GetState() == jobv1.Job_STATE_RUNNING {
+		if was := p.state.GetConcern(); was != p.Job.concern.Name {
+			return txn.Errorf(errcode.FailedPrecondition, "the job was started for %s, but is now defined for %s; cancel it", was, p.Job.concern.Name)
+		}
+		if len(p.rows) == 0 {
+			if err := p.fetch(ctx); err != nil {
+				return err
+			}
+		}
+		if err := p.step(ctx); err != nil {
+			return err
+		}
+		progress(p.state)
+	}
+	return nil
+}
+
+// fetch reads the next rows. It finds none at the end of the job.
+func (p *pass) fetch(ctx context.Context) (err error) {
+	s, concern := p.state, p.Job.concern
+	if s.GetRetrying() {
+		return readFailures(ctx, p.runner, s.GetName(), s.GetScanned(), min(s.GetTotal(), s.GetScanned()+DefaultBatch), func(f *jobv1.Failure) {
+			p.rows = append(p.rows, row{f.GetKey(), true})
+		})
+	}
+	if time.Since(p.awaited) > awaitInterval { // the first wait ensures that the rows are not older than the job
+		if err := p.Database.Await(ctx, concern.Name, nil); err != nil {
+			return err
+		}
+		p.awaited = time.Now()
+	}
+	if s.GetLast() == "" {
+		if s.Total, s.Last, err = p.Database.Extent(ctx, concern.Name); err != nil || s.GetLast() == "" {
+			return err
+		}
+	}
+	return p.Database.Range(ctx, concern.Name, s.GetCursor(), s.GetLast(), func(key string, value []byte) {
+		m := concern.New()
+		p.rows = append(p.rows, row{key, p.Job.filter == nil || proto.Unmarshal(value, m) != nil || p.Job.matches(m)})
+	})
+}
+
+// step submits one batch. If an instance fails, it records that, or prepares a smaller batch.
+func (p *pass) step(ctx context.Context) error {
+	rate := int(p.state.GetRate())
+	if limit := min(int(p.state.GetBatch()), rate); p.size == 0 || p.size > limit {
+		p.size = limit
+	}
+	var keys []string
+	n := 0
+	for ; n < len(p.rows) && len(keys) < p.size; n++ {
+		if p.rows[n].matches {
+			keys = append(keys, p.rows[n].key)
+		}
+	}
+	// The pause precedes the batch, and any other commit during it voids the batch. All Drivers thus share the rate.
+	if cost := len(keys) + (n-len(keys))/skipsPerInstance; !p.Unthrottled {
+		if err := sleep(ctx, time.Duration(cost)*time.Second/time.Duration(rate)-time.Since(p.paced)); err != nil {
+			return err
+		}
+		p.paced = time.Now()
+	}
+	next := p.next(p.rows[:n])
+	if n == 0 {
+		next.State = jobv1.Job_STATE_DONE
+	} else if len(keys) > 0 {
+		next.Streak = 0
+	}
+	err := p.commit(ctx, &jobv1.Batch{Keys: keys, Next: next})
+	if err == nil {
+		p.rows, p.size = p.rows[n:], 2*p.size
+		return nil
+	}
+	e := txn.AsError(err)
+	if e.Details[detailOvertaken] == "" {
+		p.size = max(len(keys)/2, 1) // also after a timeout, for which the batch may have been too large
+	}
+	switch {
+	case len(keys) == 0 || isTransient(e):
+		return err
+	case len(keys) > 1:
+		return nil
+	}
+	next.Failed, next.Streak = next.GetFailed()+1, p.state.GetStreak()+1
+	if next.GetStreak() >= maxStreak {
+		next.State, next.Problem = jobv1.Job_STATE_PAUSED, fmt.Sprintf("%d instances in a row have failed", next.GetStreak())
+	}
+	p.rows = p.rows[n:]
+	failure := &jobv1.Failure{Key: keys[0], Code: errcode.Name(e.Code), Message: e.ToProto().GetMessage()}
+	if p.dryFailure != nil {
+		p.dryFailure(failure)
+	}
+	return p.commit(ctx, &jobv1.Batch{Next: next, Failure: failure})
+}
+
+// isTransient reports whether a batch has failed because of the platform, so that the job should wait.
+func isTransient(e *txn.Error) bool {
+	if e.Details[detailInstance] != "" || e.Details[errdetail.LimitBytes] != "" {
+		return false
+	}
+	return protocol.MayRunAgain(e.ToProto()) || e.Code == errcode.Unimplemented || e.Code == errcode.DataLoss
+}
+
+// next returns the state after the given rows have had their turn.
+func (p *pass) next(rows []row) *jobv1.Job {
+	s := proto.CloneOf(p.state)
+	s.Sequence, s.Scanned, s.Problem = s.GetSequence()+1, s.GetScanned()+uint64(len(rows)), ""
+	if len(rows) > 0 {
+		s.Cursor = rows[len(rows)-1].key
+	}
+	return s
+}
+
+// commit runs a batch, and adopts the state that it returns.
+func (p *pass) commit(ctx context.Context, b *jobv1.Batch) error {
+	ctx, cancel := context.WithTimeout(ctx, batchTimeout)
+	defer cancel()
+	b.DryRun = p.dryFailure != nil
+	state, err := txn.Do(ctx, p.runner, txn.Invoke[*jobv1.Job](p.Job.batchFunction(), b))
+	if err == nil {
+		p.state = state
+	}
+	return err
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,254 @@
+package jobrun
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The defaults of Job.rate and Job.batch, and the limit of the latter.
+const (
+	DefaultRate  = 1000
+	DefaultBatch = 100
+	MaxBatch     = 1000
+)
+
+// Details of the errors of a batch.
+const (
+	// detailInstance marks an error that comes from the job's function or its calls, and not from the platform.
+	detailInstance = "job_instance"
+	// detailOvertaken marks a batch that was made for an earlier state.
+	detailOvertaken = "job_overtaken"
+)
+
+// Job is a valid job. It is immutable.
+type Job struct {
+	job.Definition
+	concern concern.Definition
+	filter  *pgtype.Filter // nil if the job has none
+}
+
+var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,63}$`)
+
+// Bind returns the valid jobs, and an error that lists the problems of the others.
+func Bind(definitions []job.Definition, concerns []concern.Definition) (jobs []*Job, err error) {
+	for _, d := range definitions {
+		j, problem := bind(d, concerns)
+		if slices.ContainsFunc(jobs, func(other *Job) bool { return other.Name == d.Name }) {
+			problem = errors.New("it is listed twice")
+		}
+		if problem != nil {
+			err = errors.Join(err, fmt.Errorf("job %q: %w", d.Name, problem))
+		} else {
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs, err
+}
+
+func bind(d job.Definition, concerns []concern.Definition) (j *Job, err error) {
+	at := slices.IndexFunc(concerns, func(c concern.Definition) bool {
+		return c.New != nil && proto.MessageName(c.New()) == d.Message && !c.Mapping.InsertOnly
+	})
+	switch {
+	case !validName.MatchString(d.Name) || d.Do == nil:
+		return nil, fmt.Errorf("it needs a function, and a name that matches %s", validName)
+	case at < 0:
+		return nil, fmt.Errorf("%s is not the type of a Concern whose instances can be read", d.Message)
+	}
+	j = &Job{Definition: d, concern: concerns[at]}
+	if d.Filter != "" {
+		j.filter, err = pgtype.NewFilter(j.concern.New().ProtoReflect().Descriptor(), d.Filter)
+	}
+	return j, err
+}
+
+// Functions returns the transaction functions of the jobs. Each job has its own, so a job waits while a processor
+// lacks it.
+func Functions(jobs []*Job) (functions []txn.Function) {
+	for _, j := range jobs {
+		functions = append(functions, j.batchFunction(), j.controlFunction())
+	}
+	return functions
+}
+
+func (j *Job) batchFunction() txn.Function {
+	return txn.NewFunction("rkcy.job."+j.Name+".Batch", j.runBatch)
+}
+
+func (j *Job) controlFunction() txn.Function {
+	return txn.NewFunction("rkcy.job."+j.Name+".Control", j.control)
+}
+
+// Control returns the transaction for an operator's request. Repeating it does no harm.
+func (j *Job) Control(in *jobv1.Control) txn.TypedStep[*jobv1.Job] {
+	return txn.Invoke[*jobv1.Job](j.controlFunction(), in)
+}
+
+func (j *Job) matches(m proto.Message) bool {
+	return j.filter == nil || j.filter.Matches(m.ProtoReflect())
+}
+
+func (j *Job) read(tx txn.Tx) (*jobv1.Job, error) {
+	r, err := txn.Call(tx, readRecord(j.Name)).Get()
+	return stateOf(j.Name, r, err)
+}
+
+// begin returns the state in which a run starts.
+func (j *Job) begin(in *jobv1.Control) *jobv1.Job {
+	return &jobv1.Job{
+		Name: j.Name, Concern: j.concern.Name, State: jobv1.Job_STATE_RUNNING, Run: in.GetRun(),
+		Rate: cmp.Or(in.GetRate(), DefaultRate), Batch: cmp.Or(in.GetBatch(), DefaultBatch),
+	}
+}
+
+func (j *Job) control(tx txn.Tx, in *jobv1.Control) (*jobv1.Job, error) {
+	s, err := j.read(tx)
+	if err != nil {
+		return nil, err
+	}
+	sequence, action, running := s.GetSequence(), in.GetAction(), s.GetState() == jobv1.Job_STATE_RUNNING
+	active := running || s.GetState() == jobv1.Job_STATE_PAUSED
+	switch {
+	case action == "start" && in.GetRun() == s.GetRun()+1 && !active:
+		s = j.begin(in)
+	case action == "start" && in.GetRun() == s.GetRun() && running, action == "retry" && running && s.GetRetrying():
+	case action == "pause" && active:
+		s.State = jobv1.Job_STATE_PAUSED
+	case action == "resume" && active:
+		s.State, s.Streak, s.Problem = jobv1.Job_STATE_RUNNING, 0, ""
+	case action == "cancel" && (active || s.GetState() == jobv1.Job_STATE_CANCELLED):
+		s.State = jobv1.Job_STATE_CANCELLED
+	case action == "retry" && s.GetState() == jobv1.Job_STATE_DONE && s.GetFailed() > 0:
+		s.State, s.Retrying, s.Total, s.Scanned, s.Failed, s.Streak = jobv1.Job_STATE_RUNNING, true, s.GetFailed(), 0, 0, 0
+	case active:
+		return nil, txn.Errorf(errcode.FailedPrecondition, "cannot %s job %s, because run %d is %s; resume or cancel it",
+			action, j.Name, s.GetRun(), StateText(s))
+	default:
+		return nil, txn.Errorf(errcode.FailedPrecondition, "cannot %s job %s, because it is %s; to run it for all instances, start it with --run %d",
+			action, j.Name, StateText(s), s.GetRun()+1)
+	}
+	s.Sequence, s.Rate, s.Batch = sequence+1, cmp.Or(in.GetRate(), s.GetRate()), cmp.Or(in.GetBatch(), s.GetBatch())
+	writeRecord(tx, &jobv1.Record{Id: j.Name, Job: s})
+	return s, nil
+}
+
+// StateText returns the state of a job in words.
+func StateText(s *jobv1.Job) string {
+	return map[jobv1.Job_State]string{
+		jobv1.Job_STATE_UNSPECIFIED: "not started", jobv1.Job_STATE_RUNNING: "running", jobv1.Job_STATE_PAUSED: "paused",
+		jobv1.Job_STATE_CANCELLED: "cancelled", jobv1.Job_STATE_DONE: "done",
+	}[s.GetState()]
+}
+
+// runBatch applies a batch and stores the job's next state. The sequence number lets only one successor of each state
+// commit, which is all that keeps instances from being applied twice.
+func (j *Job) runBatch(tx txn.Tx, in *jobv1.Batch) (*jobv1.Job, error) {
+	next := in.GetNext()
+	if !in.GetDryRun() {
+		s, err := j.read(tx)
+		if err != nil {
+			return nil, err
+		}
+		if s.GetSequence()+1 != next.GetSequence() {
+			return nil, txn.Errorf(errcode.Aborted, "another process has changed job %s", j.Name).With(detailOvertaken, "true")
+		}
+	}
+	applied, err := j.apply(&batchTx{Tx: tx}, in.GetKeys())
+	if err != nil {
+		return nil, txn.AsError(err).With(detailInstance, "true")
+	}
+	next.Applied += applied
+	if in.GetDryRun() {
+		return next, nil
+	}
+	if in.GetFailure() != nil {
+		writeRecord(tx, &jobv1.Record{Id: failureID(j.Name, next.GetFailed()), Failure: in.GetFailure()})
+	}
+	writeRecord(tx, &jobv1.Record{Id: j.Name, Job: next})
+	return next, nil
+}
+
+// apply runs the job's function for those of the keys whose instances exist and match, and returns their number.
+func (j *Job) apply(tx *batchTx, keys []string) (applied uint64, err error) {
+	defer func() { // a dead letter would be useless, because the job moves on
+		if value := recover(); value != nil {
+			err = txn.Errorf(errcode.Internal, "the function panicked: %v", value)
+		}
+	}()
+	read := func(key string) txn.Future[proto.Message] {
+		return txn.Call(tx.Tx, txn.NewStep(j.concern.Name, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, j.concern.New))
+	}
+	reads := make([]txn.Future[proto.Message], len(keys))
+	for i, key := range keys {
+		reads[i] = read(key)
+	}
+	written, calls := map[string]bool{}, 0
+	for i, key := range keys {
+		m, err := reads[i].Get()
+		var changed []string
+		changed, calls = tx.Writes(j.concern.Name, calls)
+		for _, other := range changed {
+			written[other] = true
+		}
+		if written[key] { // by the function, for an earlier instance
+			m, err = read(key).Get()
+		}
+		if txn.CodeOf(err) == errcode.NotFound || err == nil && !j.matches(m) {
+			continue
+		}
+		if err == nil {
+			err = j.Do(tx, m)
+		}
+		if err != nil {
+			return 0, err
+		}
+		applied++
+	}
+	return applied, tx.ignoredError()
+}
+
+// batchTx is the Tx of a job's function. The error of an ignored call would abort the transaction anyway, but its
+// submitter could not tell it from a failure of the platform, which can have the same code.
+type batchTx struct {
+	txn.Tx
+	futures []*future
+}
+
+type future struct {
+	txn.RawFuture
+	seen bool
+}
+
+func (t *batchTx) Call(s txn.Step) txn.RawFuture {
+	f := &future{RawFuture: t.Tx.Call(s)}
+	t.futures = append(t.futures, f)
+	return f
+}
+
+func (f *future) Get() ([]byte, error) {
+	f.seen = true
+	return f.RawFuture.Get()
+}
+
+// ignoredError returns the first error among the calls whose results the function has not asked for.
+func (t *batchTx) ignoredError() error {
+	for _, f := range t.futures {
+		if _, err := f.RawFuture.Get(); err != nil && !f.seen {
+			return err
+		}
+	}
+	return nil
+}

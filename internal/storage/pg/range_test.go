@@ -1,0 +1,36 @@
+package pg
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+func TestListRangeOfCompositeKeys(t *testing.T) {
+	target := ready(t, []storage.Mapping{realm.GuildMapping()})
+	insert := func(from, to int) {
+		execute(t, target.cfg.DSN, fmt.Sprintf(`%s; INSERT INTO guild (id, realm, rules, rkcy_version, rkcy_time)
+SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d, %d) i, unnest('{a/1,b,c}'::text[]) r`, passGuard, from, to))
+	}
+	insert(1, 400)
+	want := keys(t, target, ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize})
+	page, err := target.List(t.Context(), ListRequest{Concern: realm.GuildConcern, PageSize: 1, Extent: true, Complete: true})
+	if err != nil || page.Count != 1200 || page.Instances[0].Key != want[1199] {
+		t.Fatalf("the extent is %v: %v", page, err)
+	}
+	insert(401, 402)
+	in := ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize, After: want[3], Last: want[1198], Complete: true}
+	if got := keys(t, target, in); !slices.Equal(got, want[4:1199]) {
+		t.Errorf("got %d keys from %s, want %d from %s", len(got), got[0], 1195, want[4])
+	}
+
+	execute(t, target.cfg.DSN, "INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('guild', 'k', 1, 0, '', '')")
+	if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("with a rejected row: %v", err)
+	}
+}

@@ -1,0 +1,19 @@
+// Package job declares backfills and other bulk jobs: functions that run once for every instance of a Concern.
+//
+// List a job in platform.Application.Jobs, and start it with the command "instance job start". It then runs in the
+// processes that write to the primary database, in throttled batches and in key order. Each batch is one transaction,
+// which also advances the job's cursor, so the job survives crashes and can be paused for any time.
+//
+// In each run of a job:
+//
+//   - An instance that exists and matches the filter from the start until its turn gets the function exactly once.
+//   - The function receives the instance's current state, under a lock. An instance that has been deleted, or no longer
+//     matches, is skipped.
+//   - A key that is created, or whose instance begins to match, after the start gets the function at most once. So
+//     finish deploying the code that handles new instances before you start a backfill.
+//   - If the function fails or panics, or violates a constraint, none of its calls for that instance take effect. The
+//     job lists the failure and continues. It pauses after 100 failures in a row.
+//
+// The state of all jobs is in the built-in Concern rkcy_job. The first job adds it to the application, and then needs a
+// migration and "platform update" like any new Concern.
+package job
