@@ -64,6 +64,13 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	if err := pg.CheckIndexes(ctx, t.Target); err != nil {
 		return err
 	}
+	reasons, err := t.RecordModels(ctx)
+	if err != nil {
+		return err
+	}
+	for _, reason := range reasons {
+		t.printf("warning: %s", reason)
+	}
 	t.printf("up to date")
 	return nil
 }

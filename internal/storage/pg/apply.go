@@ -14,7 +14,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -46,6 +45,9 @@ CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_conf
 	// exceed 1 GiB, and both client and server hold it in memory.
 	maxStatementBytes = 16 << 20
 )
+
+// recordRemedy tells an operator how to continue after a change that no recorded model describes.
+const recordRemedy = `run "db migrate" or the storage workers of the newer program`
 
 // errRejected is wrapped by errors that a single row causes, such as a constraint violation.
 var errRejected = fmt.Errorf("%w: the database rejected a row", storage.ErrPermanent)
@@ -79,9 +81,25 @@ type row struct {
 
 // Apply implements storage.Target.
 func (t *Target) Apply(ctx context.Context, u storage.Update) error {
-	err := t.apply(ctx, &u, false)
-	if errors.Is(err, errRejected) {
-		err = t.apply(ctx, &u, true)
+	return t.write(ctx, func(t *Target) error {
+		err := t.apply(ctx, &u, false)
+		if errors.Is(err, errRejected) {
+			err = t.apply(ctx, &u, true)
+		}
+		return err
+	})
+}
+
+// write is like withReleases for a function that writes rows.
+func (t *Target) write(ctx context.Context, fn func(*Target) error) error {
+	err := t.withReleases(ctx, func(*Target) error {
+		if err := t.ensureRecorded(ctx); err != nil {
+			return applyError(err)
+		}
+		return fn(t.extended.Load())
+	})
+	if classify(err) == classSchema { // the columns may be added before the next attempt; see record
+		t.recorded.Store(false)
 	}
 	return err
 }
@@ -113,6 +131,7 @@ func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error 
 	work.Queue(setWriterSession, transactionTimeout(ctx))
 	work.Queue(deferConstraints)
 	queuePosition(work, u)
+	t.queueCheckNumber(work)
 	if err := queueOutcomes(work, u.Batches); err != nil {
 		return err
 	}
@@ -165,8 +184,9 @@ func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []bat
 	}
 	for _, b := range batches {
 		name := b.Partition.Concern
-		if t.tables[name] == nil {
-			return nil, fmt.Errorf("postgres: %w: no mapping for the Concern %q; run the storage workers of a program that has this Concern", storage.ErrPermanent, name)
+		if t.tables[name] == nil && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" }) {
+			return nil, fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, cmp.Or(t.conflicts[name],
+				fmt.Errorf("no mapping for the Concern %q, neither in this program nor among %w; %s", name, errModels, recordRemedy)))
 		}
 		changes := slices.Grow(of[name], counts[name]-len(of[name]))
 		for _, c := range b.Changes {
@@ -329,11 +349,11 @@ func (t *table) encode(l batchChange) (row, error) {
 		return row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
 	if codec.Scan(m.ProtoReflect().Descriptor(), value).Unknown() {
-		if in, number := txnlimit.UnknownField(m); in != nil { // the row would silently drop the field
+		if in, number := t.extension.unknownField(m, value); in != nil { // the row would silently drop the field
 			// Block the update instead of setting this row aside, because the newer program's other
 			// changes need a newer storage worker too.
-			return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this program does not know: run the newer program's storage workers, or reserve the number if the field was removed",
-				number, in.FullName()))
+			return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which is neither in this program nor among %w; %s, or reserve the number if the field was removed",
+				number, in.FullName(), errModels, recordRemedy))
 		}
 	}
 	if l.change.GetAfter().GetVersion() > math.MaxInt64 {

@@ -19,7 +19,7 @@ var (
 	positionTables = []string{positionTable, appliedOffsetTable}
 	// stateTables hold the platform's own state, which is valid only together with the log.
 	stateTables = []string{
-		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable,
+		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
 	}
 	// platformTables adds the two tables in which other programs leave work for the platform.
 	platformTables = slices.Concat(positionTables, stateTables, []string{inboxTable, changedTable})
@@ -82,6 +82,9 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 	}
 	if len(errs) > 0 {
 		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))
+	}
+	if err := t.checkReleases(ctx); err != nil {
+		return err
 	}
 	return checkRules(ctx, t)
 }

@@ -42,12 +42,8 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 
 // LoadDeleted implements processor.Loader.
 func (t *Target) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
-	tbl, err := t.tableOf(concern)
-	if err != nil {
-		return nil, err
-	}
 	deleted := record.DeletedVersions{}
-	err = t.guarded(ctx, concern, func(ctx context.Context) error {
+	err := t.guardedTable(ctx, concern, func(ctx context.Context, t *Target, tbl *table) error {
 		work := &pgx.Batch{}
 		t.queueCheck(work)
 		tbl.queueReadDeleted(work, nil, deleted)

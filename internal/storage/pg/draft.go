@@ -49,8 +49,8 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 		for i, w := range wanted(m) {
 			if len(have[w.table]) == 0 {
 				if i == 0 && len(orphanTables) > 0 {
-					fmt.Fprintf(&up, "%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; if not, replace the following statement with\n--   ALTER TABLE … RENAME TO %s;\n",
-						byHand, w.table, strings.Join(orphanTables, " or "), w.table)
+					fmt.Fprintf(&up, "%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
+						byHand, w.table, strings.Join(orphanTables, " or "))
 				}
 				if i == 0 {
 					createTable(&up, w.table, w.spelled(), "")
@@ -219,7 +219,7 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 			if !alike(c.Type, f.typ) {
 				continue
 			}
-			fmt.Fprintf(&renamed, "--   ALTER TABLE %s RENAME COLUMN %s TO %s;\n", table, pgtype.Quote(f.name), name)
+			fmt.Fprintf(&renamed, "--   %s\n", keepColumn(f.name))
 			if fill, ok := filled[f.name]; ok {
 				add = strings.TrimSuffix(add, "\n") + " " + fill + "\n"
 				delete(filled, f.name)
@@ -227,8 +227,10 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		}
 		switch {
 		case renamed.Len() > 0:
-			fmt.Fprintf(up, "%scolumn %s of table %s is new, or was renamed from a column that no longer has a field. Replace these lines with one of\n%s--   %s", byHand, c.Name, w.table, renamed.String(), add)
-			fmt.Fprintf(down, "%sreplace this line with the reverse step: rename column %s of table %s back, or drop it\n", byHand, c.Name, w.table)
+			// Renaming the column would stop the running program.
+			fmt.Fprintf(up, "%scolumn %s of table %s is new, or its field was renamed. A renamed field keeps its column: delete this migration, and give the field the option\n%s"+
+				"-- If the field is new, replace these lines with\n--   %s", byHand, c.Name, w.table, renamed.String(), add)
+			down.WriteString(drop)
 		case !known:
 			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", byHand, c.Name, w.table, add)
 			down.WriteString(drop)

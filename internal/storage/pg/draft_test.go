@@ -180,7 +180,7 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 			t.Errorf("%s: the existing row is %v, %v", file, got, err)
 		}
 	}
-	finish(after, "00002_gold.sql", "--   ALTER TABLE hero RENAME COLUMN coins TO gold;", "ALTER TABLE hero RENAME COLUMN coins TO gold; ALTER TABLE hero ALTER COLUMN gold TYPE bigint;")
+	finish(after, "00002_gold.sql", `--   [(rkcy.v1.field).column = {name: "coins"}]`, "ALTER TABLE hero RENAME COLUMN coins TO gold; ALTER TABLE hero ALTER COLUMN gold TYPE bigint;")
 	after.Table = "heroes"
 	text, err := open(after).Draft(t.Context())
 	if err != nil {

@@ -60,7 +60,7 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 }
 
 // After a Concern gains fields, the old program keeps working with the new tables and preserves the
-// columns it does not know. It fails on a change whose fields it would lose.
+// columns it does not know, also in the changes of the new program.
 func TestSchemaEvolution(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; string name = 2;")
 	after, parseAfter := hero(t, "string id = 1; string name = 2; int64 level = 3; optional string title = 4; repeated string skills = 5; Place home = 6;")
@@ -118,26 +118,23 @@ func TestSchemaEvolution(t *testing.T) {
 	want(next, after, "h1", parseAfter(`{"id":"h1","name":"Anna"}`))
 	full := `"level":"7","title":"Dr","skills":["a","b"],"home":{"city":"Bonn"}}`
 	put(next, 2, parseAfter(`{"id":"h1","name":"Anna",`+full))
-	want(old, before, "h1", parseBefore(`{"id":"h1","name":"Anna"}`))
-	// Writes by the old program leave the new columns unchanged.
-	put(old, 3, parseBefore(`{"id":"h1","name":"Berta"}`))
+	// The old program loads the new fields as unknown fields, and writes them back.
+	found, err := old.Load(t.Context(), "hero", []string{"h1"})
+	loaded := before.New()
+	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), loaded)); err != nil {
+		t.Fatal(err)
+	}
+	proto.Merge(loaded, parseBefore(`{"name":"Berta"}`))
+	put(old, 3, loaded)
 	put(old, 1, parseBefore(`{"id":"h2","name":"Carl"}`))
 	want(next, after, "h1", parseAfter(`{"id":"h1","name":"Berta",`+full))
 	want(next, after, "h2", parseAfter(`{"id":"h2","name":"Carl"}`))
-	// A change from the new program reaches an old storage worker.
-	changed := storage.Batch{
-		Partition: storage.Partition{Concern: "hero", Generation: 1},
-		Changes:   []*rkcyv1.Change{storagetest.Put(parseAfter(`{"id":"h1","name":"Dora","level":8}`), 4)},
-	}
-	err = storagetest.Write(t.Context(), old, changed)
-	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), `"h1"`) || !strings.Contains(err.Error(), "field 3 of Hero") {
-		t.Errorf("a change with unknown fields gave %v", err)
-	}
-	put(next, 4, parseAfter(`{"id":"h1","name":"Dora","level":8}`))
+	// A change from the new program reaches an old storage worker. It also clears fields.
+	put(old, 4, parseAfter(`{"id":"h1","name":"Dora","level":8}`))
 	want(next, after, "h1", parseAfter(`{"id":"h1","name":"Dora","level":8}`))
 }
 
-// Unknown fields are detected anywhere in an instance.
+// Fields that no release has recorded are detected anywhere in an instance.
 func TestFieldsOfNewerPrograms(t *testing.T) {
 	const fields = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; map<string, string> notes = 5; "
 	before, _ := heroAt(t, fields+"reserved 9;", "string city = 1;")

@@ -33,20 +33,13 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 
 // LoadWithDeleted implements processor.Loader.
 func (t *Target) LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
-	tbl, err := t.tableOf(concern)
-	if err != nil {
-		return nil, err
-	}
-	ask := slices.DeleteFunc(slices.Clone(keys), func(k string) bool {
-		_, ok := tbl.split(k)
-		return !ok // no row can have this key
-	})
-	if len(ask) == 0 {
+	if tbl := t.tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.canHave) {
 		return map[string]*rkcyv1.Instance{}, nil
 	}
 	var found map[string]*rkcyv1.Instance
 	var unreadable []error
-	err = t.guarded(ctx, concern, func(ctx context.Context) (err error) {
+	err := t.guardedTable(ctx, concern, func(ctx context.Context, t *Target, tbl *table) (err error) {
+		ask := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !tbl.canHave(key) })
 		found, unreadable, err = t.read(ctx, tbl, ask, deleted)
 		return err
 	})
@@ -56,13 +49,35 @@ func (t *Target) LoadWithDeleted(ctx context.Context, concern string, keys []str
 	return found, errors.Join(unreadable...)
 }
 
+// canHave reports whether a row can have the given key.
+func (t *table) canHave(key string) bool {
+	_, ok := t.split(key)
+	return ok
+}
+
 // tableOf returns the table of a Concern, or an error with errcode.Unimplemented if it has no mapping.
 func (t *Target) tableOf(concern string) (*table, error) {
 	tbl := t.tables[concern]
-	if tbl == nil {
-		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
+	switch {
+	case tbl != nil:
+		return tbl, nil
+	case t.conflicts[concern] != nil: // accepted work must wait for the other release
+		return nil, txn.Errorf(errcode.Unavailable, "%w", t.conflicts[concern])
 	}
-	return tbl, nil
+	return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q, neither in this program nor among %w", concern, errModels)
+}
+
+// guardedTable combines guarded and withReleases for a read of one Concern.
+func (t *Target) guardedTable(ctx context.Context, concern string, read func(context.Context, *Target, *table) error) error {
+	return t.guarded(ctx, concern, func(ctx context.Context) error {
+		return t.withReleases(ctx, func(t *Target) error {
+			tbl, err := t.tableOf(concern)
+			if err != nil {
+				return err
+			}
+			return read(ctx, t, tbl)
+		})
+	})
 }
 
 // guarded runs a read under LoadTimeout and the circuit breaker, and converts its error to a

@@ -25,7 +25,7 @@ func TestMigrate(t *testing.T) {
 		"00002_b.sql": file("-- +goose Up\nCREATE TABLE b (n int);\nCREATE TABLE c (n int);\n"),
 		"README.md":   file("not a migration"),
 	}
-	all := []string{"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_changed.sql", "00005_inbox.sql", "00006_outcome.sql", "00007_position.sql", "00008_pending.sql", "00009_platform.sql", "00001_a.sql", "00002_b.sql"}
+	all := []string{"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_changed.sql", "00005_inbox.sql", "00006_outcome.sql", "00007_position.sql", "00008_pending.sql", "00009_platform.sql", "00010_model.sql", "00001_a.sql", "00002_b.sql"}
 	check := func(what string, want []string, do func() ([]string, error)) {
 		t.Helper()
 		if got, err := do(); err != nil || !slices.Equal(got, want) {
@@ -79,8 +79,8 @@ func TestConcurrentMigrate(t *testing.T) {
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if got := slices.Concat(ran...); len(got) != 11 {
-		t.Errorf("ran %q, want each of the 11 migrations once", ran)
+	if got := slices.Concat(ran...); len(got) != 12 {
+		t.Errorf("ran %q, want each of the 12 migrations once", ran)
 	}
 }
 

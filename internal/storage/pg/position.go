@@ -2,7 +2,6 @@ package pg
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,6 +21,9 @@ const (
 
 	selectPosition = `SELECT platform, environment, log_id, cut_number, time, frontier, diverged FROM ` + positionTable
 	selectBinding  = `SELECT platform, environment, log_id, cut_number, diverged FROM ` + positionTable
+	// selectUsable is like selectBinding, but always has a row, and adds the number of the recorded models.
+	selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
+		modelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + positionTable + ` ON true`
 	// advancePosition is a compare-and-set. A missing row counts as cut number 0. As in
 	// storage.Position.Check, a missing row or an empty log identity matches any log.
 	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, time, frontier, diverged)
@@ -121,13 +123,14 @@ func (t *Target) Require(cutNumber uint64) {
 }
 
 // queueCheck adds a statement that fails if the database cannot be used with the log passed to Target.Bind, or has
-// not reached the cut number passed to Target.Require. It must precede the reads that it protects, in the same
+// not reached the cut number passed to Target.Require; see also checkNumber. It must precede the reads that it protects, in the same
 // batch or transaction. Those reads then run on the same server, and see a state that is at least as recent.
 func (t *Target) queueCheck(work *pgx.Batch) {
 	log, required := t.log.Load(), t.required.Load()
-	work.Queue(selectBinding).QueryRow(func(row pgx.Row) error {
+	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
 		var p storage.Position
-		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		var number int64
+		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number); err != nil {
 			return err
 		}
 		if log != nil {
@@ -139,6 +142,6 @@ func (t *Target) queueCheck(work *pgx.Batch) {
 			return txn.Errorf(errcode.Unavailable, "the database is behind the log, probably because it was restored or a standby was promoted; "+
 				"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
 		}
-		return nil
+		return t.checkNumber(number)
 	})
 }

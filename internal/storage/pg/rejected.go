@@ -206,7 +206,7 @@ func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error
 
 // RetryRejected implements storage.Target.
 func (t *Target) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
-	if err := t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) }); err != nil {
+	if err := t.write(ctx, func(t *Target) error { return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) }) }); err != nil {
 		return nil, applyError(err)
 	}
 	return t.RejectedRows(ctx)
@@ -238,7 +238,12 @@ func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 		}
 		all = append(all, storage.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
 		return nil
-	}); err != nil || len(all) == 0 {
+	}); err != nil {
+		return err
+	}
+	work := &pgx.Batch{}
+	t.queueCheckNumber(work)
+	if err := tx.SendBatch(ctx, work).Close(); err != nil || len(all) == 0 {
 		return err
 	}
 	order, err := t.writeOrder(ctx, tx, true) // the remedy may have changed the foreign keys
@@ -259,7 +264,7 @@ func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 	if err != nil {
 		return err
 	}
-	work := &pgx.Batch{}
+	work = &pgx.Batch{}
 	for _, r := range rejected {
 		work.Queue(updateReason, r.partition.Concern, r.change.GetKey(), r.storableReason())
 	}

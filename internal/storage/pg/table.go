@@ -16,6 +16,8 @@ import (
 type table struct {
 	mapping  storage.Mapping
 	children []*childTable
+	// extension is set if mapping includes fields of other releases.
+	extension *extension
 	// split splits a key into column values. ok is false if no row can have the key.
 	split func(key string) (parts []string, ok bool)
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,9 +30,19 @@ const (
 // Target is a PostgreSQL database. It implements storage.Target and loads instances for processors.
 // It is safe for concurrent use.
 type Target struct {
-	cfg     Config
+	*database
+	cfg    Config
+	tables map[string]*table
+	// order caches the result of writeOrder.
+	order atomic.Pointer[[]string]
+	// releases and conflicts are set only in database.extended. conflicts says why a Concern has no table.
+	releases  *releases
+	conflicts map[string]error
+}
+
+// database is the state that a Target shares with its extended copies.
+type database struct {
 	pool    *pgxpool.Pool
-	tables  map[string]*table
 	breaker breaker
 	scans   scans
 	// collations is used by live lists.
@@ -39,12 +50,15 @@ type Target struct {
 	// keyScans limits the calls of ScanKeys and ScanInstanceKeys to a quarter of the connections. Each can take minutes,
 	// and every worker makes them after a takeover, when loads need the pool most.
 	keyScans *semaphore.Weighted
-	// order caches the result of writeOrder.
-	order atomic.Pointer[[]string]
 	// log is the log to which the database must belong (see Target.Bind). required is the lowest cut number at
 	// which the database may be read (see Target.Require).
 	log      atomic.Pointer[storage.Log]
 	required atomic.Uint64
+	// extended is a copy of the Target whose mappings include those of other releases; see withReleases.
+	extended atomic.Pointer[Target]
+	// ownModels returns the result of encodeModels. recorded is true once they have been recorded.
+	ownModels func() (map[string][]byte, error)
+	recorded  atomic.Bool
 }
 
 var _ storage.Target = (*Target)(nil)
@@ -67,11 +81,13 @@ func Open(cfg Config) (*Target, error) {
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	t := &Target{cfg: cfg, pool: pool, tables: map[string]*table{}, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}}
+	t := &Target{cfg: cfg, tables: map[string]*table{}, database: &database{pool: pool, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}}}
+	t.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(cfg.Mappings) })
 	t.keyScans = semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1)))
 	for _, m := range cfg.Mappings {
 		t.tables[m.Concern] = newTable(m)
 	}
+	t.extended.Store(&Target{database: t.database, cfg: cfg, tables: t.tables, releases: &releases{}})
 	return t, nil
 }
 

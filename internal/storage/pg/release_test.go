@@ -1,0 +1,223 @@
+package pg_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// sharedDatabase is a database that several releases use.
+type sharedDatabase struct {
+	t   *testing.T
+	dsn string
+	// first is the release that has created the table hero.
+	first *pg.Target
+}
+
+func newSharedDatabase(t *testing.T, first storage.Mapping) *sharedDatabase {
+	t.Helper()
+	d := &sharedDatabase{t: t, dsn: devpostgres.Test(t).NewDatabase(t)}
+	_, err := pg.Migrate(t.Context(), d.dsn, nil, nil)
+	d.must(err)
+	d.first = openOne(t, d.dsn, first)
+	d.exec(pg.Schema(first))
+	d.wantReasons(d.first)
+	return d
+}
+
+func (d *sharedDatabase) must(err error) {
+	d.t.Helper()
+	if err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+func (d *sharedDatabase) exec(sql string) {
+	d.t.Helper()
+	_, err := d.first.Pool().Exec(d.t.Context(), sql)
+	d.must(err)
+}
+
+// release does what "db draft" and "db migrate" do for a compatible release.
+func (d *sharedDatabase) release(mappings ...storage.Mapping) *pg.Target {
+	d.t.Helper()
+	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: mappings})
+	d.must(err)
+	d.t.Cleanup(target.Close)
+	draft, err := target.Draft(d.t.Context())
+	d.must(err)
+	up, _, _ := strings.Cut(draft, "-- +goose Down")
+	d.exec(up)
+	d.must(target.CheckSchema(d.t.Context()))
+	d.wantReasons(target)
+	return target
+}
+
+// wantReasons records the models of a release, and checks its incompatibilities.
+func (d *sharedDatabase) wantReasons(target *pg.Target, want ...string) {
+	d.t.Helper()
+	got, err := target.RecordModels(d.t.Context())
+	d.must(err)
+	if len(got) != len(want) || len(want) > 0 && !strings.Contains(got[0], want[0]) {
+		d.t.Errorf("the incompatibilities are %q, want %q", got, want)
+	}
+}
+
+func (d *sharedDatabase) want(target *pg.Target, concern, key string, want proto.Message) {
+	d.t.Helper()
+	found, err := target.Load(d.t.Context(), concern, []string{key})
+	got := want.ProtoReflect().New().Interface()
+	if err := errors.Join(err, proto.Unmarshal(found[key].GetValue(), got)); err != nil || !proto.Equal(got, want) {
+		d.t.Errorf("%s %s is %v, %v; want %v", concern, key, got, err, want)
+	}
+}
+
+func batchOf(concern string, changes ...*rkcyv1.Change) storage.Batch {
+	return storage.Batch{Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: changes}
+}
+
+// A running program learns the fields of two later releases, at any depth, although neither has all of them.
+func TestOlderReleaseStoresNewerFields(t *testing.T) {
+	const (
+		fields  = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; "
+		more    = "int64 gold = 5; google.protobuf.Timestamp born = 6; optional uint64 rank = 7; enum Mood { CALM = 0; WILD = 1; } Mood mood = 8;"
+		place   = "string city = 1; string zip = 2;"
+		example = `{"id":"h%d","home":{"city":"Bonn","zip":"1"},"trips":[{},{"zip":"2"}],"friends":{"b":{"zip":"3"}},` +
+			`"gold":"7","born":"2001-02-03T04:05:06Z","rank":"0","mood":"WILD","title":"Dr"}`
+	)
+	first, parseFirst := heroAt(t, fields, "string city = 1;")
+	second, _ := heroAt(t, fields+more, place)
+	hotfix, _ := heroAt(t, fields+"string title = 9;", "string city = 1;")
+	both, parse := heroAt(t, fields+more+"string title = 9;", place)
+	d := newSharedDatabase(t, first)
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parseFirst(`{"id":"h0"}`), 1))))
+	d.release(second)
+	d.exec("ALTER TABLE hero ADD COLUMN title text NOT NULL DEFAULT ''")
+	d.wantReasons(openOne(t, d.dsn, hotfix))
+	for _, n := range []int{1, 300} { // upserts, and COPY
+		var changes []*rkcyv1.Change
+		for i := range n {
+			c := storagetest.Put(parse(fmt.Sprintf(example, n+i)), 1)
+			c.Origin, changes = rkcyv1.Origin_ORIGIN_CREATED, append(changes, c)
+		}
+		d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", changes...)))
+		for _, m := range []storage.Mapping{first, second, hotfix, both} {
+			d.want(openOne(t, d.dsn, m), "hero", fmt.Sprint("h", n), parse(fmt.Sprintf(example, n)))
+		}
+	}
+	d.must(pg.ReadSnapshot(t.Context(), openOne(t, d.dsn, first), "hero", func(s *pg.Snapshot) error {
+		found, _, err := s.Load(t.Context(), []string{"h1"})
+		got := both.New()
+		if d.must(proto.Unmarshal(found["h1"].GetValue(), got)); !proto.Equal(got, parse(fmt.Sprintf(example, 1))) {
+			t.Errorf("a snapshot has %v", got)
+		}
+		return err
+	}))
+
+	// The migration of the hotfix is undone.
+	d.exec("ALTER TABLE hero DROP COLUMN title")
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h1","gold":"8"}`), 2))))
+	d.want(d.first, "hero", "h1", parse(`{"id":"h1","gold":"8"}`))
+}
+
+// A change that clears a new field has no unknown field, so only the number of the models reveals it.
+func TestOlderReleaseClearsNewerField(t *testing.T) {
+	first, _ := hero(t, "string id = 1;")
+	second, parse := hero(t, "string id = 1; int64 gold = 2;")
+	d := newSharedDatabase(t, first)
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 1))))
+	next := d.release(second)
+	d.must(storagetest.WriteAll(t.Context(), next, batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"5"}`), 2))))
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 3))))
+	d.want(next, "hero", "h", parse(`{"id":"h"}`))
+}
+
+func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
+	first, parse := hero(t, "string id = 1; int64 gold = 2;")
+	d := newSharedDatabase(t, first)
+	accounts := account.AccountMapping()
+	unique := storage.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"})
+	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "ann", Owner: "a"})
+	d.must(err)
+	transfer := []storage.Batch{
+		batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"-5"}`), 1)),
+		batchOf("account", storagetest.Put(&account.Account{Id: "a", Balance: 5}, 1)),
+		batchOf("account_name", &rkcyv1.Change{Key: "ann", After: &rkcyv1.Instance{Value: entry, Version: 1}}),
+	}
+	if err := storagetest.Write(t.Context(), d.first, transfer...); !errors.Is(err, storage.ErrPermanent) {
+		t.Fatalf("before the migration: %v", err)
+	}
+	next := d.release(first, accounts, unique)
+	d.must(storagetest.WriteAll(t.Context(), d.first, transfer...))
+	var sum int64
+	d.must(next.Pool().QueryRow(t.Context(), "SELECT gold + balance FROM hero, account, account_name WHERE owner = account.id").Scan(&sum))
+	if d.want(next, "account", "a", &account.Account{Id: "a", Balance: 5}); sum != 0 {
+		t.Errorf("the sum is %d", sum)
+	}
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("account", storagetest.Delete("a"))))
+	d.want(next, "account", "a", &account.Account{})
+}
+
+// A release is refused if it would not find the data of another one.
+func TestConflictingReleaseIsRefused(t *testing.T) {
+	first, _ := heroAt(t, "string id = 1; int64 coins = 2; Place home = 3;", "string city = 1; string zip = 2;")
+	for _, c := range []struct{ fields, place, migration, want string }{
+		{"int64 gold = 2;", "string city = 1; string zip = 2;", "ALTER TABLE hero ADD gold bigint NOT NULL DEFAULT 0, ALTER coins SET DEFAULT 0", `column = {name: "coins"}`},
+		{"int64 coins = 2;", "string town = 1; string zip = 2;", "", "nested field number 1 as Place.city"},
+		{"int64 coins = 2;", "string city = 1; string street = 3;", "", "Place.zip, but not Place.street"},
+	} {
+		d := newSharedDatabase(t, first)
+		d.exec(c.migration)
+		second, _ := heroAt(t, "string id = 1; Place home = 3;"+c.fields, c.place)
+		if err := openOne(t, d.dsn, second).CheckSchema(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("got %v, want %q", err, c.want)
+		}
+		d.must(d.first.CheckSchema(t.Context()))
+	}
+}
+
+// The older program works until the newer one writes. It then stops rather than drop the field.
+func TestFieldInHandWrittenMappingClosesTheWayBack(t *testing.T) {
+	first, _ := hero(t, "string id = 1;")
+	second, parse := hero(t, "string id = 1; int64 gold = 2;")
+	second.Columns[1].Name = "purse"
+	d := newSharedDatabase(t, first)
+	d.exec("ALTER TABLE hero ADD purse bigint NOT NULL DEFAULT 0")
+	next := openOne(t, d.dsn, second)
+	d.wantReasons(next, "Hero.gold with a hand-written mapping")
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 1))))
+	d.must(storagetest.WriteAll(t.Context(), next, batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"5"}`), 2))))
+	_, loadErr := d.first.Load(t.Context(), "hero", []string{"h"})
+	writeErr := storagetest.Write(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 3)))
+	for _, err := range []error{loadErr, writeErr, d.first.CheckSchema(t.Context())} {
+		if !strings.Contains(fmt.Sprint(err), "hand-written mapping") {
+			t.Errorf("got %v", err)
+		}
+	}
+}
+
+// The instances that an older processor has cached lack the values that a migration gives to existing rows.
+func TestFilledColumnIsIncompatible(t *testing.T) {
+	first, _ := hero(t, "string id = 1;")
+	second, parse := hero(t, "string id = 1; int64 gold = 2; repeated string skills = 3; string title = 4; bytes photo = 5; bool active = 6; double luck = 7;")
+	d := newSharedDatabase(t, first)
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 1))))
+	d.exec(`ALTER TABLE hero ADD gold bigint NOT NULL DEFAULT 100, ADD skills jsonb NOT NULL DEFAULT '[]', ADD title text NOT NULL DEFAULT '',
+		ADD photo bytea NOT NULL DEFAULT '', ADD active boolean NOT NULL DEFAULT false, ADD luck double precision NOT NULL DEFAULT 0`)
+	next := openOne(t, d.dsn, second)
+	d.wantReasons(next, "column gold has values")
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 2))))
+	d.want(next, "hero", "h", parse(`{"id":"h","gold":"100"}`))
+}
