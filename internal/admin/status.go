@@ -140,16 +140,18 @@ func (s *Service) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.T
 // workers adds the members of the processor group to s, and returns the owner of each partition.
 func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
 	names := l.service.Router.Names()
-	owners, served := map[record.TopicPartition]string{}, map[string][]string{}
+	owners, excluded := map[record.TopicPartition]string{}, map[string][]string{}
 	for _, m := range l.state.Members() {
-		served[m.GetClient()] = append(served[m.GetClient()], m.GetConcerns()...)
+		if len(m.GetConcerns()) > 0 {
+			excluded[m.GetClient()] = m.GetExcludedConcerns()
+		}
 	}
 	group := l.positions.groups[names.ProcessGroup()]
 	for _, m := range group.Members {
 		worker := &adminv1.Worker{Client: m.ClientID, Host: m.Host, Loads: l.loads(m), Standby: len(m.Partitions) == 0 && group.Stable()}
 		for _, c := range l.service.Router.Config().GetConcerns() {
-			if known := served[m.ClientID]; len(known) > 0 && !slices.Contains(known, c.GetName()) {
-				continue // the processor's program is older than the Concern
+			if slices.Contains(excluded[m.ClientID], c.GetName()) {
+				continue
 			}
 			for _, tp := range topology.SlotPartitions(m.Partitions, names.ProcessTopic(c.GetName()), c.GetPartitions()) {
 				owners[tp] = m.ClientID
@@ -454,10 +456,15 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 	out.Members = l.members(group)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
 		format := "no storage worker is writing changes of %s to storage target %s"
-		if !slices.Contains(router.Config().GetStorageTargets(), target) {
+		isHandler := !slices.Contains(router.Config().GetStorageTargets(), target)
+		if isHandler {
 			format = "no process is delivering changes of %s to change handler %s"
 		}
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf(format, concern, target), l.service.startRemedy("storage")))
+		if isHandler && l.isUndefined(concern) { // it gets no new changes
+			s.Warnings = append(s.Warnings, Problem(fmt.Sprintf(format, concern, target), "the changes wait for a release that defines the Concern"))
+		} else {
+			s.Problems = append(s.Problems, Problem(fmt.Sprintf(format, concern, target), l.service.startRemedy("storage")))
+		}
 	}
 	for _, fault := range l.positions.handlerErrors[group] {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
@@ -470,6 +477,17 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 			out.Exact = out.GetExact() && exact
 		}
 	}
+}
+
+// isUndefined reports whether processors are running, but none of their programs defines a Concern, as after a rollback.
+func (l *statusCollector) isUndefined(concern string) bool {
+	var defined []string
+	for _, m := range l.state.Members() {
+		if l.alive[m.GetId()] {
+			defined = slices.Concat(defined, m.GetConcerns(), m.GetExcludedConcerns())
+		}
+	}
+	return len(defined) > 0 && !slices.Contains(defined, concern)
 }
 
 // members returns the sorted client IDs of a group's members.

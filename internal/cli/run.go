@@ -308,8 +308,7 @@ func interrupted(ctx context.Context, err error) error {
 const exitInterrupted = 130
 
 // prepare migrates the databases and publishes the platform. It publishes last, because a published
-// Concern cannot be removed: if its migration failed afterward, the previous program could not start
-// either. It checks the update first, so that a change that is not allowed migrates nothing.
+// Concern cannot be removed. It checks the update first, so that a change that is not allowed migrates nothing.
 // If drafts is not empty, prepare drafts the missing migrations into that directory, and reports them to out.
 func prepare(
 	ctx context.Context, app node.Application, cfg platformfile.Config, logger *slog.Logger, drafts string, out io.Writer,

@@ -340,27 +340,23 @@ func TestAwaitChecksPreconditionOnce(t *testing.T) {
 	wantSaga(t, s, 0, "")
 }
 
-// A delayed transaction or saga can be due before its processor has the function.
+// A delayed transaction or saga waits for as long as its processor lacks the function.
 func TestAcceptedWorkWaitsForNewFunction(t *testing.T) {
 	for _, saga := range []bool{false, true} {
-		for _, upgraded := range []bool{true, false} {
-			x := newTable(t)
-			f := register(x.functions, saga, lines("alpha/k0 Append")).Step
-			x.deploy("alpha", f, nil)
-			s := x.submitCall(request{timeout: time.Second, notBefore: x.now.Add(time.Second)}, f)
-			x.rest()
-			x.advance(time.Minute)
-			if wantRunning(t, s); upgraded {
-				x.takeOver("alpha")
-			}
-			if x.restAll(); upgraded {
-				wantSaga(t, s, 0, "")
-				x.wantPaths(s, 1, "alpha/k0")
-			} else if wantCode(t, s, errcode.Unimplemented); x.stats("alpha").DeadLetters != 1 {
-				t.Errorf("saga %v: got %d dead letters, want 1", saga, x.stats("alpha").DeadLetters)
-			}
-			x.wantPending(0)
+		x := newTable(t)
+		f := register(x.functions, saga, lines("alpha/k0 Append")).Step
+		x.deploy("alpha", f, nil)
+		s := x.submitCall(request{timeout: time.Second, notBefore: x.now.Add(time.Second)}, f)
+		x.rest()
+		for range 100 {
+			x.advance(time.Hour)
 		}
+		wantRunning(t, s)
+		x.takeOver("alpha")
+		x.restAll()
+		wantSaga(t, s, 0, "")
+		x.wantPaths(s, 1, "alpha/k0")
+		x.wantPending(0)
 	}
 }
 

@@ -84,14 +84,12 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 }
 
 // rejectUnlessOutdated rejects a visit, unless it needs a command or function that this processor lacks and may gain in
-// an upgrade. Its driver may then wait for that. A fixed list or a single command does not
-// wait, because its submitter has chosen the commands.
+// an upgrade. Its driver may then wait for that.
 func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	name := v.GetTxn().GetCall().GetFunction()
 	switch {
 	case err.Code == errcode.DataLoss:
 		x.fail(p, v, driver.Persistent, err)
-	case err.Code != errcode.Unimplemented, name == "", function.IsList(name), x.env.cfg.StrictReplay:
+	case err.Code != errcode.Unimplemented, x.env.cfg.StrictReplay:
 		x.reject(p, v, err)
 	default:
 		x.fail(p, v, driver.Outdated, err)

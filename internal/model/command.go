@@ -86,6 +86,8 @@ type Concern struct {
 	indexedRule *access.Rule
 	// typ is the goType of an instance.
 	typ reflect.Type
+	// undefined is set in a Placeholder. It is the error for a command.
+	undefined *txn.Error
 }
 
 // All returns the commands in any order.
@@ -180,6 +182,9 @@ func traitsOf(def concern.Definition) seam.Traits {
 }
 
 func (s *Concern) unknown(name string) *txn.Error {
+	if s.undefined != nil {
+		return s.undefined
+	}
 	var known []string
 	for n := range s.byName {
 		if !strings.HasPrefix(n, "rkcy.") { // not for the request that has failed

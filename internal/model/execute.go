@@ -146,10 +146,14 @@ func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, 
 	value, unknown, err := s.encode(call, instance)
 	// Compensations may introduce unknown fields, because they restore what their saga has removed.
 	if unknown && !protocol.Undoing(call.Visit) {
-		if before, _ := s.decode(w.Committed, key); !hasUnknown(before) {
+		before, _ := s.decode(w.Committed, key)
+		if !hasUnknown(before) {
 			return nil, txn.Errorf(errcode.InvalidArgument,
 				"%s %q cannot be stored because it would have an unknown field, one that this program's .proto files do not define",
 				s.Definition.Name, key)
+		}
+		if err := s.errNewer(eachPair(before.ProtoReflect(), instance.ProtoReflect(), true, filledOneof)); err != nil {
+			return nil, err
 		}
 	}
 	return value, err

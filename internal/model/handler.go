@@ -2,6 +2,7 @@ package model
 
 import (
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -16,12 +17,23 @@ import (
 func (s *Concern) call(
 	ctx concern.Context, c *Command, stored *rkcyv1.Instance, instance proto.Message, arg payload,
 ) (after, result proto.Message, err error) {
+	var unknown protoreflect.RawFields
+	if instance != nil {
+		unknown = instance.ProtoReflect().GetUnknown()
+	}
 	after, result, err = c.run(ctx, instance, arg)
 	if err != nil || c.readOnly || after == nil {
 		return after, result, err
 	}
 	if result != after && !c.opaqueResult {
 		after, result, err = s.reconcile(c, stored, after, result)
+	}
+	switch {
+	case err != nil, instance == nil:
+	case after != instance:
+		err = s.keepUnknown(stored, after)
+	case len(unknown) > 0: // the handler may have reset the message
+		after.ProtoReflect().SetUnknown(unknown)
 	}
 	if err == nil && s.Definition.Fit != nil {
 		err = s.Definition.Fit(ctx.EffectiveTime(), after)

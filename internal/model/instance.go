@@ -6,7 +6,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,15 +44,4 @@ func (s *Concern) encode(call *seam.Call, instance proto.Message) (value []byte,
 		return nil, false, txn.Errorf(errcode.InvalidArgument, "%s %q: %w", name, key, err)
 	}
 	return value, report.Unknown() && hasUnknown(instance), nil
-}
-
-// hasUnknown reports whether an instance, which may be nil, contains unknown protobuf fields. In a
-// stored instance, such fields were written by a newer program version. If a change introduces
-// them, they came from a client, for example inside an Any.
-func hasUnknown(instance proto.Message) bool {
-	if instance == nil {
-		return false
-	}
-	in, _ := txnlimit.UnknownField(instance)
-	return in != nil
 }

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
@@ -242,7 +243,7 @@ func (a Application) Mappings() []storage.Mapping {
 }
 
 // Complete returns cfg with the entries that can be derived from the application: change handlers,
-// event topics, partition keys, and the index Concerns. An index Concern gets the settings of the
+// event topics, partition keys, visibility rules, and the index Concerns. An index Concern gets the settings of the
 // Concern that it indexes. Call Complete on every platform file before publishing it.
 func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	for _, c := range a.AllConcerns() {
@@ -253,6 +254,11 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 		}
 		cfg = cfg.WithPartitionKey(c.Name, c.PartitionKey)
 	}
+	terms := map[string][]string{}
+	for _, c := range a.Concerns {
+		terms[c.Name] = visibilityOf(c)
+	}
+	cfg = cfg.WithVisibility(terms)
 	for _, topic := range a.eventTopics() {
 		cfg = cfg.WithEventTopic(topic)
 	}
@@ -266,14 +272,21 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	return cfg
 }
 
-// Fits checks that the application matches the published platform. The error lists each Concern
-// that is missing from one of the two, each index or partition key that differs, and each change handler that
-// has not been published.
+// visibilityOf returns the terms of a Concern's visibility rule, or nil if that is invalid.
+func visibilityOf(c Concern) []string {
+	rule, err := access.NewRule(c)
+	if err != nil {
+		return nil
+	}
+	return rule.Terms(c.New().ProtoReflect().Descriptor())
+}
+
+// Fits checks that the application can run on the published platform, which may have further Concerns. The error lists
+// each Concern and change handler that has not been published, each index or partition key that differs, and each
+// visibility rule that is too loose.
 func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 	var errs []error
-	known := map[string]bool{}
 	for _, c := range app.AllConcerns() {
-		known[c.Name] = true
 		if published, err := topology.ConcernOf(p, c.Name); err != nil {
 			errs = append(errs, fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
 				c.Name, app.Name))
@@ -284,6 +297,9 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 			errs = append(errs, fmt.Errorf("the published platform has another definition of index %s; run the program that published it, or %s platform update", c.Name, app.Name))
 		} else if err := topology.CheckPartitionKey(published, c.PartitionKey); err != nil {
 			errs = append(errs, err)
+		} else if by := access.Looser(visibilityOf(c), published.GetVisibility(), c.New().ProtoReflect().Descriptor()); by != nil {
+			errs = append(errs, fmt.Errorf("the visibility rule of %s allows end users more than the published one (%s); "+
+				"run the release that has published it or, to allow that, %s platform update", c.Name, strings.Join(by, " "), app.Name))
 		}
 	}
 	for _, h := range app.changeHandlers() {
@@ -292,7 +308,10 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 		}
 	}
 	for _, c := range p.GetConcerns() {
-		if !known[c.GetName()] {
+		defines := func(name string) bool {
+			return slices.ContainsFunc(app.AllConcerns(), func(d Concern) bool { return d.Name == name })
+		}
+		if defines(c.GetIndexOf()) && !defines(c.GetName()) {
 			errs = append(errs, fmt.Errorf("the published platform has a Concern %q that %s does not define%s", c.GetName(), app.Name, topology.IndexRemedy(c)))
 		}
 	}

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"os"
+	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/maintenance"
@@ -36,6 +37,11 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 	self.Host, _ = os.Hostname()
 	if n.cfg.Roles.Processor {
 		self.Concerns = n.cfg.concernNames()
+		for _, c := range n.cfg.Application.AllConcerns() {
+			if !slices.Contains(self.GetConcerns(), c.Name) {
+				self.ExcludedConcerns = append(self.ExcludedConcerns, c.Name)
+			}
+		}
 	}
 	return member.New(member.Config{
 		Log: n.cfg.log(), Names: router.Names(), Self: self, SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger,

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -208,6 +209,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		SlotTopic:      m.SlotTopic,
+		Defined:        m.Defined,
 		Journal:        router.Journal,
 		ResponseTopic:  names.ResponseTopic(),
 		CutTopic:       names.CutTopic(),
@@ -244,10 +246,10 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
 	cfg.Stream.MaxMessageBytes = topology.MessageBytes(v.GetConfig())
-	for _, c := range r.cfg.usedConcerns() {
+	serve := func(c Concern, placeholder *model.Concern) {
 		name := c.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
-			Definition: c,
+			Definition: c, Placeholder: placeholder,
 			Generation: names.Generation(name),
 			Topics: engine.Topics{
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
@@ -255,9 +257,20 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 			},
 			Partitions:  router.Partitions(name),
 			Partitioner: router.Partitioner(name),
-			Preload:     r.cfg.Platform.Preloads(name),
+			Preload:     r.cfg.Platform.Preloads(name) && placeholder == nil,
 			Retired:     retiredTopics(v.GetConfig(), names, name),
 		})
+	}
+	for _, c := range r.cfg.usedConcerns() {
+		serve(c, nil)
+	}
+	// Without an owner, the locks in a newer release's Concern would hold back every table.
+	defined := r.cfg.Application.AllConcerns()
+	for _, c := range v.GetConfig().GetConcerns() {
+		if name := c.GetName(); !slices.ContainsFunc(defined, func(d Concern) bool { return d.Name == name }) {
+			revision, _ := topology.IndexRevision(v.GetConfig(), name)
+			serve(Concern{Name: name}, model.Placeholder(name, revision, c.GetIndexOf() != ""))
+		}
 	}
 	return cfg
 }

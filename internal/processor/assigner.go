@@ -86,7 +86,13 @@ func (a *assigner) subscription() []string {
 	if topic := a.p.cfg.SlotTopic(); topic != "" {
 		return []string{topic}
 	}
-	return slices.Sorted(maps.Keys(a.p.served))
+	topics := slices.Sorted(maps.Keys(a.p.served))
+	for _, s := range a.p.cfg.Concerns {
+		if s.Placeholder != nil && a.p.cfg.Defined(s.Definition.Name) { // leave it to that processor
+			topics = slices.DeleteFunc(topics, func(topic string) bool { return a.p.served[topic].Model == s.Placeholder })
+		}
+	}
+	return topics
 }
 
 // run follows the group's assignments until ctx ends or the group fails.

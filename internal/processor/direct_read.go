@@ -143,7 +143,7 @@ func (p *Processor) ReadsDirectly() []record.TopicPartition {
 // Serves reports whether the processor is configured for a Concern, whether or not it owns any of
 // its partitions.
 func (p *Processor) Serves(concern string) bool {
-	return slices.ContainsFunc(p.cfg.Concerns, func(s Served) bool { return s.Definition.Name == concern })
+	return slices.ContainsFunc(p.cfg.Concerns, func(s Served) bool { return s.Definition.Name == concern && s.Placeholder == nil })
 }
 
 // await looks up key, blocking until the view includes all writes that r must see.

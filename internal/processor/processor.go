@@ -48,6 +48,8 @@ type Loader interface {
 type Served struct {
 	// Definition describes the Concern's name and commands.
 	Definition concern.Definition
+	// Placeholder is set instead if the program does not define the Concern. Only Definition.Name is then used.
+	Placeholder *model.Concern
 	// Topics are the Concern's current topics.
 	Topics engine.Topics
 	// Generation identifies the set of topics in Topics. Each repartitioning of the Concern creates a new
@@ -74,6 +76,8 @@ type Config struct {
 	// The result may change at any time. If it is "", the group assigns each process partition
 	// separately, which lets processors serve different Concerns. Default: "".
 	SlotTopic func() string
+	// Defined reports whether a running processor defines a Concern. It is required if there are placeholders.
+	Defined func(concern string) bool
 	// Concerns lists the Concerns to serve. At least one is required.
 	Concerns []Served
 	// Functions holds the application's functions.
@@ -236,7 +240,9 @@ func (c Config) Validate() error {
 	}
 	seen := map[string]bool{}
 	for _, s := range c.Concerns {
-		errs = append(errs, s.Definition.Validate())
+		if s.Placeholder == nil {
+			errs = append(errs, s.Definition.Validate())
+		}
 		if seen[s.Definition.Name] {
 			errs = append(errs, fmt.Errorf("concern %q is listed more than once", s.Definition.Name))
 		}
@@ -286,9 +292,12 @@ func New(cfg Config) (*Processor, error) {
 	}
 	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, queues: map[*model.Command]*callQueue{}}
 	for _, s := range cfg.Concerns {
-		set, err := model.New(s.Definition)
-		if err != nil {
-			return nil, fmt.Errorf("processor: %w", err)
+		set := s.Placeholder
+		if set == nil {
+			var err error
+			if set, err = model.New(s.Definition); err != nil {
+				return nil, fmt.Errorf("processor: %w", err)
+			}
 		}
 		for c := range set.All() {
 			if c.External != nil {

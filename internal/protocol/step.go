@@ -136,7 +136,7 @@ func (a *Arena) encodePayload(m proto.Message) (encoded proto.Message, raw []byt
 	}
 	raw, report, err := a.Encode(m)
 	if err == nil && report.Unknown() {
-		m = txnlimit.WithoutUnknown(m)
+		m = txnlimit.ForPayload(m)
 		raw, report, err = a.Encode(m)
 	}
 	if err == nil && a != nil && report.EmptyMessage() { // it may be nil in m, and would stay so in a clone

@@ -49,9 +49,12 @@ func retryCall(p driver.Partition, t *timers.Timer) driver.Next {
 	if nowMs-t.DueMs > driver.RetryPauseMs { // the timer is late, so the partition had no owner for a while
 		postponeCall(p, t, nowMs)
 	}
-	switch {
+	switch _, unknown := p.Model().Command(protocol.Unit(t.Visit).GetCommand()); {
 	case p.Cancelled(t.Visit):
 		return abandonCalls(p, t, protocol.ErrCancelled(t.Visit), nil)
+	case unknown != nil: // a newer program has begun the call
+		postponeCall(p, t, nowMs+driver.MaxRetryPauseMs)
+		return driver.Next{}
 	case nowMs > callDeadline(p, t):
 		return abandonCalls(p, t, errCallGivenUp(p, t), nil)
 	default:

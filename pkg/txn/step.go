@@ -210,7 +210,7 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if slices.Contains(paths, AllFields) {
 		paths = nil
 	}
-	value, err := codec.Marshal(txnlimit.WithoutUnknown(in))
+	value, err := codec.Marshal(txnlimit.ForPayload(in))
 	if err != nil {
 		return unserializable{err}
 	}

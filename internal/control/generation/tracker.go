@@ -97,7 +97,7 @@ func (t *Tracker) notifyLocked() {
 	t.changed = make(chan struct{})
 }
 
-// Run calls process with the current version, and cancels it when a repartition starts, or a
+// Run calls process with the current version, and cancels it when a repartition starts, a Concern is added, or a
 // generation or the message limit changes. Once any repartition has ended or its lease has expired,
 // Run calls process again with the version that is current then. It returns when ctx is done or process fails.
 func (t *Tracker) Run(ctx context.Context, logger *slog.Logger, process func(context.Context, *rkcyv1.PlatformVersion) error) error {
@@ -120,12 +120,13 @@ func (t *Tracker) Run(ctx context.Context, logger *slog.Logger, process func(con
 	return nil
 }
 
-// awaitRepartition returns when a repartition starts, a generation of v is retired, the message limit
-// changes, or ctx is done.
+// awaitRepartition returns when a repartition starts, a generation of v is retired, a Concern is added, the
+// message limit changes, or ctx is done.
 func (t *Tracker) awaitRepartition(ctx context.Context, v *rkcyv1.PlatformVersion) {
 	for {
 		current, lease, changed := t.snapshot()
-		if lease > 0 || !Same(v.GetConfig(), current.GetConfig()) || topology.MessageBytes(v.GetConfig()) != topology.MessageBytes(current.GetConfig()) {
+		if lease > 0 || !Same(v.GetConfig(), current.GetConfig()) || !Same(current.GetConfig(), v.GetConfig()) ||
+			topology.MessageBytes(v.GetConfig()) != topology.MessageBytes(current.GetConfig()) {
 			return
 		}
 		select {

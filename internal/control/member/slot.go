@@ -14,15 +14,23 @@ import (
 // SlotTopic returns the topic whose partitions the processors share as slots, or "" if they must share
 // the process partitions directly; see assignsSeparately. Call it only after Announced is closed.
 func (m *Member) SlotTopic() string {
-	s, dead := m.State(), m.dead.Load()
-	members := s.Members()
-	if dead != nil {
-		members = slices.DeleteFunc(members, func(o *rkcyv1.Member) bool { return (*dead)[o.GetId()] })
-	}
-	if assignsSeparately(s.Current.GetConfig(), members) {
+	s := m.State()
+	if assignsSeparately(s.Current.GetConfig(), m.living(s)) {
 		return ""
 	}
 	return m.cfg.Names.SlotTopic(topology.SlotCount(s.Current.GetConfig()))
+}
+
+// Defined reports whether a running processor serves a Concern with more than a placeholder. It is meaningful while
+// SlotTopic returns "".
+func (m *Member) Defined(concern string) bool {
+	return slices.ContainsFunc(m.living(m.State()), func(o *rkcyv1.Member) bool { return slices.Contains(o.GetConcerns(), concern) })
+}
+
+// living returns the members that WatchProcessors has not found to have crashed.
+func (m *Member) living(s *registry.State) []*rkcyv1.Member {
+	dead := m.dead.Load()
+	return slices.DeleteFunc(s.Members(), func(o *rkcyv1.Member) bool { return dead != nil && (*dead)[o.GetId()] })
 }
 
 // assignsSeparately reports whether the group must assign each process partition separately. It must if

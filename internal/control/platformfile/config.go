@@ -29,6 +29,8 @@ type Config struct {
 	source    *protofile.File // nil if the configuration was not parsed from a file
 	password  string          // SASL password from the environment
 	published []Override      // see PublishedOverrides
+	// visibility holds the terms of each Concern's visibility rule. Copies share it, so it is never modified.
+	visibility map[string][]string
 }
 
 // Load reads a platform file and passes it to Parse.
@@ -119,6 +121,12 @@ func (c Config) WithPartitionKey(concern string, part int32) Config {
 	return c
 }
 
+// WithVisibility returns c with the terms of the Concerns' visibility rules; see rkcyv1.ConcernConfig.
+func (c Config) WithVisibility(terms map[string][]string) Config {
+	c.visibility = terms
+	return c
+}
+
 // Preloads reports whether processors preload the instances of a Concern.
 func (c Config) Preloads(concern string) bool {
 	return slices.ContainsFunc(c.GetConcerns(), func(k *platformv1.Concern) bool { return k.GetName() == concern && k.GetPreload() })
@@ -198,7 +206,7 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 		r := k.GetRetention()
 		published := &rkcyv1.ConcernConfig{
 			Name: k.GetName(), Partitions: k.GetPartitions(), Generation: topology.FirstGeneration, IndexOf: k.GetIndexOf(), IndexLayout: k.GetIndexLayout(),
-			PartitionKey:       k.GetPartitionKey(),
+			PartitionKey: k.GetPartitionKey(), Visibility: c.visibility[k.GetName()],
 			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()), DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
 		}
 		for _, own := range k.GetChangeHandlers() {

@@ -136,7 +136,10 @@ func TestRollback(t *testing.T) {
 		t.Errorf("%v", v)
 	}
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
-	for version, want := range map[uint64]string{1: "Concern guild cannot be removed", 4: "is already the published version", 9: "there is no version 9; versions 1 to 4 are available"} {
+	if u, err := rollout.PrepareRollback(t.Context(), log, names, 2); err != nil || len(u.Wanted.GetConcerns()) != len(v.GetConfig().GetConcerns())+1 {
+		t.Errorf("a rollback must keep the newer Concern: %v, %v", u, err)
+	}
+	for version, want := range map[uint64]string{4: "is already the published version", 9: "there is no version 9; versions 1 to 4 are available"} {
 		if _, err := rollout.PrepareRollback(t.Context(), log, names, version); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d: %v", version, err)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -179,7 +180,8 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	for _, have := range current.GetConcerns() {
 		want, err := topology.ConcernOf(wanted, have.GetName())
 		if err != nil {
-			errs = append(errs, fmt.Errorf("the Concern %s cannot be removed while the platform exists: it may have transactions and data%s", have.GetName(), topology.IndexRemedy(have)))
+			errs = append(errs, fmt.Errorf("the Concern %s cannot be removed or renamed while the platform exists: it may have transactions and data; "+
+				"a release that adds a Concern must define all published ones", have.GetName()))
 			continue
 		}
 		if text, err := indexChange(have, want); err != nil {
@@ -189,6 +191,9 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		}
 		if err := topology.CheckPartitionKey(have, want.GetPartitionKey()); err != nil {
 			errs = append(errs, err)
+		}
+		if text := visibilityChange(have, want); text != "" {
+			changes = append(changes, text)
 		}
 		field := func(name string) string { return "concerns[" + have.GetName() + "]." + name }
 		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()), quantity.RetentionText(want.GetProcessRetentionMs()))
@@ -237,6 +242,22 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		}
 	}
 	return append(changes, flowChanges(current, wanted)...), errs
+}
+
+// visibilityChange describes how the visibility rule of a Concern differs between two versions, or returns "".
+func visibilityChange(have, want *rkcyv1.ConcernConfig) string {
+	before, after := have.GetVisibility(), want.GetVisibility()
+	if slices.Equal(before, after) {
+		return ""
+	}
+	text := "change the visibility rule of " + have.GetName()
+	if by := access.Looser(after, before, nil); by != nil {
+		text += fmt.Sprintf(", allowing end users more (%s)", strings.Join(by, " "))
+	}
+	if by := access.Looser(before, after, nil); by != nil {
+		text += fmt.Sprintf(", allowing end users less (%s), so a release that would allow them that no longer starts", strings.Join(by, " "))
+	}
+	return text
 }
 
 // flowChanges describes the differences in schedules and sources.
@@ -338,11 +359,15 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 	if p.IdempotencyCoordinator = current.GetIdempotencyCoordinator(); p.IdempotencyCoordinator == "" {
 		p.IdempotencyCoordinator = wanted.GetConcerns()[0].GetName()
 	}
+	keepConcerns(p, current)
 	for _, c := range p.GetConcerns() {
 		resolveIndex(c, current)
 		have, err := topology.ConcernOf(current, c.GetName())
 		if err == nil {
 			setGeneration(p, c, have, topics)
+		}
+		if c.Visibility == nil { // the file was not completed by the application
+			c.Visibility = have.GetVisibility()
 		}
 		for i, own := range c.GetChangeHandlers() {
 			if old := topology.ChangeHandlerOf(have, own.GetName()); old != nil {
@@ -366,6 +391,20 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 		errs = append(errs, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas", p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
 	}
 	return p, errors.Join(errs...)
+}
+
+// keepConcerns adds the published Concerns that p lacks, because their transactions and data must outlast a rollback. If
+// p also has a new Concern, that may be an old one with a new name, so only indexes are added, and compare refuses p.
+func keepConcerns(p, current *rkcyv1.PlatformConfig) {
+	adds := slices.ContainsFunc(p.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool {
+		_, err := topology.ConcernOf(current, c.GetName())
+		return err != nil && c.GetIndexOf() == ""
+	})
+	for _, c := range current.GetConcerns() {
+		if _, err := topology.ConcernOf(p, c.GetName()); err != nil && (!adds || c.GetIndexOf() != "") {
+			p.Concerns = append(p.Concerns, proto.CloneOf(c))
+		}
+	}
 }
 
 // deletionSettings lists the topic settings that control the deletion of records.

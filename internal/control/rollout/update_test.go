@@ -122,7 +122,7 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
-		"name: rpg\nedge: {response_partitions: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n"))
+		"name: rpg\nedge: {response_partitions: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n  - {name: clan}\n"))
 	for _, want := range []string{
 		"edge.response_partitions cannot be changed from 3 to 4",
 		"Concern guild cannot be removed",

@@ -16,7 +16,7 @@ const (
 	// The pause before a retry grows by RetryPauseMs each time, up to MaxRetryPauseMs.
 	RetryPauseMs    = 1000
 	MaxRetryPauseMs = 30_000
-	// MaxUpgradeTries is the number of tries after which accepted work stops waiting for an upgrade. The tries are
+	// MaxUpgradeTries is the number of tries after which accepted work gives up a function that diverges. The tries are
 	// delayed, so that it outlasts a rolling upgrade of a few minutes.
 	MaxUpgradeTries = 25
 )
@@ -55,15 +55,12 @@ func RetryAt(v *rkcyv1.Visit, ms, nowMs int64) {
 }
 
 // AwaitUpgrade turns an Outdated or Diverged failure into a Transient or Rejected one. Accepted work is retried,
-// because it may succeed once all processors have the same program, and is dead-lettered after too many tries.
+// because it may succeed once all processors have the same program. It waits for a missing function or command
+// without limit, because a rollback can last days, but is dead-lettered if its function keeps diverging.
 func AwaitUpgrade(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) (Cause, *txn.Error) {
-	tries := v.GetAttempt()
-	if cause == Diverged {
-		tries = v.GetMismatches()
-	}
 	switch {
 	case !protocol.IsAccepted(v):
-	case tries < MaxUpgradeTries && !p.Env().Strict:
+	case (cause == Outdated || v.GetMismatches() < MaxUpgradeTries) && !p.Env().Strict:
 		return Transient, txn.Errorf(errcode.Aborted, "%s", err.Message)
 	default:
 		p.DeadLetter(v, err.Message)

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // UnknownField returns the message type and number of the first unknown field in m, at any depth,
@@ -27,6 +28,15 @@ func UnknownField(m proto.Message) (in protoreflect.MessageDescriptor, number pr
 		return true
 	})
 	return in, number
+}
+
+// ForPayload returns m as a call passes it on: without unknown fields, unless it is an instance of a Concern. The unknown
+// fields of an instance come from a newer program, so a command must keep them or fail.
+func ForPayload(m proto.Message) proto.Message {
+	if proto.HasExtension(m.ProtoReflect().Descriptor().Options(), rkcyv1.E_Concern) {
+		return m
+	}
+	return WithoutUnknown(m)
 }
 
 // WithoutUnknown returns a copy of m without unknown fields, including reserved ones. If m has

@@ -366,7 +366,10 @@ type ConcernConfig struct {
 	IndexAdded bool `protobuf:"varint,11,opt,name=index_added,json=indexAdded,proto3" json:"index_added,omitempty"`
 	// The part of a key that selects its partition, counted from 1. It is -1 if the whole key is the
 	// partition key, and 0 if the Concern has none. It never changes.
-	PartitionKey  int32 `protobuf:"varint,15,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
+	PartitionKey int32 `protobuf:"varint,15,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
+	// What the visibility rule grants to end users and withholds from them, such as "+public" and "-private:3". A
+	// program whose rule allows more does not start. Empty if no application has published the Concern.
+	Visibility    []string `protobuf:"bytes,20,rep,name=visibility,proto3" json:"visibility,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -483,6 +486,13 @@ func (x *ConcernConfig) GetPartitionKey() int32 {
 		return x.PartitionKey
 	}
 	return 0
+}
+
+func (x *ConcernConfig) GetVisibility() []string {
+	if x != nil {
+		return x.Visibility
+	}
+	return nil
 }
 
 // ChangeHandlerConfig is the published configuration of a change handler.
@@ -1288,9 +1298,12 @@ type Member struct {
 	// change. They are valid only while its session with the brokers lasts.
 	Stalls []*Stall `protobuf:"bytes,10,rep,name=stalls,proto3" json:"stalls,omitempty"`
 	// For a processor, the Concerns that it can serve.
-	Concerns      []string `protobuf:"bytes,11,rep,name=concerns,proto3" json:"concerns,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Concerns []string `protobuf:"bytes,11,rep,name=concerns,proto3" json:"concerns,omitempty"`
+	// For a processor, the Concerns that its program defines, but that it was told not to serve. It owns the partitions
+	// of all other published Concerns, if only to end their transactions.
+	ExcludedConcerns []string `protobuf:"bytes,20,rep,name=excluded_concerns,json=excludedConcerns,proto3" json:"excluded_concerns,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -1396,6 +1409,13 @@ func (x *Member) GetStalls() []*Stall {
 func (x *Member) GetConcerns() []string {
 	if x != nil {
 		return x.Concerns
+	}
+	return nil
+}
+
+func (x *Member) GetExcludedConcerns() []string {
+	if x != nil {
+		return x.ExcludedConcerns
 	}
 	return nil
 }
@@ -2166,7 +2186,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\trecovered\x18\x13 \x01(\bR\trecovered\x12+\n" +
 	"\x11active_processors\x18\x19 \x01(\x05R\x10activeProcessors\x12\x1f\n" +
 	"\vlog_routing\x18\x1c \x01(\bR\n" +
-	"logRouting\"\x81\x04\n" +
+	"logRouting\"\xa1\x04\n" +
 	"\rConcernConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -2185,7 +2205,10 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	" \x01(\tR\vindexLayout\x12\x1f\n" +
 	"\vindex_added\x18\v \x01(\bR\n" +
 	"indexAdded\x12#\n" +
-	"\rpartition_key\x18\x0f \x01(\x05R\fpartitionKey\"V\n" +
+	"\rpartition_key\x18\x0f \x01(\x05R\fpartitionKey\x12\x1e\n" +
+	"\n" +
+	"visibility\x18\x14 \x03(\tR\n" +
+	"visibility\"V\n" +
 	"\x13ChangeHandlerConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x10\n" +
@@ -2253,7 +2276,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\bcalendar\x18\x04 \x01(\tR\bcalendar\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\x05 \x01(\x03R\tstartedMs\x12!\n" +
-	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\xa0\x02\n" +
+	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\xcd\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x12\n" +
@@ -2267,7 +2290,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06gossip\x18\t \x01(\tR\x06gossip\x12&\n" +
 	"\x06stalls\x18\n" +
 	" \x03(\v2\x0e.rkcy.v1.StallR\x06stalls\x12\x1a\n" +
-	"\bconcerns\x18\v \x03(\tR\bconcerns\"\xd2\x01\n" +
+	"\bconcerns\x18\v \x03(\tR\bconcerns\x12+\n" +
+	"\x11excluded_concerns\x18\x14 \x03(\tR\x10excludedConcerns\"\xd2\x01\n" +
 	"\x05Stall\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1e\n" +

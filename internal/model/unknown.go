@@ -1,0 +1,164 @@
+package model
+
+import (
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A program preserves the Concerns and fields that only a newer release defines; see docs/design/releases.md.
+
+// Placeholder returns the model of a Concern that the program does not define. With it, an engine ends the transactions
+// that a newer program has left there, and keeps its timers. No command changes an instance, so a placeholder can claim
+// any index revision. isIndex is true for an index Concern.
+func Placeholder(name string, revision uint32, isIndex bool) *Concern {
+	code := errcode.Unimplemented
+	if isIndex { // the transaction can succeed once the index is no longer maintained
+		code = errcode.Unavailable
+	}
+	s := &Concern{
+		Definition: concern.Definition{Name: name, New: func() proto.Message { return &emptypb.Empty{} }},
+		traits:     seam.Traits{Name: name, Revision: revision}, rule: &access.Rule{},
+		undefined: txn.Errorf(code, "this program does not define the Concern %s; run a release that does", name),
+	}
+	// A call that an instance has scheduled may use only Concerns that the program does define.
+	s.byName = map[string]*Command{
+		txn.CommandSchedule:   {Name: txn.CommandSchedule, concern: s, raw: schedule},
+		txn.CommandCancel:     {Name: txn.CommandCancel, concern: s, raw: cancel},
+		protocol.CommandClaim: {Name: protocol.CommandClaim, concern: s, raw: claim},
+	}
+	return s
+}
+
+// hasUnknown reports whether an instance, which may be nil, contains unknown protobuf fields. In a
+// stored instance, such fields were written by a newer program version. If a change introduces
+// them, they came from a client, for example inside an Any, or from another instance.
+func hasUnknown(instance proto.Message) bool {
+	if instance == nil {
+		return false
+	}
+	in, _ := txnlimit.UnknownField(instance)
+	return in != nil
+}
+
+// keepUnknown copies the unknown fields of a stored instance to the message that replaces it. The caller or handler that
+// has built that message cannot have meant to clear them.
+func (s *Concern) keepUnknown(stored *rkcyv1.Instance, after proto.Message) error {
+	if !codec.Scan(after.ProtoReflect().Descriptor(), stored.GetValue()).Unknown() {
+		return nil
+	}
+	before, _ := s.decode(stored, "") // cannot fail: the command has decoded it
+	return s.errNewer(eachPair(before.ProtoReflect(), after.ProtoReflect(), false, copyUnknown))
+}
+
+// copyUnknown is the function for eachPair that implements keepUnknown.
+func copyUnknown(before, after protoreflect.Message) (lost protoreflect.Descriptor) {
+	if len(after.GetUnknown()) == 0 {
+		after.SetUnknown(before.GetUnknown())
+	}
+	before.Range(func(fd protoreflect.FieldDescriptor, was protoreflect.Value) bool {
+		if fd.IsList() && fd.Message() != nil && !restoreElements(was.List(), after.Get(fd).List()) {
+			lost = fd
+		}
+		return lost == nil
+	})
+	return lost
+}
+
+// restoreElements replaces each element of after by an element of before that differs only in its unknown fields. Elements
+// have no identity, so it returns false if one with unknown fields is gone, and another may be its changed copy.
+func restoreElements(before, after protoreflect.List) bool {
+	known := func(v protoreflect.Value) string {
+		raw, _ := codec.Marshal(txnlimit.WithoutUnknown(v.Message().Interface())) // an invalid instance is refused later
+		return string(raw)
+	}
+	unmatched := map[string][]protoreflect.Value{}
+	for i := range before.Len() {
+		key := known(before.Get(i))
+		unmatched[key] = append(unmatched[key], before.Get(i))
+	}
+	for i := range after.Len() {
+		if hasUnknown(after.Get(i).Message().Interface()) { // the list was copied with its unknown fields
+			return true
+		}
+	}
+	changed := false
+	for i := range after.Len() {
+		if key := known(after.Get(i)); len(unmatched[key]) > 0 {
+			after.Set(i, unmatched[key][0])
+			unmatched[key] = unmatched[key][1:]
+		} else {
+			changed = true
+		}
+	}
+	return !changed || !slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(unmatched))...), func(v protoreflect.Value) bool {
+		return hasUnknown(v.Message().Interface())
+	})
+}
+
+// filledOneof is a function for eachPair. It finds a oneof that seemed empty, and has been set. An unknown field may be
+// its member, and would then override the new value when a newer program decodes it.
+func filledOneof(before, after protoreflect.Message) protoreflect.Descriptor {
+	oneofs := after.Descriptor().Oneofs()
+	for i := range oneofs.Len() {
+		o := oneofs.Get(i)
+		if o.IsSynthetic() || before.WhichOneof(o) != nil || after.WhichOneof(o) == nil {
+			continue
+		}
+		unknown := after.New()
+		unknown.SetUnknown(after.GetUnknown())
+		if hasUnknown(unknown.Interface()) {
+			return o
+		}
+	}
+	return nil
+}
+
+// eachPair calls fn for two states of a message, and for the messages that both have in the same place. It returns the
+// first result of fn that is not nil. If lists is true, it pairs the elements of lists by position.
+func eachPair(before, after protoreflect.Message, lists bool, fn func(before, after protoreflect.Message) protoreflect.Descriptor) protoreflect.Descriptor {
+	found := fn(before, after)
+	descend := func(was, is protoreflect.Value) bool {
+		if found == nil && is.IsValid() && is.Message().IsValid() {
+			found = eachPair(was.Message(), is.Message(), lists, fn)
+		}
+		return found == nil
+	}
+	before.Range(func(fd protoreflect.FieldDescriptor, was protoreflect.Value) bool {
+		switch is := after.Get(fd); {
+		case fd.Message() == nil, !after.Has(fd), fd.IsMap() && fd.MapValue().Message() == nil:
+		case fd.IsMap():
+			was.Map().Range(func(key protoreflect.MapKey, value protoreflect.Value) bool { return descend(value, is.Map().Get(key)) })
+		case !fd.IsList():
+			descend(was, is)
+		case lists:
+			for i := range min(was.List().Len(), is.List().Len()) {
+				descend(was.List().Get(i), is.List().Get(i))
+			}
+		}
+		return found == nil
+	})
+	return found
+}
+
+// errNewer returns the error for a change of d that could destroy an unknown field, or nil if d is nil.
+func (s *Concern) errNewer(d protoreflect.Descriptor) error {
+	if d == nil {
+		return nil
+	}
+	return txn.Errorf(errcode.Unimplemented, "this program cannot replace %s without losing fields that a newer release has stored in this %s; run that release",
+		d.FullName(), s.Definition.Name)
+}

@@ -1,0 +1,103 @@
+package model
+
+import (
+	"testing"
+
+	"github.com/bufbuild/protocompile"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// heroParser returns a function that parses JSON into one version of a message. The arguments are its added fields.
+func heroParser(t *testing.T, hero, item, member string) func(json string) proto.Message {
+	t.Helper()
+	compiler := protocompile.Compiler{Resolver: &protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(map[string]string{
+		"hero.proto": `syntax = "proto3"; message Item { string name = 1; ` + item + ` } message Job { oneof kind { string smith = 1; ` + member + ` } }
+			message Hero { string id = 1; Item worn = 2; repeated Item bag = 3; map<string, Item> lent = 4; Job job = 5; ` + hero + ` }`,
+	})}}
+	files, err := compiler.Compile(t.Context(), "hero.proto")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func(json string) proto.Message {
+		m := dynamicpb.NewMessage(files[0].Messages().ByName("Hero"))
+		if err := protojson.Unmarshal([]byte(`{"id":"h"`+json+`}`), m); err != nil {
+			t.Fatal(err)
+		}
+		return m
+	}
+}
+
+// A command that replaces an instance keeps the fields of a newer release, or fails.
+func TestReplacementKeepsUnknownFields(t *testing.T) {
+	older, newer := heroParser(t, "", "", ""), heroParser(t, "int64 gold = 6;", "int64 worth = 2;", "string miller = 2;")
+	encode := func(m proto.Message) []byte {
+		raw, err := proto.Marshal(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return raw
+	}
+	empty := func() proto.Message { return older("").ProtoReflect().New().Interface() }
+	s, err := New(concern.Definition{
+		Name: "hero", New: empty,
+		KeyOf: func(m proto.Message) string {
+			return m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().ByNumber(protoreflect.FieldNumber(1))).String()
+		},
+		Commands: []concern.Command{
+			{Name: "Rebuild", NewPayload: empty, NewResult: empty, Run: func(_ concern.Context, _, in proto.Message) (proto.Message, error) { return in, nil }},
+			{Name: "Reset", NewPayload: empty, NewResult: empty, Run: func(_ concern.Context, m, in proto.Message) (proto.Message, error) {
+				proto.Reset(m)
+				proto.Merge(m, in)
+				return m, nil
+			}},
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	replacing := []string{txn.CommandUpdate, txn.CommandUpsert, "Rebuild"}
+	for _, c := range []struct {
+		commands         []string
+		stored, in, want string // want is empty if the command must fail
+	}{
+		{append(replacing, "Reset"), `,"gold":5`, `,"worn":{}`, `,"worn":{},"gold":5`},
+		{replacing, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, `,"worn":{"name":"a","worth":5}`},
+		{replacing, `,"lent":{"a":{"worth":5},"b":{"worth":6}}`, `,"lent":{"a":{},"c":{}}`, `,"lent":{"a":{"worth":5},"c":{}}`},
+		{replacing, `,"bag":[{"name":"a","worth":5},{"name":"b","worth":6}]`, `,"bag":[{"name":"b"}]`, `,"bag":[{"name":"b","worth":6}]`},
+		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"},{"name":"a"}]`, `,"bag":[{"name":"b"},{"name":"a","worth":5}]`},
+		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"}]`, ""},
+		{replacing, `,"job":{"miller":"a"}`, `,"job":{"smith":"b"}`, ""},
+	} {
+		for _, name := range c.commands {
+			in := older(c.in)
+			if name == txn.CommandUpdate || name == txn.CommandUpsert {
+				in = txn.UpdatePayload(in, txn.AllFields)
+			}
+			stored := &rkcyv1.Instance{Value: encode(newer(c.stored)), Version: 1}
+			var out seam.Effect
+			if abort := s.byName[name].Execute(&seam.Call{
+				Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}}, Step: &rkcyv1.Step{Key: "h", Command: name, Payload: encode(in)},
+				Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: seam.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+			}, &out); abort != nil {
+				t.Fatal(abort)
+			}
+			got := newer("")
+			if err := proto.Unmarshal(out.Change.GetAfter().GetValue(), got); err != nil {
+				t.Fatal(err)
+			}
+			if c.want == "" && (out.Err == nil || out.Err.Code != errcode.Unimplemented) || c.want != "" && !proto.Equal(got, newer(c.want)) {
+				t.Errorf("%s of %s by %s gave %v, %v; want %s", name, c.stored, c.in, got, out.Err, c.want)
+			}
+		}
+	}
+}

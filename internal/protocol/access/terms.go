@@ -1,0 +1,59 @@
+package access
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// Terms returns the form in which a platform publishes the rule of a message: what it grants to end users, each with a
+// plus sign, and what it withholds, each with a minus sign. Fields are named by number, so they can be renamed. The
+// result is never empty.
+func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
+	add := func(applies bool, term string) {
+		if applies {
+			terms = append(terms, term)
+		}
+	}
+	add(!r.Declared(), hidden)
+	add(r.Public, "+public")
+	add(r.Declared() && !r.Public && len(r.Owner) == 0, "+unowned")
+	add(r.Custom, "-custom")
+	for i := range message.Fields().Len() {
+		fd := message.Fields().Get(i)
+		add(slices.Contains(r.Owner, fd), fmt.Sprint("+owner:", fd.Number()))
+		add(r.Tenant == fd, fmt.Sprint("-tenant:", fd.Number()))
+		add(slices.Contains(r.Private, fd), fmt.Sprint("-private:", fd.Number()))
+		add(r.writable != nil && !slices.Contains(r.writable, fd), fmt.Sprint("-writable:", fd.Number()))
+	}
+	slices.Sort(terms)
+	return terms
+}
+
+// hidden is the only term of a Concern without a rule.
+const hidden = "-all"
+
+// Looser returns the terms by which a rule allows end users more than another one. If message is not nil, it is the
+// first rule's, and the fields that it lacks do not count as exposed, because a program never shows or changes those.
+func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []string) {
+	if len(terms) == 0 || len(than) == 0 || slices.Contains(terms, hidden) {
+		return nil
+	}
+	for _, term := range terms {
+		if strings.HasPrefix(term, "+") && !slices.Contains(than, term) {
+			by = append(by, term)
+		}
+	}
+	for _, term := range than {
+		kind, field, _ := strings.Cut(term, ":")
+		number, _ := strconv.ParseInt(field, 10, 32)
+		absent := message != nil && (kind == "-private" || kind == "-writable") && message.Fields().ByNumber(protoreflect.FieldNumber(number)) == nil
+		if strings.HasPrefix(term, "-") && !slices.Contains(terms, term) && !absent {
+			by = append(by, term)
+		}
+	}
+	return by
+}
