@@ -78,7 +78,7 @@ func (l *statusCollector) hasHandlerError(s *rkcyv1.Stall) bool {
 }
 
 func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
-	subject := cmp.Or(s.GetConcern(), "a producer")
+	subject, state := cmp.Or(s.GetConcern(), "a producer"), "is stalled"
 	if s.GetSource() != "" {
 		subject = "source " + s.GetSource()
 	}
@@ -87,6 +87,8 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 		subject = "retention"
 	case registry.StallIssuerKeys:
 		subject = "sign-in"
+	case registry.StallRequestsFailing:
+		subject, state = "requests", "are failing"
 	}
 	if len(partitions) > 0 {
 		subject += fmt.Sprint(partitions)
@@ -97,7 +99,7 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 	case target != "":
 		subject = "change handler " + target + " of " + subject
 	}
-	return Problem(fmt.Sprintf("%s is stalled (%s, reported by %s since %s): %s", subject, s.GetReason(), reporter.GetClient(),
+	return Problem(fmt.Sprintf("%s %s (%s, reported by %s since %s): %s", subject, state, s.GetReason(), reporter.GetClient(),
 		time.UnixMilli(s.GetSinceMs()).UTC().Format(time.RFC3339), s.GetCause()), s.GetRemedy())
 }
 

@@ -88,6 +88,9 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	out.Problems = append(out.Problems, s.sagaProblems(l.waiting, time.Now())...)
 	out.Problems = append(out.Problems, s.scheduleProblems(l.state)...)
 	owners := l.workers(out)
+	if !slices.ContainsFunc(out.GetMembers(), func(m *adminv1.Member) bool { return m.GetAlive() && slices.Contains(m.GetRoles(), "edge") }) {
+		out.Problems = append(out.Problems, Problem("no edge is running, or none can reach the brokers", s.startRemedy("edge")))
+	}
 	out.Advice = s.advise(p, out)
 	for _, c := range p.GetConcerns() {
 		l.concern(out, c.GetName(), owners)
@@ -116,16 +119,17 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 // latter never give up, so they would otherwise hold their effects unnoticed.
 func (s *Service) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.Time) (problems []string) {
 	var stuck, calling int
+	var cause string // of the oldest stuck saga
 	for _, w := range waiting {
 		switch since := w.GetCallingSinceMs(); {
 		case w.GetState() == txnlog.StateStuck:
-			stuck++
+			stuck, cause = stuck+1, cmp.Or(cause, w.GetCause())
 		case w.GetReason() != "" && since > 0 && now.Sub(time.UnixMilli(since)) > txn.DefaultWithin:
 			calling++
 		}
 	}
 	if stuck > 0 {
-		problems = append(problems, Problem(count(stuck, "saga")+" can neither finish nor be undone",
+		problems = append(problems, Problem(count(stuck, "saga")+" can neither finish nor be undone"+choose(cause == "", "", ": "+cause),
 			s.command("txn list --state stuck")+" shows why a saga is stuck; fix that and run "+s.command("txn retry ID")+
 				", or abandon the saga with "+s.command("txn cancel ID --force")))
 	}

@@ -312,7 +312,7 @@ func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.CutReport {
 // with the cached values of the requested instances as of that change. An instance that is not cached, or that
 // exceeds the size limit for instances, is marked as skipped.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
-	response := &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.awaitedChanges()}
+	response := &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.awaitedChanges(), EndedMs: o.env.nowMs}
 	size := 0
 	for _, key := range r.GetKeys() {
 		cached := p.instances.Peek(key)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"strings"
 
@@ -21,6 +22,10 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	}
 	if n.cfg.Roles.Processor {
 		cfg.Concerns = n.cfg.concernNames()
+	}
+	if n.cfg.Roles.Edge {
+		cfg.Edge = n.server.Status
+		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return n.diagnose(ctx, router) }
 	}
 	return cfg
 }

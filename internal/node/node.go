@@ -258,7 +258,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	if roles.Processor || roles.Storage || roles.Admin {
 		c.supervise(core, "maintenance", func(ctx context.Context) error { return n.runMaintenance(ctx, router) })
 	}
-	if roles.Processor || roles.Storage || roles.Edge { // an edge needs this to report the stalls of its sources
+	if roles.Processor || roles.Storage || roles.Edge { // an edge reports its requests and sources
 		c.supervise(core, "stall monitor", m.WatchStalls)
 	}
 	if roles.Processor || roles.Storage {
@@ -276,6 +276,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 		}
 	}
 	if roles.Edge {
+		c.supervise(front, "request watch", m.WatchRequests)
 		return n.runEdge(ctx, core, router, c)
 	}
 	c.Go(func() { n.becomeReady(front) })

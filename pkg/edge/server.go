@@ -149,6 +149,11 @@ type Status struct {
 	Shed uint64
 	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
 	Limited map[string]uint64
+	// Failed counts the requests that have failed because of the platform. Unclear counts those whose error a client
+	// could also have provoked, such as a timeout.
+	Failed, Unclear uint64
+	// LastFailure is the method and the error message of the latest request in Failed.
+	LastFailure string
 }
 
 // Status returns the server's current load.

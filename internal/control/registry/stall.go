@@ -24,6 +24,10 @@ const StallDeleteDenied = "delete_denied"
 // belongs to no Concern.
 const StallIssuerKeys = "issuer_keys"
 
+// StallRequestsFailing is the reason given if the requests of an edge keep failing because of the platform. Such a
+// stall belongs to no Concern.
+const StallRequestsFailing = "requests_failing"
+
 const (
 	// maxStalls limits the number of stalls in a member record, and maxStallCause the length of
 	// each cause in bytes.

@@ -34,6 +34,7 @@ type calls struct {
 	proxies     proxies
 	observer    observer
 	access      *accessLog
+	failures    failures
 	// cutOff is closed when the server cancels the requests that are still running.
 	cutOff chan struct{}
 }

@@ -331,6 +331,9 @@ type Status struct {
 	Watches    int
 	Shed       uint64
 	Limited    map[string]uint64
+
+	Failed, Unclear uint64
+	LastFailure     string
 }
 
 // Status returns the server's current load.
@@ -338,8 +341,10 @@ func (s *Gateway) Status() Status {
 	inFlight, l := s.calls.limit.count(), s.calls.limit
 	l.callers.mu.Lock()
 	defer l.callers.mu.Unlock()
-	return Status{
+	out := Status{
 		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Watches: s.calls.watches.pool.taken,
 		Shed: l.pool.shed, Limited: maps.Clone(l.callers.rejected),
 	}
+	s.calls.failures.report(&out)
+	return out
 }

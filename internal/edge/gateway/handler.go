@@ -65,7 +65,7 @@ func (c *calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc
 	defer cancel()
 	setContext(stream, ctx)
 	if err := handler(r.method.impl, stream); err != nil {
-		return c.errorMapper.clientStatus(ctx, r.method.name, err)
+		return c.fail(ctx, r, err)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 		err = errors.New("the method returned neither a response nor an error")
 	}
 	if err != nil {
-		return c.errorMapper.clientStatus(ctx, r.method.name, err)
+		return c.fail(ctx, r, err)
 	}
 	return nil
 }

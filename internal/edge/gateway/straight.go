@@ -205,7 +205,7 @@ func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *statu
 		e.add(r.conn.ctx, txn.Step{Access: r.access}, err)
 		err = e.qualify(err)
 	}
-	return c.errorMapper.clientStatus(txn.WithCaller(r.conn.ctx, r.client.caller), r.method.name, err)
+	return c.fail(txn.WithCaller(r.conn.ctx, r.client.caller), r, err)
 }
 
 // setResponse sets the response and its ETag. The worker's bytes go to the client as they are, unless they must be

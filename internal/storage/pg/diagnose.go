@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // LockRemedy is the remedy for a result of Target.LockedTables.
@@ -57,6 +61,24 @@ func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) 
 		}
 	}
 	return locked, nil
+}
+
+// CheckReads runs the queries of Load on every table, for no keys, and returns the first error. It ignores an index
+// that is being built and a table that this role may not read, because other processes do not depend on either.
+func (t *Target) CheckReads(ctx context.Context) error {
+	for _, concern := range slices.Sorted(maps.Keys(t.tables)) {
+		err := t.guarded(ctx, concern, func(ctx context.Context) error {
+			_, _, err := t.read(ctx, t.tables[concern], nil, nil)
+			return err
+		})
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" { // insufficient_privilege
+			continue
+		}
+		if err != nil && txn.AsError(err).Details[errdetail.Backfill] == "" {
+			return err
+		}
+	}
+	return nil
 }
 
 // Diagnose returns the cause and the remedy of an error with which a running server rejects all work on a table, or

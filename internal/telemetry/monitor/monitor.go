@@ -1,10 +1,11 @@
-// Package monitor observes the processor, storage workers and change handlers of one process. It
+// Package monitor observes the processor, storage workers, change handlers and edge of one process. It
 // reports stalls in the node's member record, and exports stalls, lag and counters as metrics.
 //
 // It runs on its own goroutines, so it keeps working while those components are blocked.
 package monitor
 
 import (
+	"context"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,6 +35,10 @@ type Config struct {
 	Flows bool
 	// EdgeStalls returns the stalls of sign-in and of the local sources.
 	EdgeStalls func() []*rkcyv1.Stall
+	// Edge returns the counters of the local edge, and Probe tries what its requests depend on. Only WatchRequests
+	// needs them.
+	Edge  func() edge.Status
+	Probe func(context.Context) Diagnosis
 	// Publish receives the current stalls once a second.
 	Publish func([]*rkcyv1.Stall)
 	Logger  *slog.Logger
@@ -59,6 +65,8 @@ type Monitor struct {
 	failingSince map[readerCondition]time.Time
 	// unmoved holds the stalls that WatchProgress found in its latest sample.
 	unmoved atomic.Pointer[[]*rkcyv1.Stall]
+	// failingRequests holds the stall that WatchRequests found in its latest sample, if any.
+	failingRequests atomic.Pointer[[]*rkcyv1.Stall]
 	// stalls is the latest result of WatchStalls.
 	stalls atomic.Pointer[[]*rkcyv1.Stall]
 	// lags holds the latest results of WatchLag.

@@ -50,7 +50,7 @@ func (m *Monitor) collect(now time.Time) []*rkcyv1.Stall {
 	for _, s := range stalls {
 		s.Cause = strings.ToValidUTF8(pg.Redact(s.GetCause()), "\uFFFD")
 	}
-	return slices.Concat(stalls, m.cfg.EdgeStalls(), latest(&m.unmoved))
+	return slices.Concat(latest(&m.failingRequests), stalls, m.cfg.EdgeStalls(), latest(&m.unmoved))
 }
 
 // rejectionStalls returns a stall if the brokers have recently rejected a record because of its size.

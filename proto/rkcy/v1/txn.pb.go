@@ -4644,7 +4644,7 @@ type Response struct {
 	// fields that only route it.
 	Txn []byte `protobuf:"bytes,15,opt,name=txn,proto3" json:"txn,omitempty"`
 	// In an outcome record, the time at which the transaction ended, in Unix ms. It is 0 in a reply, and in the copy of a
-	// reply that a coordinator partition keeps for retries.
+	// reply that a coordinator partition keeps for retries. In the reply to a PositionRequest, it is the current time.
 	EndedMs int64 `protobuf:"varint,16,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	// A serialized StepList with the calls of the last attempt, or the steps of a saga. It is set along with "txn", and
 	// in a reply if Transaction.explain is set. It is omitted for a single command without constraints. An outcome record

@@ -3,6 +3,15 @@
 groups:
   - name: rocketcycle
     rules:
+      # The edge tells the platform's failures from those that clients and the application cause.
+      - alert: RequestsFailing
+        expr: max by (instance) (rkcy_stalls{reason="requests_failing"}) > 0
+        for: 30s
+        labels:
+          severity: page
+        annotations:
+          summary: Requests at the edge {{ $labels.instance }} keep failing because of the platform.
+          runbook: docs/runbooks/requests-failing.md
       - alert: StuckTransaction
         expr: max by (instance) (rkcy_transactions_open_age_seconds) > 120 or max by (instance) (rkcy_sagas_stuck) > 0
         for: 30s
@@ -55,7 +64,7 @@ groups:
           runbook: docs/runbooks/partition-without-owner.md
       # Processes already apply a grace period before they report a stall.
       - alert: PartitionStalled
-        expr: max by (concern, reason) (rkcy_stalls) > 0
+        expr: max by (concern, reason) (rkcy_stalls{reason!="requests_failing"}) > 0
         for: 30s
         labels:
           severity: page

@@ -39,7 +39,20 @@ tests:
         values: 0x30 2x30 0x30
       - series: rkcy_stalls{concern="item",reason="commits_failing",instance="a"}
         values: 0x46 1 1 0x30
+      - series: rkcy_stalls{reason="requests_failing",instance="a"}
+        values: _x42 1x12 stale
     alert_rule_test:
+      - eval_time: 7m20s
+        alertname: RequestsFailing
+      - eval_time: 8m
+        alertname: RequestsFailing
+        exp_alerts:
+          - exp_labels: {severity: page, instance: a}
+            exp_annotations:
+              summary: Requests at the edge a keep failing because of the platform.
+              runbook: docs/runbooks/requests-failing.md
+      - eval_time: 9m30s
+        alertname: RequestsFailing
       - eval_time: 4m
         alertname: PartitionStalled
       - eval_time: 8m
