@@ -1,14 +1,23 @@
 package faults
 
 import (
+	"context"
 	"crypto/rand"
+	"errors"
+	"log/slog"
 	"net/url"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 // session is the consumer group session timeout. It is generous, because the machine may be busy.
@@ -22,6 +31,8 @@ type arena struct {
 	// directKafka and directDSN are the servers' addresses, bypassing any proxy.
 	directKafka, directDSN string
 	processes              []*process
+	// oncall checks that status and the alerts notice each outage of the scenario.
+	oncall *oncall.Watch
 }
 
 // newArena returns an arena on the given servers, after creating its topics and tables.
@@ -33,7 +44,31 @@ func newArena(t testing.TB, bootstrap, dsn string) *arena {
 	}
 	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
 	eventually(t, "topics and tables are created", func() error { return a.site.prepare(t.Context()) })
+	a.oncall = oncall.Start(t)
+	a.oncall.SetStatus(a.site.status)
 	return a
+}
+
+// status does what the status command does, and returns its problems as an error.
+func (s site) status(ctx context.Context) error {
+	app := application(s.Release)
+	platform, logger := app.Complete(s.platform()), slog.New(slog.DiscardHandler)
+	log := node.Stream(platform, "status", logger)
+	version, err := registry.Current(ctx, log, platform.Names())
+	if err != nil {
+		return err
+	}
+	db, err := pg.Open(pg.Config{DSN: s.DSN, Mappings: app.Mappings(), Logger: logger})
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	cfg := app.Admin(platform, log, topology.NewRouter(version.GetConfig()), map[string]node.Target{"main": db})
+	status, err := admin.New(cfg).GetStatus(ctx, &adminv1.GetStatusRequest{})
+	if problems := status.GetProblems(); len(problems) > 0 {
+		return errors.New(strings.Join(problems, "\n"))
+	}
+	return err
 }
 
 // setActive publishes a number of active processors.
@@ -75,6 +110,8 @@ func (a *arena) launch(name string, roles node.Roles, change ...func(*site)) *pr
 		}
 	}
 	p := launch(a.t, program, name, s)
+	p.oncall = a.oncall
+	a.oncall.Scrape(p.metricsAddr)
 	a.processes = append(a.processes, p)
 	return p
 }

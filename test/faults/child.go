@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -155,10 +156,15 @@ func child(s site) error {
 	if err != nil {
 		return err
 	}
+	signals, err := provider.Start(ctx, provider.Config{MetricsListen: "127.0.0.1:0"})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = signals.Close(ctx) }()
 	n, err := node.New(node.Config{
 		Application: application(s.Release), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
 		Logger:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		DevTokens: tokens,
+		DevTokens: tokens, MeterProvider: signals.Meter,
 		// A node may start during a broker outage, and no supervisor restarts it if it gives up.
 		StartTimeout: patience,
 	})
@@ -172,7 +178,7 @@ func child(s site) error {
 		return errors.Join(err, errors.New("the node exited before it was ready"))
 	case <-n.Ready():
 	}
-	if err := json.NewEncoder(os.Stdout).Encode(ready{GRPC: n.GRPCAddr()}); err != nil {
+	if err := json.NewEncoder(os.Stdout).Encode(ready{GRPC: n.GRPCAddr(), Metrics: signals.Addr()}); err != nil {
 		return err
 	}
 	go report(ctx, n, s.Exact)
@@ -236,7 +242,7 @@ func embedded(ctx context.Context, s site) error {
 }
 
 // ready is the JSON line that a child prints once it is serving.
-type ready struct{ GRPC, Kafka string }
+type ready struct{ GRPC, Metrics, Kafka string }
 
 // report periodically logs the process's resource use and the processor's status.
 func report(ctx context.Context, n *node.Node, exact bool) {

@@ -129,6 +129,10 @@ func unversionedUpgrade(t *testing.T) {
 			t.Errorf("%+v is stuck with %q, want %q", r.transfer, got, want)
 		}
 	}
+	got := fmt.Sprint(b.arena.site.status(t.Context()))
+	if !strings.Contains(got, "differs from its earlier run") || strings.Contains(got, "compensation") {
+		t.Errorf("status says %q, want the replay as the cause", got)
+	}
 	b.awaitPaused(held)
 
 	b.replace("processor-1", firstRelease, (*process).stop)

@@ -23,6 +23,7 @@ import (
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 // patience is how long the suite waits for any expected condition before it fails the test.
@@ -45,6 +46,8 @@ type process struct {
 	at           ready
 	conn         *grpc.ClientConn
 	shared       *edgeclient.Client
+	// oncall sees the requests that are sent to the process. It is nil for a broker.
+	oncall *oncall.Watch
 }
 
 // launch starts program, usually the test binary itself, as a child. It does not wait.
@@ -111,7 +114,7 @@ func (p *process) connect() *grpc.ClientConn {
 	if p.conn == nil {
 		p.await()
 		var err error
-		p.conn, err = grpc.NewClient(p.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		p.conn, err = grpc.NewClient(p.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), p.oncall.DialOption(),
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.5, MaxDelay: time.Second}}))
 		if err != nil {
 			p.t.Fatal(err)
@@ -121,7 +124,7 @@ func (p *process) connect() *grpc.ClientConn {
 }
 
 // share returns a client whose calls share a stream. It does not retry, so the scenario sees every failure.
-func (p *process) share() *edgeclient.Client {
+func (p *process) share() grpc.ClientConnInterface {
 	p.t.Helper()
 	if p.shared == nil {
 		p.await()
@@ -133,7 +136,22 @@ func (p *process) share() *edgeclient.Client {
 			p.t.Fatal(err)
 		}
 	}
-	return p.shared
+	return p.oncall.Conn(p.shared)
+}
+
+// metricsAddr returns the address of the process's metrics, or "" if it is not serving.
+func (p *process) metricsAddr() string {
+	select {
+	case <-p.done: // another process may have its port
+		return ""
+	default:
+	}
+	select {
+	case <-p.served:
+		return p.at.Metrics
+	default:
+		return ""
+	}
 }
 
 func (p *process) signal(s syscall.Signal) {

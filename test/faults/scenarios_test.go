@@ -22,6 +22,8 @@ func scenarios() []scenario {
 		{"embedded-broker", embeddedBroker},
 		{"networks", networks},
 		{"database", database},
+		{"outages", outages},
+		{"hostile", hostile},
 		{"disk-full", diskFull},
 		{"fail-over", failOver},
 		{"memory", memory},

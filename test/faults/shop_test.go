@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 const (
@@ -154,8 +155,14 @@ func openShop(t *testing.T) *shopper {
 	c := &shopper{t: t, partners: partners, dsn: dsn, bought: map[string]int64{}}
 	addrs, httpAddrs := []string{freeAddr(t), freeAddr(t)}, []string{freeAddr(t), freeAddr(t)}
 	c.webhook = "http://" + httpAddrs[0] + "/v1/payments:notify"
+	watch, metricsAddrs := oncall.Start(t), []string{freeAddr(t), freeAddr(t)}
+	watch.SetStatus(func(context.Context) error { return oncall.Run(command("status")) })
+	for _, addr := range metricsAddrs {
+		watch.Scrape(func() string { return addr })
+	}
 	c.launch = func(i int) {
-		c.running[i] = start(t, fmt.Sprint("shop-", i), command("run", "--set", "edge.http="+httpAddrs[i], "--set", "edge.grpc="+addrs[i], "--session-timeout", session.String()), nil)
+		c.running[i] = start(t, fmt.Sprint("shop-", i), command("run", "--set", "edge.http="+httpAddrs[i], "--set", "edge.grpc="+addrs[i],
+			"--metrics-listen", metricsAddrs[i], "--session-timeout", session.String()), nil)
 	}
 	c.launch(0)
 	c.launch(1)
@@ -164,7 +171,7 @@ func openShop(t *testing.T) *shopper {
 		t.Fatal(err)
 	}
 	t.Cleanup(edges.Close)
-	c.shop = shopv1.NewShopServiceClient(edges)
+	c.shop = shopv1.NewShopServiceClient(watch.Conn(edges))
 	c.stock()
 	return c
 }

@@ -148,7 +148,7 @@ func (s *shopDrill) command(args ...string) result {
 func (s *shopDrill) start() {
 	s.t.Helper()
 	env := append(s.env(), "SHOP_PARTNERS="+s.provider.URL)
-	s.process = launchProgram(s.t, s.program, env, "-f", s.file, "--set", "edge.admin_api=true").awaitReady()
+	s.process = s.launchProgram(s.program, env, "-f", s.file, "--set", "edge.admin_api=true").awaitReady()
 	s.process.client() // connects
 	s.client = shopv1.NewShopServiceClient(s.process.conn)
 }

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 // patience is how long a test waits for any expected condition before it fails.
@@ -26,8 +27,8 @@ const patience = 2 * time.Minute
 
 // addresses is the content of a ready file.
 type addresses struct {
-	HTTP, GRPC, Kafka, Postgres string
-	PID                         int
+	HTTP, GRPC, Metrics, Kafka, Postgres string
+	PID                                  int
 }
 
 // process is a running "rpg run".
@@ -40,6 +41,7 @@ type process struct {
 	done      chan struct{} // closed when the process has exited
 	conn      *grpc.ClientConn
 	rpc       rpgv1.RpgServiceClient // uses conn; also identifies the edge
+	oncall    *oncall.Watch          // sees the requests on conn; nil outside drills
 }
 
 // launch starts "rpg run" with the arguments, without waiting until it is ready. If the test fails,
@@ -160,12 +162,20 @@ func (p *process) awaitReady() *process {
 	return p
 }
 
+// announced returns the content of the ready file, or no addresses if there is none. Any goroutine may call it.
+func (p *process) announced() (at addresses) {
+	if raw, err := os.ReadFile(p.readyFile); err == nil {
+		_ = json.Unmarshal(raw, &at) // awaitReady reports the error
+	}
+	return at
+}
+
 // client returns a client of the process's gRPC edge.
 func (p *process) client() rpgv1.RpgServiceClient {
 	p.t.Helper()
 	if p.conn == nil {
 		var err error
-		p.conn, err = grpc.NewClient(p.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		p.conn, err = grpc.NewClient(p.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), p.oncall.DialOption(),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)))
 		if err != nil {
 			p.t.Fatal(err)

@@ -2,10 +2,14 @@ package integration
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 // partitions is the number of partitions per Concern.
@@ -38,6 +43,8 @@ type system struct {
 	database *devpostgres.Server
 	// remedyTime is how long the commands of a remedy have run since the last measurement.
 	remedyTime time.Duration
+	// oncall checks that status and the alerts notice each outage. It is nil unless the test is a drill.
+	oncall *oncall.Watch
 }
 
 func newSystem(t testing.TB) *system {
@@ -59,6 +66,9 @@ storage:
 processor:
   workers: 2
 `, s.name, partitions, partitions, partitions))
+	if strings.HasPrefix(t.Name(), "TestDrill") {
+		s.oncall = oncall.Start(t)
+	}
 	return s
 }
 
@@ -140,7 +150,32 @@ func (s *system) launch(args ...string) *process {
 	if s.dataDir != "" {
 		args = append(args, "--embedded", "--data-dir", s.dataDir)
 	}
-	return launch(s.t, s.env(), args...)
+	return s.launchProgram(program(s.t), s.env(), args...)
+}
+
+// launchProgram starts "run" of any program on the system. In a drill, s.oncall sees its metrics and its requests.
+func (s *system) launchProgram(path string, env []string, args ...string) *process {
+	s.t.Helper()
+	if s.oncall == nil {
+		return launchProgram(s.t, path, env, args...)
+	}
+	p := launchProgram(s.t, path, env, append([]string{"--metrics-listen", "127.0.0.1:0"}, args...)...)
+	p.oncall = s.oncall
+	s.oncall.Scrape(func() string {
+		at := p.announced()
+		if p.ended() { // another process may have its port
+			return ""
+		}
+		return at.Metrics
+	})
+	file := s.file
+	s.oncall.SetStatus(func(ctx context.Context) error {
+		cmd := exec.CommandContext(ctx, path, "status", "-f", file)
+		at := p.announced() // the addresses of embedded servers
+		cmd.Env = slices.Concat(os.Environ(), []string{platformfile.EnvKafkaBootstrap + "=" + at.Kafka, platformfile.EnvPostgresDSN + "=" + at.Postgres}, env)
+		return oncall.Run(cmd)
+	})
+	return p
 }
 
 // start starts a process and waits until it serves.

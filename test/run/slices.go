@@ -195,7 +195,8 @@ var all = []slice{
 	{"faults-brokers", "brokers fail", chaos("all", "-run", brokers)},
 	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
-	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded}, "|"))},
+	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", chaos("embedded", "-run", alerts)},
+	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded, alerts}, "|"))},
 	{"drill", "disasters and operator mistakes, each followed by its remedy", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
@@ -215,6 +216,7 @@ const (
 	brokers   = "brokers|broker-disk-full"
 	networks  = "late-append|networks|duplicates"
 	unguarded = "unguarded"
+	alerts    = "outages|hostile"
 )
 
 func chaos(mode, flag, scenarios string, more ...string) []call {

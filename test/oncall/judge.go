@@ -1,0 +1,60 @@
+package oncall
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// span is a range of rounds, without end.
+type span struct{ begin, end int }
+
+// outages returns the spans in which requests kept failing. One begins with a round in which a quarter of the requests
+// fail. It continues while that holds for the last two rounds together, because timeouts come in waves, or while all
+// clients wait.
+func outages(rounds []round) (all []span) {
+	failing := false
+	for i, r := range rounds {
+		failed, served := r.failed, r.served
+		if failing {
+			failed, served = failed+rounds[i-1].failed, served+rounds[i-1].served
+		}
+		allWait := r.failed+r.served == 0 && r.waiting > 0
+		bad := failed > 0 && 3*failed >= served && (r.failed > 0 || r.waiting > 0)
+		switch {
+		case failing && (bad || allWait):
+			all[len(all)-1].end = i + 1
+		case bad:
+			all, failing = append(all, span{i, i + 1}), true
+		default:
+			failing = false
+		}
+	}
+	return all
+}
+
+// judge returns an error if status or the alerts have missed an outage.
+func judge(rounds []round, r rules) error {
+	var missed []error
+	for _, o := range outages(rounds) {
+		n := o.end - o.begin
+		if n < noticeRounds {
+			continue
+		}
+		what := fmt.Sprintf("requests failed for %d rounds of %v, from round %d", n, interval, o.begin)
+		if !slices.ContainsFunc(rounds[o.begin:o.end], func(r round) bool { return r.red }) {
+			missed = append(missed, fmt.Errorf("%s, but status was never red", what))
+		}
+		firing, pending, err := r.evaluate(rounds, span{o.begin, min(o.end, o.begin+pageRounds)})
+		switch {
+		case err != nil && len(missed) == 0:
+			return err
+		case err != nil, len(firing) > 0:
+		case n >= pageRounds:
+			missed = append(missed, fmt.Errorf("%s, but no alert fired; pending: %v", what, pending))
+		case len(pending) == 0:
+			missed = append(missed, fmt.Errorf("%s, but no alert was pending", what))
+		}
+	}
+	return errors.Join(missed...)
+}
