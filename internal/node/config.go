@@ -148,8 +148,6 @@ type Target interface {
 	// CheckSchema returns an error if the tables do not match the mappings. The code is
 	// errcode.Unavailable if the database is unreachable.
 	CheckSchema(ctx context.Context) error
-	// CheckReads returns an error if instances cannot be loaded.
-	CheckReads(ctx context.Context) error
 	// LockedTables describes each table that another session keeps from being written.
 	LockedTables(ctx context.Context) ([]string, error)
 	// Close is called after the node has stopped.

@@ -26,8 +26,8 @@ func (n *Node) diagnose(ctx context.Context, router *topology.Router) monitor.Di
 }
 
 func (n *Node) diagnoseTables(ctx context.Context) (none monitor.Diagnosis) {
-	db := n.targets[n.cfg.Platform.Primary().GetName()]
-	if db == nil {
+	db, ok := n.targets[n.cfg.Platform.Primary().GetName()].(*pg.Target)
+	if !ok { // the edge has no address for it, or a test keeps it in memory
 		return none
 	}
 	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
@@ -36,7 +36,7 @@ func (n *Node) diagnoseTables(ctx context.Context) (none monitor.Diagnosis) {
 	if len(locked) > 0 {
 		return monitor.Diagnosis{Cause: strings.Join(locked, "; "), Remedy: pg.LockRemedy}
 	}
-	err := db.CheckReads(ctx)
+	err := pg.CheckReads(ctx, db)
 	if err == nil {
 		return none
 	}

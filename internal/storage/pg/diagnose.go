@@ -65,7 +65,7 @@ func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) 
 
 // CheckReads runs the queries of Load on every table, for no keys, and returns the first error. It ignores an index
 // that is being built and a table that this role may not read, because other processes do not depend on either.
-func (t *Target) CheckReads(ctx context.Context) error {
+func CheckReads(ctx context.Context, t *Target) error {
 	for _, concern := range slices.Sorted(maps.Keys(t.tables)) {
 		err := t.guarded(ctx, concern, func(ctx context.Context) error {
 			_, _, err := t.read(ctx, t.tables[concern], nil, nil)

@@ -23,8 +23,6 @@ type memory struct{ *storagetest.Memory }
 // CheckSchema implements node.Target.
 func (memory) CheckSchema(context.Context) error { return nil }
 
-func (memory) CheckReads(context.Context) error { return nil }
-
 func (memory) LockedTables(context.Context) ([]string, error) { return nil, nil }
 
 // CompleteValues implements node.Target. A real target backfills the index tables of unique fields from existing
