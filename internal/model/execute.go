@@ -147,9 +147,9 @@ func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, 
 	// Compensations may introduce unknown fields, because they restore what their saga has removed.
 	if unknown && !protocol.Undoing(call.Visit) {
 		before, _ := s.decode(w.Committed, key)
-		if !hasUnknown(before) {
-			return nil, txn.Errorf(errcode.InvalidArgument,
-				"%s %q cannot be stored because it would have an unknown field, one that this program's .proto files do not define",
+		if gainsUnknown(before, instance) {
+			return nil, txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would gain an unknown field, "+
+				"one that this program's .proto files do not define; if a newer release defines it, run that release",
 				s.Definition.Name, key)
 		}
 		if err := s.errNewer(eachPair(before.ProtoReflect(), instance.ProtoReflect(), true, filledOneof)); err != nil {

@@ -4,11 +4,13 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
@@ -43,15 +45,51 @@ func Placeholder(name string, revision uint32, isIndex bool) *Concern {
 	return s
 }
 
-// hasUnknown reports whether an instance, which may be nil, contains unknown protobuf fields. In a
-// stored instance, such fields were written by a newer program version. If a change introduces
-// them, they came from a client, for example inside an Any, or from another instance.
-func hasUnknown(instance proto.Message) bool {
-	if instance == nil {
-		return false
-	}
-	in, _ := txnlimit.UnknownField(instance)
+// hasUnknown reports whether a message contains unknown fields. In a stored instance, a newer program has written them.
+func hasUnknown(m proto.Message) bool {
+	in, _ := txnlimit.UnknownField(m)
 	return in != nil
+}
+
+// gainsUnknown reports whether after has an unknown field that before lacks, or has with another value, or before is nil.
+// It may come from another instance, but also from a client, for example inside an Any. The client could then set a field
+// without the newer release's checks, or stop the storage workers with one that no release defines.
+func gainsUnknown(before, after proto.Message) bool {
+	if before == nil {
+		return true
+	}
+	stored := unknownFields(before)
+	for f := range unknownFields(after) {
+		if !stored[f] {
+			return true
+		}
+	}
+	return false
+}
+
+// unknownField is an encoded field, and the type of its message.
+type unknownField struct {
+	in  protoreflect.FullName
+	raw string
+}
+
+// unknownFields returns the unknown fields of a message at any depth, except for reserved ones.
+func unknownFields(m proto.Message) map[unknownField]bool {
+	fields := map[unknownField]bool{}
+	protowalk.EachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
+		for rest := m.GetUnknown(); len(rest) > 0; {
+			number, _, size := protowire.ConsumeField(rest)
+			if size < 0 {
+				size = len(rest)
+			}
+			if !m.Descriptor().ReservedRanges().Has(number) {
+				fields[unknownField{m.Descriptor().FullName(), string(rest[:size])}] = true
+			}
+			rest = rest[size:]
+		}
+		return true
+	})
+	return fields
 }
 
 // keepUnknown copies the unknown fields of a stored instance to the message that replaces it. The caller or handler that

@@ -65,6 +65,7 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	const forged = "forged" // the command must refuse its payload
 	replacing := []string{txn.CommandUpdate, txn.CommandUpsert, "Rebuild"}
 	for _, c := range []struct {
 		commands         []string
@@ -77,11 +78,14 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"},{"name":"a"}]`, `,"bag":[{"name":"b"},{"name":"a","worth":5}]`},
 		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"}]`, ""},
 		{replacing, `,"job":{"miller":"a"}`, `,"job":{"smith":"b"}`, ""},
+		{replacing, `,"gold":5,"worn":{"worth":6}`, `,"gold":5,"bag":[{"worth":6}]`, `,"gold":5,"bag":[{"worth":6}]`},
+		{replacing, `,"gold":5`, `,"gold":6`, forged},
+		{replacing, `,"gold":5`, `,"worn":{"worth":5}`, forged},
 	} {
 		for _, name := range c.commands {
-			in := older(c.in)
+			in := newer(c.in)
 			if name == txn.CommandUpdate || name == txn.CommandUpsert {
-				in = txn.UpdatePayload(in, txn.AllFields)
+				in = &rkcyv1.UpdatePayload{Value: encode(in)}
 			}
 			stored := &rkcyv1.Instance{Value: encode(newer(c.stored)), Version: 1}
 			var out seam.Effect
@@ -95,7 +99,8 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 			if err := proto.Unmarshal(out.Change.GetAfter().GetValue(), got); err != nil {
 				t.Fatal(err)
 			}
-			if c.want == "" && (out.Err == nil || out.Err.Code != errcode.Unimplemented) || c.want != "" && !proto.Equal(got, newer(c.want)) {
+			code, fails := map[string]errcode.Code{"": errcode.Unimplemented, forged: errcode.InvalidArgument}[c.want]
+			if fails && (out.Err == nil || out.Err.Code != code) || !fails && !proto.Equal(got, newer(c.want)) {
 				t.Errorf("%s of %s by %s gave %v, %v; want %s", name, c.stored, c.in, got, out.Err, c.want)
 			}
 		}

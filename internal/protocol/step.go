@@ -63,14 +63,20 @@ func Delay(s txn.Step, now time.Time) time.Duration {
 }
 
 // EncodeStep validates s and stores it in the empty message out. The saga argument is true if a saga makes the call.
+// The payload is encoded as by EncodePayload.
 func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
-	_, err := (*Arena)(nil).EncodeStep(out, s, saga)
+	_, err := (*Arena)(nil).encodeStep(out, s, saga, false)
 	return err
 }
 
-// EncodeStep is like the function EncodeStep, but keeps the payload in a. It returns the payload as a message, of which
-// a clone is the same as the decoded payload.
+// EncodeStep is like the function EncodeStep for the call of a function, and keeps the payload in a. It returns the payload
+// as a message, of which a clone is the same as the decoded payload. The payload keeps its unknown fields, because it may
+// be part of an instance that a newer program has stored, and a command must not store it without them.
 func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload proto.Message, _ *txn.Error) {
+	return a.encodeStep(out, s, saga, true)
+}
+
+func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
 	out.Access, out.Precondition, out.AsCaller = s.Access, s.Precondition, s.AsCaller
 	if s.Within > 0 {
@@ -81,7 +87,7 @@ func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload pr
 	}
 	err := checkStep(out, s, saga)
 	if err == nil {
-		payload, out.Payload, err = a.encodePayload(s.Payload)
+		payload, out.Payload, err = a.encodePayload(s.Payload, keepUnknown)
 	}
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%s: %w", strings.ToValidUTF8(s.String(), "\uFFFD"), err)
@@ -115,14 +121,14 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	return nil
 }
 
-// EncodePayload serializes the payload of a step, which may be nil. It drops unknown fields, which a client may
-// have sent, and returns an error for text that cannot be stored.
+// EncodePayload serializes the payload of a step, which may be nil. It drops unknown fields, except those of an
+// instance, and returns an error for text that cannot be stored.
 func EncodePayload(m proto.Message) ([]byte, error) {
-	_, raw, err := (*Arena)(nil).encodePayload(m)
+	_, raw, err := (*Arena)(nil).encodePayload(m, false)
 	return raw, err
 }
 
-func (a *Arena) encodePayload(m proto.Message) (encoded proto.Message, raw []byte, _ error) {
+func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.Message, raw []byte, _ error) {
 	switch special := m.(type) {
 	case nil:
 		return nil, nil, nil
@@ -135,7 +141,7 @@ func (a *Arena) encodePayload(m proto.Message) (encoded proto.Message, raw []byt
 		}
 	}
 	raw, report, err := a.Encode(m)
-	if err == nil && report.Unknown() {
+	if err == nil && report.Unknown() && !keepUnknown {
 		m = txnlimit.ForPayload(m)
 		raw, report, err = a.Encode(m)
 	}

@@ -66,7 +66,7 @@ func TestNewTransactionCarriesItsStep(t *testing.T) {
 	}
 }
 
-// Unknown fields sent by a client are dropped from every payload, since they cannot be stored.
+// A submitted payload loses its unknown fields, since they cannot be stored. The call of a function keeps them.
 func TestPayloadsDropUnknownFields(t *testing.T) {
 	in := &rkcyv1.Participant{Topic: "t"}
 	want, err := proto.Marshal(in)
@@ -79,6 +79,12 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 	}
 	if got := txn.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a panic would fail the test
 		t.Errorf("update has %x, want %x", got, want)
+	}
+	for _, a := range []*Arena{nil, {}} { // a replay has no arena
+		call := &rkcyv1.Step{}
+		if _, err := a.EncodeStep(call, &txn.Step{Function: "f", Payload: in}, false); err != nil || len(call.GetPayload()) != proto.Size(in) {
+			t.Errorf("the payload of a call is %x, %v", call.GetPayload(), err)
+		}
 	}
 }
 

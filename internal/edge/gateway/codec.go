@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
@@ -44,8 +45,20 @@ func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	}
 	if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
 		r.decodeErr = explain(data, r.target, err).Err()
+	} else if m, ok := r.target.(proto.Message); ok {
+		dropUnknown(m)
 	}
 	return nil
+}
+
+// dropUnknown removes the unknown fields of a request. Behind the edge, they would pass for the data of a newer release.
+func dropUnknown(m proto.Message) {
+	protowalk.EachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
+		if len(m.GetUnknown()) > 0 {
+			m.SetUnknown(nil)
+		}
+		return true
+	})
 }
 
 // Marshal implements encoding.CodecV2.
