@@ -41,6 +41,8 @@ type Config struct {
 	// Repartition applies an update that changes partition counts. If it is nil, such updates are
 	// rejected.
 	Repartition func(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error)
+	// CheckRelease, if set, compares the program with the running one and with the data, for a dry run of an update.
+	CheckRelease func(context.Context, *registry.State) *adminv1.ReleaseCheck
 	// Author returns the caller's name for the audit log. The default returns Log.ClientID.
 	Author func(context.Context) string
 	// Now returns the current time. The default is time.Now.

@@ -109,6 +109,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		}
 	}
 	out.Problems = slices.Concat(out.Problems, l.stallProblems(), l.mismatchProblems(), l.obligationProblems())
+	l.indexes(out)
 	for _, d := range databases {
 		out.Databases, out.Problems = append(out.Databases, d.status), append(out.Problems, d.problems...)
 	}

@@ -122,7 +122,16 @@ func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatform
 	if err != nil {
 		return nil, err
 	}
-	return s.publish(ctx, u, in, in.ExpectedVersion, in.AckTimeoutMs)
+	out, err := s.publish(ctx, u, in, in.ExpectedVersion, in.AckTimeoutMs)
+	if err != nil || !in.GetDryRun() || u.Current == nil || s.CheckRelease == nil {
+		return out, err
+	}
+	state, err := s.state(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out.Check = s.CheckRelease(ctx, state)
+	return out, nil
 }
 
 // RollbackPlatform implements adminv1.PlatformServiceServer.

@@ -85,8 +85,8 @@ func platformOperations() []operation {
 	return []operation{
 		{use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"}, timeout: short, text: printerFor(printPlatform)},
 		{use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short, table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published"},
-		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: printerFor(printUpdate), failure: notAcknowledged},
-		{use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform", examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute, text: printerFor(printUpdate), failure: notAcknowledged},
+		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: printerFor(printUpdate), failure: updateFailure},
+		{use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform", examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute, text: printerFor(printUpdate), failure: updateFailure},
 		{use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions", examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: printerFor(printDiff), prepare: withFile},
 	}
 }
@@ -194,6 +194,21 @@ func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
 	for _, a := range u.GetActions() {
 		p("%s", a.GetText())
 	}
+	if c := u.GetCheck(); c != nil {
+		each := func(label string, lines []string) {
+			for _, line := range lines {
+				p("%s: %s", label, line)
+			}
+		}
+		if len(c.GetConflicts())+len(c.GetUnchecked()) == 0 {
+			p("the running program and this one can run together")
+		}
+		each("note", c.GetNotes())
+		each("no way back", c.GetIrreversible())
+		each("not checked", c.GetUnchecked())
+		each("conflict", c.GetConflicts())
+		each("violation", c.GetViolations())
+	}
 	switch u.GetResult() {
 	case "nothing_to_do":
 		p("nothing to do: version %d of %s in %s is published and every topic exists", u.GetVersion(), u.GetPlatform(), u.GetEnvironment())
@@ -231,10 +246,10 @@ func memberText(m *adminv1.Member) string {
 	return fmt.Sprintf("%s (%v on %s, since %s)", m.GetId(), m.GetRoles(), m.GetHost(), formatTime(m.GetStartedMs()))
 }
 
-func notAcknowledged(out proto.Message) error {
+func updateFailure(out proto.Message) error {
 	u, _ := out.(*adminv1.UpdatePlatformResponse)
 	if len(u.GetMissing()) == 0 {
-		return nil
+		return problems(len(u.GetCheck().GetConflicts()) + len(u.GetCheck().GetViolations()))
 	}
 	return txn.Errorf(errcode.Unavailable, "version %d is published, but %s did not acknowledge it in time; check or stop the listed processes", u.GetVersion(), plural(len(u.GetMissing()), "member"))
 }

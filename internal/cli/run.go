@@ -318,7 +318,7 @@ func prepare(
 	log := node.Stream(cfg, app.Name, logger)
 	update, err := rollout.PrepareUpdate(ctx, log, cfg)
 	if err == nil {
-		err = update.Check(ctx)
+		err = update.Check()
 	}
 	if err != nil {
 		return fmt.Errorf("platform update: %w", err)

@@ -31,7 +31,6 @@ type Checkpoint struct {
 	Journal         record.TopicPartition
 	From            int64
 	Crashes         uint32
-	IndexRevision   uint32
 	suspects        []suspect
 }
 
@@ -51,7 +50,7 @@ func (c Checkpoint) Record(state record.TopicPartition) record.Record {
 	value := serialized(proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: &rkcyv1.Checkpoint{
 		Epoch: c.Epoch, Sequence: c.Sequence, Next: c.Next, Changes: c.Changes, StorageEnd: c.StorageEnd, Announcement: c.Announcement,
 		Writer: c.Writer, JournalTopic: c.Journal.Topic, JournalPartition: c.Journal.Partition, JournalOffset: c.From,
-		Crashes: c.Crashes, Suspects: suspects, IndexRevision: c.IndexRevision,
+		Crashes: c.Crashes, Suspects: suspects,
 	}}}))
 	return record.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
 }
@@ -73,7 +72,7 @@ func (c *Checkpoint) Read(r record.Record) error {
 		*c = Checkpoint{
 			Epoch: m.GetEpoch(), Sequence: m.GetSequence(), Next: m.GetNext(), Changes: m.GetChanges(), StorageEnd: m.GetStorageEnd(),
 			Writer: m.GetWriter(), Journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, From: m.GetJournalOffset(),
-			Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(), IndexRevision: m.GetIndexRevision(),
+			Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(),
 		}
 		for _, s := range m.GetSuspects() {
 			id := suspectID{visit: s.GetVisit()}
@@ -203,7 +202,7 @@ func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
 	p.checkpoints.last = Checkpoint{
 		Epoch: p.epoch, Sequence: p.checkpoints.last.Sequence + 1, Next: at.next, Changes: at.changes, StorageEnd: p.checkpoints.storageEnd,
 		Writer: j.Writer, Journal: j.Journal, From: j.From, Crashes: p.suspects.crashes, suspects: slices.Clone(p.suspects.list),
-		Announcement: p.checkpoints.last.Announcement, IndexRevision: p.checkpoints.last.IndexRevision,
+		Announcement: p.checkpoints.last.Announcement,
 	}
 	p.state.CountCheckpoint()
 	return p.checkpoints.last

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -67,6 +69,10 @@ type partitionReports struct {
 	// value is the offset carried by the first barrier sent during that wait. The offset is 0 for an attempt that may
 	// date from an earlier ownership epoch.
 	awaitedSince map[awaitedAttempt]int64
+	// revision is the engine's index revision. earlier lists the attempts that had locks when the partition began to use
+	// it. settled is the last revision for which that list has become empty.
+	revision, settled uint64
+	earlier           []awaitedAttempt
 }
 
 // awaitedAttempt is an rkcyv1.Attempt that can be a map key.
@@ -114,6 +120,7 @@ func (o *output) report() *rkcyv1.CutReport {
 	for _, p := range o.env.sorted {
 		if p.concern.Retired == nil {
 			o.sendBarrier(p, log.Closed)
+			p.settleRevision()
 			reported, due = append(reported, p), due || p.needsReport()
 		}
 	}
@@ -160,7 +167,7 @@ func (p *partition) needsReport() bool {
 	if last == nil || p.changes > last.GetChanges() || last.GetLocked() && (!p.isLocked() || p.reports.barrier > last.GetBarrier()) {
 		return true
 	}
-	if last.GetIndexRevision() < p.reports.first.IndexRevision && !p.hasInheritedIntents() {
+	if last.GetIndexRevision() < p.reports.settled {
 		return true
 	}
 	listed := len(last.GetUnresolved().GetAttempts())
@@ -171,9 +178,7 @@ func (p *partition) needsReport() bool {
 // barrier, which keeps the databases from advancing.
 func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 	r := partitionReport(p.concern, p.tp.Partition, p.reports.first)
-	if revision := p.reports.first.IndexRevision; p.reports.last.GetIndexRevision() == revision || !p.hasInheritedIntents() {
-		r.IndexRevision = revision
-	}
+	r.IndexRevision = p.reports.settled
 	if r.Changes, r.Locked = p.changes, p.isLocked(); !r.GetLocked() {
 		r.Barrier = p.reports.barrier
 		return r
@@ -223,15 +228,28 @@ func (p *partition) awaitedSince(a awaitedAttempt) (offset int64, ok bool) {
 	return offset, ok
 }
 
-// hasInheritedIntents reports whether the partition has a write intent that may date from an earlier owner, whose
-// program may have lacked an index.
-func (p *partition) hasInheritedIntents() bool {
-	for l := range p.locks.Locks() {
-		if since, ok := p.awaitedSince(awaitedAttempt{l.Age.ID, l.Age.Attempt}); l.Change != nil && ok && since == 0 {
-			return true
-		}
+// beginRevision notes that the partition's calls use the given phases from now on. Its locks may be older, also if
+// they were taken by an earlier owner.
+func (p *partition) beginRevision(x *seam.Indexes) {
+	if x == nil || x.Revision <= p.reports.revision {
+		return
 	}
-	return false
+	p.reports.revision, p.reports.earlier = x.Revision, nil
+	for l := range p.locks.Locks() {
+		p.reports.earlier = append(p.reports.earlier, awaitedAttempt{l.Age.ID, l.Age.Attempt})
+	}
+	p.settleRevision()
+}
+
+// settleRevision advances p.reports.settled if no lock predates the current index revision.
+func (p *partition) settleRevision() {
+	r := &p.reports
+	r.earlier = slices.DeleteFunc(r.earlier, func(a awaitedAttempt) bool {
+		return !slices.ContainsFunc(p.locks.Of(a.id), func(l *locktable.Lock) bool { return l.Age.Attempt == a.number })
+	})
+	if len(r.earlier) == 0 {
+		r.settled, r.earlier = r.revision, nil
+	}
 }
 
 // unresolved returns the awaited attempts that a barrier has passed, in order. The partition
@@ -267,9 +285,6 @@ func TakeoverReport(bids []*Bid) *rkcyv1.CutReport {
 		if p := b.restorer.p; p.concern.Retired == nil {
 			own := partitionReport(p.concern, p.tp.Partition, b.First)
 			own.Locked, own.Released = p.hasSavedLocks(), b.First.Writer == 0
-			if !own.GetLocked() {
-				own.IndexRevision = b.First.IndexRevision
-			}
 			r.Partitions = append(r.Partitions, own)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -55,6 +56,8 @@ type environment struct {
 	// configSet holds the current instances of the config Concerns, for handlers to read. It comes from
 	// Input.Config.
 	configSet any
+	// indexes comes from SetIndexes.
+	indexes *seam.Indexes
 	// logRouting comes from Input.LogRouting.
 	logRouting bool
 	// current is the message being processed, or nil.
@@ -141,9 +144,22 @@ func (e *Engine) Adopt(b *Bid) {
 	p.beginEpoch(b)
 	e.out.beginAfter(b.ReportOffset)
 	e.guard(func() { b.restorer.finish(e, b.First.Next) })
+	p.beginRevision(e.env.indexes)
 	if p.suspects.crashes >= recordAfterCrashes {
 		e.env.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
 			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.suspects.crashes)
+	}
+}
+
+// SetIndexes sets the phases of the indexes for all later calls. A partition reports their revision once the
+// transactions that have used earlier ones have released their locks.
+func (e *Engine) SetIndexes(x *seam.Indexes) {
+	if x == e.env.indexes {
+		return
+	}
+	e.env.indexes = x
+	for _, p := range e.env.sorted {
+		p.beginRevision(x)
 	}
 }
 

@@ -3,8 +3,6 @@ package engine
 import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,15 +25,6 @@ func (c *Concern) writes(v *rkcyv1.Visit) (write bool, err error) {
 		write = write || !command.ReadOnly()
 	}
 	return write, nil
-}
-
-// CheckRevision returns an error if an earlier owner of a partition has maintained derived data that the Concern lacks.
-func (c *Concern) CheckRevision(last Checkpoint) error {
-	if c.Retired == nil && last.IndexRevision > c.Model.Traits().Revision {
-		return txn.Errorf(errcode.FailedPrecondition,
-			"a program with newer indexes of %s has served the partition, and this program would not maintain them; replace this process with the new program", c.Name())
-	}
-	return nil
 }
 
 // refreshIntent copies the current values of the columns that other programs own into a write

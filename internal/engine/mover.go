@@ -162,9 +162,6 @@ func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Recor
 	var out []record.Record
 	for i := range m.move.Partitions {
 		c := Checkpoint{Epoch: 1, Changes: m.numbers[i]}
-		for _, old := range m.parts {
-			c.IndexRevision = max(c.IndexRevision, old.state.Checkpoint().IndexRevision)
-		}
 		if at, written := last[record.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
 			c.StorageEnd = at + 1
 		}

@@ -108,7 +108,6 @@ func (r *Restorer) Changes() uint64 { return r.p.changes }
 
 // Bid returns a bid for the epoch that begins with the given checkpoint; see Checkpoint.Successor.
 func (r *Restorer) Bid(first Checkpoint) *Bid {
-	first.IndexRevision = max(first.IndexRevision, r.p.concern.Model.Traits().Revision)
 	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
 }
 

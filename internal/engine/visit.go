@@ -89,6 +89,8 @@ func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.
 	switch {
 	case err.Code == errcode.DataLoss:
 		x.fail(p, v, driver.Persistent, err)
+	case err.Code == errcode.Unavailable:
+		x.fail(p, v, driver.Transient, err)
 	case err.Code != errcode.Unimplemented, x.env.cfg.StrictReplay:
 		x.reject(p, v, err)
 	default:

@@ -42,7 +42,7 @@ func wireMessages() map[string]proto.Message {
 		kinds := m.ProtoReflect().Descriptor().Oneofs().ByName("kind").Fields()
 		for i := range kinds.Len() {
 			one := m.ProtoReflect().New()
-			one.Mutable(kinds.Get(i))
+			one.Set(kinds.Get(i), one.NewField(kinds.Get(i)))
 			out[prefix+"."+string(kinds.Get(i).Name())] = one.Interface()
 		}
 	}
@@ -141,7 +141,11 @@ func fillKind(m protoreflect.Message) {
 		fill(m)
 		return
 	}
-	fill(m.Mutable(m.WhichOneof(kind)).Message())
+	if field := m.WhichOneof(kind); field.Message() != nil {
+		fill(m.Mutable(field).Message())
+	} else {
+		m.Set(field, protoreflect.ValueOfInt64(int64(field.Number())))
+	}
 }
 
 // logLine is a record of a recorded log.

@@ -81,10 +81,25 @@ func (f *Frontier) Changes() iter.Seq2[storage.Partition, uint64] {
 	}
 }
 
-// IndexRevision returns the index revision in a partition's report, or 0 if there is no report. Every change after that
-// report maintains the indexes of this revision.
-func (f *Frontier) IndexRevision(p storage.Partition) uint32 {
-	return f.index[p].GetReport().GetIndexRevision()
+// IndexRevision returns the highest index revision that a partition has reported.
+func (f *Frontier) IndexRevision() (revision uint64) {
+	for _, p := range f.state.GetPartitions() {
+		revision = max(revision, p.GetReport().GetIndexRevision())
+	}
+	return revision
+}
+
+// Uses reports whether the partitions of the given Concerns use no index revision before the given one after their
+// reported changes. Idle and unknown partitions count, so the Frontier must have the takeover report of every owner that
+// may not know that revision.
+func (f *Frontier) Uses(revision uint64, concerns ...string) bool {
+	for p := range f.current() {
+		r := p.GetReport()
+		if slices.Contains(concerns, r.GetConcern()) && r.GetIndexRevision() < revision && !f.Idle(partitionOf(r)) {
+			return false
+		}
+	}
+	return true
 }
 
 // Idle reports whether a partition has no changes beyond the reported ones, and can have none before

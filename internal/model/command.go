@@ -125,6 +125,7 @@ func New(def concern.Definition) (*Concern, error) {
 		{Name: txn.CommandCancel, raw: cancel},
 		{Name: protocol.CommandClaim, raw: claim},
 		{Name: protocol.CommandRepair, run: misplacedRepair},
+		{Name: protocol.CommandReindex, readOnly: true, raw: func(call *seam.Call, out *seam.Effect) error { return reindex(s, call, out) }},
 	} {
 		s.byName[c.Name] = c
 	}
@@ -133,6 +134,9 @@ func New(def concern.Definition) (*Concern, error) {
 			return nil, err
 		}
 		maps.DeleteFunc(s.byName, func(name string, _ *Command) bool { return name != txn.CommandRead && name != protocol.CommandRepair })
+	}
+	if def.Taken != nil {
+		s.byName[protocol.CommandInsert], s.byName[protocol.CommandRemove] = s.byName[txn.CommandCreate], s.byName[txn.CommandDelete]
 	}
 	for _, c := range IndexCommands(def) {
 		s.byName[c.Name] = &Command{Name: c.Name, readOnly: c.ReadOnly, raw: s.executeIndex}
@@ -166,17 +170,8 @@ func traitsOf(def concern.Definition) seam.Traits {
 	if def.IndexOf != nil {
 		t.Source = def.IndexOf.Name
 	}
-	// A count suffices as the revision, because a node does not start unless it has exactly the published unique
-	// fields and indexes, and these cannot be removed.
-	for range def.Unique {
-		t.Revision++
-	}
 	for _, x := range def.Indexes {
 		t.Derived = append(t.Derived, x.Name)
-		t.Revision++
-		if x.Retired {
-			t.Revision++
-		}
 	}
 	return t
 }

@@ -51,13 +51,13 @@ func (s *Concern) noteCommitted(w *seam.Copy) {
 // unique field, they reserve the new value and release the old one. For a changed reference, a step
 // reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads
 // each list of its children, and fails unless that is empty. See docs/design/relations.md.
-func (s *Concern) constrain(key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
+func (s *Concern) constrain(phases *seam.Indexes, key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i, u := range s.Definition.Unique {
 		old, now := before[i], ""
 		if after != nil {
 			now = u.Value(after)
 		}
-		if old == now {
+		if old == now || !phases.Maintains(u.Index) {
 			continue
 		}
 		if now != "" {
@@ -71,12 +71,15 @@ func (s *Concern) constrain(key string, before []string, after proto.Message) (o
 			}
 			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: now, Command: txn.CommandCreate, Payload: payload, Owner: protocol.OwnerOf(s.Definition.Name, key)})
 		}
-		if old != "" {
+		if old != "" && (phases.IsActive(u.Index) || txnlimit.CheckKey(old) == nil) { // an invalid value makes the build fail
 			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: old, Command: txn.CommandDelete, Owner: protocol.OwnerOf(s.Definition.Name, key)})
 		}
 	}
 	if after == nil {
 		for _, index := range s.Definition.ReferencedBy {
+			if !phases.Maintains(index) {
+				continue
+			}
 			out = append(out, &rkcyv1.Step{
 				Concern: index, Key: indextree.RootKey(key), Command: commandRestrict, Access: rkcyv1.Access_ACCESS_READ,
 				Owner: protocol.OwnerOf(s.Definition.Name, key),

@@ -22,6 +22,11 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 	if c.upserts {
 		return upsert(s, *call, out)
 	}
+	if call.Indexes != nil {
+		if abort = checkPhases(c, call.Indexes); abort != nil {
+			return abort
+		}
+	}
 	var p permit
 	if needsPermit(v, step) {
 		if abort = s.open(w, step.GetKey()); abort != nil {
@@ -52,6 +57,10 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 	default:
 		if abort = s.open(w, step.GetKey()); abort != nil {
 			return abort
+		}
+		if s.Definition.Taken != nil && isRedundant(c, step, w.Decoded) {
+			out.Result = []byte{}
+			break
 		}
 		err = s.execute(c, call, &p, out)
 	}
@@ -122,10 +131,10 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if out.Returned {
 		out.Result = value
 	}
-	if out.Deferred, err = s.constrain(key, w.Notes, after); err != nil {
+	if out.Deferred, err = s.constrain(call.Indexes, key, w.Notes, after); err != nil {
 		return err
 	}
-	if out.Steps, err = s.updateIndexes(key, listed, after); err != nil {
+	if out.Steps, err = s.updateIndexes(call.Indexes, key, listed, after); err != nil {
 		return err
 	}
 	return s.write(call, value, events, nil, out)

@@ -79,17 +79,20 @@ func (s *Concern) positions(to []position, instance proto.Message) []position {
 
 // updateIndexes returns the steps that update the secondary indexes of a changed instance, given its earlier positions.
 // A nil message means that the instance does not exist.
-func (s *Concern) updateIndexes(key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
+func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i, x := range s.Definition.Indexes {
 		was, oldOrder := before[i].value, before[i].order
 		is, newOrder := x.Position(after)
-		if was == is && bytes.Equal(oldOrder, newOrder) {
+		if was == is && bytes.Equal(oldOrder, newOrder) || !phases.Maintains(x.Name) {
 			continue
 		}
-		if txnlimit.CheckKey(was) == nil {
+		wasListed := isListable(was, oldOrder)
+		if wasListed {
 			out = append(out, s.indexStep(x, key, protocol.CommandRemove, was, oldOrder))
 		}
-		if is == "" {
+		// An instance that makes the build fail can still be written. No other one may join it, because the build may
+		// have passed that one already.
+		if is == "" || !wasListed && was != "" && !isListable(is, newOrder) && !phases.IsActive(x.Name) {
 			continue
 		}
 		if err := txnlimit.CheckKey(is); err != nil {
@@ -102,6 +105,10 @@ func (s *Concern) updateIndexes(key string, before []position, after proto.Messa
 		out = append(out, s.indexStep(x, key, protocol.CommandInsert, is, newOrder))
 	}
 	return out, nil
+}
+
+func isListable(value string, order []byte) bool {
+	return txnlimit.CheckKey(value) == nil && len(order) <= indextree.MaxOrderBytes
 }
 
 // indexStep returns the step that inserts the instance with the given key into a list of x, or removes it.
@@ -234,7 +241,7 @@ func (s *Concern) scanList(call *seam.Call) (*rkcyv1.IndexKeys, error) {
 func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
 	of, key := s.Definition.IndexOf, step.GetKey()
 	for _, x := range of.Indexes {
-		known := x.Name == s.Definition.Name && !x.Retired && x.Inputs != nil && indextree.RootKey(key) == key
+		known := x.Name == s.Definition.Name && x.Inputs != nil && indextree.RootKey(key) == key
 		if known && step.GetCommand() == txn.CommandScan && s.indexedRule.SeesList(caller, x.Inputs(key)) {
 			return nil
 		}

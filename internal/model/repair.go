@@ -66,16 +66,16 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 	if err != nil {
 		return err
 	}
-	if out.Deferred, err = s.constrain(key, s.constrained(nil, before), after); err != nil {
+	if out.Deferred, err = s.constrain(call.Indexes, key, s.constrained(nil, before), after); err != nil {
 		return err
 	}
-	if out.Steps, err = s.updateIndexes(key, s.positions(nil, before), after); err != nil {
+	if out.Steps, err = s.updateIndexes(call.Indexes, key, s.positions(nil, before), after); err != nil {
 		return err
 	}
 	// The previous state may not be known, so a list may lack the instance although its value seems unchanged. Without
 	// a sort key, as in the list of a parent's children, inserting it again cannot list it twice.
 	for _, x := range s.Definition.Indexes {
-		if value, _ := x.Position(after); x.Order == nil && txnlimit.CheckKey(value) == nil {
+		if value, _ := x.Position(after); x.Order == nil && txnlimit.CheckKey(value) == nil && call.Indexes.Maintains(x.Name) {
 			out.Steps = append(out.Steps, s.indexStep(x, key, protocol.CommandInsert, value, nil))
 		}
 	}

@@ -24,16 +24,16 @@ import (
 // A program preserves the Concerns and fields that only a newer release defines; see docs/design/releases.md.
 
 // Placeholder returns the model of a Concern that the program does not define. With it, an engine ends the transactions
-// that a newer program has left there, and keeps its timers. No command changes an instance, so a placeholder can claim
-// any index revision. isIndex is true for an index Concern.
-func Placeholder(name string, revision uint32, isIndex bool) *Concern {
+// that a newer program has left there, and keeps its timers. No command changes an instance.
+// isIndex is true for an index Concern.
+func Placeholder(name string, isIndex bool) *Concern {
 	code := errcode.Unimplemented
 	if isIndex { // the transaction can succeed once the index is no longer maintained
 		code = errcode.Unavailable
 	}
 	s := &Concern{
 		Definition: concern.Definition{Name: name, New: func() proto.Message { return &emptypb.Empty{} }},
-		traits:     seam.Traits{Name: name, Revision: revision}, rule: &access.Rule{},
+		traits:     seam.Traits{Name: name}, rule: &access.Rule{},
 		undefined: txn.Errorf(code, "this program does not define the Concern %s; run a release that does", name),
 	}
 	// A call that an instance has scheduled may use only Concerns that the program does define.

@@ -14,11 +14,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/preflight"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
@@ -57,6 +59,12 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 			}
 		}
 		c.Databases = append(c.Databases, d)
+	}
+	if len(a.Concerns) > 0 {
+		db, _ := targets[primary.GetName()].(*pg.Target)
+		c.CheckRelease = func(ctx context.Context, s *registry.State) *adminv1.ReleaseCheck {
+			return preflight.Check(ctx, a.AllConcerns(), s, db)
+		}
 	}
 	c.Primary, c.HistoryOff = primary.GetName(), quantity.Duration(platform.GetStorage().GetHistory()) == 0
 	if db := targets[primary.GetName()]; db != nil {

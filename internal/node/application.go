@@ -223,7 +223,7 @@ func (a Application) AllConcerns() []Concern {
 		}
 		for _, x := range c.Indexes {
 			out = append(out, x.Definition(c).WithMapping(storage.ListMapping(x.Name, &storage.IndexSource{
-				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout, Retired: x.Retired,
+				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout,
 			})))
 		}
 	}
@@ -291,7 +291,6 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 			errs = append(errs, fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
 				c.Name, app.Name))
 		} else if of := published.GetIndexOf(); of != "" && (c.Mapping.Index == nil || c.Mapping.Index.Of.Concern != of) {
-			// Index revisions are counts, so they are comparable only if every program has all published indexes.
 			errs = append(errs, fmt.Errorf("the published Concern %q is an index of %s, but %s defines another Concern with that name%s", c.Name, of, app.Name, topology.IndexRemedy(published)))
 		} else if published.GetIndexLayout() != topology.IndexLayout(c.Mapping.Index) {
 			errs = append(errs, fmt.Errorf("the published platform has another definition of index %s; run the program that published it, or %s platform update", c.Name, app.Name))
@@ -305,14 +304,6 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 	for _, h := range app.changeHandlers() {
 		if c, err := topology.ConcernOf(p, app.concernOf(h)); err == nil && topology.ChangeHandlerOf(c, h.Name) == nil {
 			errs = append(errs, fmt.Errorf("the published platform has no change handler %q of %s; run %s platform update", h.Name, c.GetName(), app.Name))
-		}
-	}
-	for _, c := range p.GetConcerns() {
-		defines := func(name string) bool {
-			return slices.ContainsFunc(app.AllConcerns(), func(d Concern) bool { return d.Name == name })
-		}
-		if defines(c.GetIndexOf()) && !defines(c.GetName()) {
-			errs = append(errs, fmt.Errorf("the published platform has a Concern %q that %s does not define%s", c.GetName(), app.Name, topology.IndexRemedy(c)))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {

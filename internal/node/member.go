@@ -35,6 +35,7 @@ func (r Roles) names() (names []string) {
 func (n *Node) newMember(router *topology.Router) *member.Member {
 	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr(), Edge: n.edgeID}
 	self.Host, _ = os.Hostname()
+	self.Indexes, self.BuildsIndexes = n.cfg.Application.indexNames(), n.buildTarget() != nil
 	if n.cfg.Roles.Processor {
 		self.Concerns = n.cfg.concernNames()
 		for _, c := range n.cfg.Application.AllConcerns() {
@@ -51,6 +52,9 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 				n.cfg.Logger.Info("a new version of the platform was published", "version", s.Current.GetVersion(), "author", s.Current.GetAuthor())
 				router.Update(s.Current.GetConfig())
 				n.versions.Update(s.Current)
+			}
+			if err := n.processors.setIndexes(s); err != nil {
+				n.member.Evict(err)
 			}
 			if n.server != nil && (previous == nil || previous.Current != s.Current) {
 				n.server.LimitCallers(s.Current.GetConfig().GetCallers())

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -136,17 +137,18 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.server != nil {
 		defer n.server.Close()
 	}
-	version, err := n.readVersion(ctx)
+	state, err := n.readState(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation by the caller is not an error
 		}
 		return fmt.Errorf("start: %w", err)
 	}
-	if err := Fits(n.cfg.Application, version.GetConfig()); err != nil {
+	version := state.Current
+	if err := cmp.Or(n.processors.setIndexes(state), Fits(n.cfg.Application, version.GetConfig())); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
-	if err := n.targets.check(ctx, &n.cfg, version.GetConfig()); err != nil {
+	if err := n.targets.check(ctx, &n.cfg, state); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
 	router := topology.NewRouter(version.GetConfig())
@@ -179,19 +181,19 @@ func (n *Node) Run(ctx context.Context) error {
 // published returns the latest configuration that the node has read.
 func (n *Node) published() *rkcyv1.PlatformConfig { return n.versions.Version().GetConfig() }
 
-// readVersion reads the current version of the platform, waiting for at most StartTimeout.
-func (n *Node) readVersion(ctx context.Context) (*rkcyv1.PlatformVersion, error) {
+// readState reads the state of the published platform, waiting for at most StartTimeout.
+func (n *Node) readState(ctx context.Context) (*registry.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
 	defer cancel()
 	warning := time.AfterFunc(3*time.Second, func() {
 		n.cfg.Logger.WarnContext(ctx, "waiting for the brokers", "kafka", n.cfg.Platform.GetKafka().GetBootstrap())
 	})
 	defer warning.Stop()
-	version, err := registry.Current(ctx, n.cfg.log(), n.cfg.Platform.Names())
+	s, err := registry.Published(ctx, n.cfg.log(), n.cfg.Platform.Names())
 	if err != nil {
 		return nil, err
 	}
-	return version, member.CheckTopics(ctx, n.cfg.log(), version)
+	return s, member.CheckTopics(ctx, n.cfg.log(), s.Current)
 }
 
 // components tracks the goroutines of a node.
@@ -263,6 +265,9 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	}
 	if roles.Processor || roles.Storage {
 		c.supervise(core, "progress watch", m.WatchProgress)
+	}
+	if roles.Processor || n.cfg.writes(n.cfg.Platform.Primary()) {
+		c.supervise(core, "indexes", func(ctx context.Context) error { return n.runIndexing(ctx, router, c) })
 	}
 	if roles.Processor {
 		n.processors.start(core, n.member, router.Names(), c)

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -44,6 +45,7 @@ type processorRole struct {
 	current atomic.Pointer[processor.Processor]
 	pauses  atomic.Pointer[processor.PauseSet]
 	configs atomic.Pointer[concern.ConfigSet]
+	indexes atomic.Pointer[seam.Indexes]
 	// tunnelSubmits counts the Submit calls from other nodes.
 	tunnelSubmits atomic.Uint64
 }
@@ -230,6 +232,9 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		StateRecords:   r.cfg.StateRecords,
 		Now:            r.cfg.Now,
 		ConfigSet:      r.configs.Load,
+		Indexes:        r.indexes.Load,
+		PlatformTopic:  names.PlatformTopic(),
+		AwaitPlatform:  m.Await,
 		Outdated: func(ctx context.Context, announcement int64) (bool, error) {
 			s, err := fence.Decide(ctx, announcement)
 			return err == nil && !generation.Same(v.GetConfig(), s.Current.GetConfig()), err
@@ -268,8 +273,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	defined := r.cfg.Application.AllConcerns()
 	for _, c := range v.GetConfig().GetConcerns() {
 		if name := c.GetName(); !slices.ContainsFunc(defined, func(d Concern) bool { return d.Name == name }) {
-			revision, _ := topology.IndexRevision(v.GetConfig(), name)
-			serve(Concern{Name: name}, model.Placeholder(name, revision, c.GetIndexOf() != ""))
+			serve(Concern{Name: name}, model.Placeholder(name, c.GetIndexOf() != ""))
 		}
 	}
 	return cfg

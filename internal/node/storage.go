@@ -94,7 +94,8 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 // one Concern.
 func (n *Node) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
-		Stream: n.cfg.log(), Published: n.published, Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,
+		Indexes: func() []*rkcyv1.IndexState { return n.member.State().Indexes() },
+		Stream:  n.cfg.log(), Published: n.published, Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,
 		Logger: n.cfg.Logger.With("target", target), TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
 	})
 	if err != nil {
@@ -173,7 +174,7 @@ func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *compo
 	inbox.Run(ctx, cfg)
 }
 
-// storageClient returns the client through which the inbox or the jobs submit transactions. On a node with the
+// storageClient returns the client through which the inbox, jobs and index builds submit transactions. On a node with the
 // edge role, this is the edge's client. Otherwise storageClient opens a session that lasts until ctx
 // is done.
 func (n *Node) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {

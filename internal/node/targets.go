@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // targetSet holds the open storage targets of a node, by name.
@@ -39,7 +39,7 @@ func (s targetSet) close() {
 // the indexes of rows that predate the platform. An unavailable database does not prevent the
 // node from starting: cached instances can still be served, and the storage workers wait for the
 // database.
-func (s targetSet) check(ctx context.Context, cfg *Config, published *rkcyv1.PlatformConfig) error {
+func (s targetSet) check(ctx context.Context, cfg *Config, state *registry.State) error {
 	var schemaErrs, valueErrs []error
 	for _, used := range cfg.usedTargets() {
 		name, t := used.GetName(), s[used.GetName()]
@@ -48,7 +48,7 @@ func (s targetSet) check(ctx context.Context, cfg *Config, published *rkcyv1.Pla
 		cancel()
 		schemaOK := err == nil
 		if schemaOK {
-			err = writer.CompleteValues(ctx, cfg.log(), published, t)
+			err = writer.CompleteValues(ctx, cfg.log(), state.Current.GetConfig(), t, state.Indexes()...)
 		}
 		switch {
 		case err == nil:

@@ -7,10 +7,13 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // restartAfterFailure counts and logs a failure, and restarts the worker. It handles failures after
@@ -250,11 +253,33 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 	if report := engine.TakeoverReport(won); report != nil {
 		report.TimeMs = w.cfg.Now().UnixMilli()
 		offset, err := w.reporter.write(w.member.base, report)
+		if err == nil {
+			err = w.syncIndexes(offset)
+		}
 		for _, b := range won {
 			b.ReportOffset, b.Err = offset, err
 		}
 	}
 	return bids
+}
+
+// syncIndexes announces the takeover report at the given offset in the platform topic, and reads that topic up to the
+// announcement. For each change of an index's phase, either the engine then knows the change, or the change waits for
+// the partitions of the report.
+func (w *worker) syncIndexes(report int64) error {
+	if w.cfg.PlatformTopic == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
+	defer cancel()
+	tp := record.TopicPartition{Topic: w.cfg.PlatformTopic}
+	value, _ := proto.Marshal(&rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Takeover{Takeover: report}}) // cannot fail: it has no text
+	offsets, err := w.member.fast.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte("takeover"), Value: value}}).Wait(ctx)
+	if err == nil {
+		err = w.cfg.AwaitPlatform(ctx, offsets[tp])
+	}
+	w.engine.SetIndexes(w.cfg.Indexes())
+	return err
 }
 
 // retainedPosition returns the journal position for the worker's bids, and ensures that

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -146,6 +147,12 @@ type Config struct {
 	// ConfigSet returns the current instances of config Concerns. It is called before each step of
 	// an engine. Default: none.
 	ConfigSet func() *concern.ConfigSet
+	// Indexes returns the phases of the indexes. It is called before each step of an engine. Default: all are active.
+	Indexes func() *seam.Indexes
+	// PlatformTopic, if set, names the topic that determines the result of Indexes. AwaitPlatform then waits until that
+	// result reflects the record at an offset.
+	PlatformTopic string
+	AwaitPlatform func(ctx context.Context, offset int64) error
 	// Pauses returns the paused partitions and fenced edges. Each worker calls it on every
 	// iteration of its loop, and compares the pointer to detect a change. Default: none.
 	Pauses func() *PauseSet
@@ -182,6 +189,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.ConfigSet == nil {
 		c.ConfigSet = func() *concern.ConfigSet { return nil }
+	}
+	if c.Indexes == nil {
+		c.Indexes = func() *seam.Indexes { return nil }
 	}
 	if c.Outdated == nil {
 		c.Outdated = func(context.Context, int64) (bool, error) { return false, nil }

@@ -132,9 +132,6 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition, warm
 	if err := rs.checkGenerations(ctx, c); err != nil {
 		return nil, c, err
 	}
-	if err := served.CheckRevision(c); err != nil {
-		return nil, c, err
-	}
 	if old := served.Retired; old != nil && int(tp.Partition) < len(old.Ends) {
 		c.Next = max(c.Next, old.Ends[tp.Partition])
 	}

@@ -362,6 +362,7 @@ func (w *worker) step(records []record.Record, direct []*engine.Submission) {
 		Records: records, Submissions: direct, CallResults: w.calls.take(), LogRouting: w.cfg.LogRouting(),
 	}
 	w.database.fill(&in)
+	w.engine.SetIndexes(w.cfg.Indexes())
 	if len(in.Offers) > 0 {
 		w.lastEvent = began
 	}

@@ -9,11 +9,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The commands with which added steps change a secondary index.
+// The commands with which added steps change an index at once.
 const (
 	CommandInsert = "insert"
 	CommandRemove = "remove"
 )
+
+// CommandReindex is the built-in command that corrects the entry of an instance in an index. Its payload is an
+// rkcyv1.Reindex.
+const CommandReindex = "rkcy.reindex"
 
 // IsDeferred reports whether s is an added step that runs only once the function has returned.
 func IsDeferred(s *rkcyv1.Step) bool {

@@ -174,10 +174,10 @@ func (d Definition) Validate() error {
 		}
 	}
 	for _, x := range d.Indexes {
-		if !validName.MatchString(x.Name) || x.Value == nil && !x.Retired {
+		if !validName.MatchString(x.Name) || x.Value == nil {
 			errs = append(errs, fmt.Errorf("index %q needs a name that matches %s, and a Value function", x.Name, validName))
 		}
-		if d.Keep != nil && !x.Retired {
+		if d.Keep != nil {
 			errs = append(errs, fmt.Errorf("index %q would miss the rows that other programs write; remove the index or the read-only columns", x.Name))
 		}
 	}
@@ -185,8 +185,8 @@ func (d Definition) Validate() error {
 		if !validName.MatchString(r.Concern) || r.Key == nil {
 			errs = append(errs, fmt.Errorf("reference to %q: the name of the Concern or a function is missing", r.Concern))
 		}
-		if r.Index != "" && !slices.ContainsFunc(d.Indexes, func(x Index) bool { return x.Name == r.Index && !x.Retired }) {
-			errs = append(errs, fmt.Errorf("reference to %q: index %q is missing or retired; add it to Indexes", r.Concern, r.Index))
+		if r.Index != "" && !slices.ContainsFunc(d.Indexes, func(x Index) bool { return x.Name == r.Index }) {
+			errs = append(errs, fmt.Errorf("reference to %q: index %q is missing; add it to Indexes", r.Concern, r.Index))
 		}
 	}
 	if d.Mapping.InsertOnly && len(d.Commands) > 0 {

@@ -117,8 +117,6 @@ type Index struct {
 	// Inputs returns the fields on which Value and Order depend, given a result of Value. If it is nil, the index cannot
 	// be read with the rights of an end user.
 	Inputs func(value string) []IndexInput
-	// Retired is true if the index is no longer maintained. Value, Order, Layout and Inputs are then ignored.
-	Retired bool
 }
 
 // IndexInput is a field on which an index depends.
@@ -131,7 +129,7 @@ type IndexInput = struct {
 // Position returns the value and the sort key under which the index lists an instance. The value is empty if the
 // instance is nil or is not listed.
 func (x Index) Position(instance proto.Message) (value string, order []byte) {
-	if instance == nil || x.Retired {
+	if instance == nil {
 		return "", nil
 	}
 	if value = x.Value(instance); value != "" && x.Order != nil {

@@ -22,7 +22,7 @@ type IndexSource struct {
 	Order func(proto.Message) []byte
 	// Layout identifies the definition of a secondary index. It is empty for a unique field.
 	Layout string
-	// Retired is true if the index is no longer maintained, so that its table is never backfilled.
+	// Retired is true if the program lacks the index, so that its table is never backfilled.
 	Retired bool
 }
 

@@ -1,11 +1,9 @@
 package platform
 
 import (
-	"io"
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -84,22 +82,6 @@ func (w *depot) exec(sql string) {
 type process struct {
 	txn.Runner // nil without the edge role
 	stop       func()
-
-	mu  sync.Mutex
-	log strings.Builder
-}
-
-// Write receives the node's log.
-func (p *process) Write(line []byte) (int, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.log.Write(line)
-}
-
-func (p *process) hasLogged(text string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return strings.Contains(p.log.String(), text)
 }
 
 // try starts a node, and waits until it is ready.
@@ -109,7 +91,7 @@ func (w *depot) try(app platform.Application, roles node.Roles, concerns ...stri
 	_, stop, _, err := launchNode(w.t, node.Config{
 		Application: node.Application(app), Platform: node.Application(app).Complete(w.file), Roles: roles, Concerns: concerns,
 		Now:    func() time.Time { return time.Now().Add(ahead) },
-		Logger: slog.New(slog.NewTextHandler(io.MultiWriter(p, w.t.Output()), &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Logger: slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	p.stop = stop
 	return p, err
@@ -185,62 +167,6 @@ func TestScanFromProcessorOfAnotherConcern(t *testing.T) {
 	}
 }
 
-// An index that is added while an older processor still writes cannot be read until it has all changes of that
-// processor. The older processor cannot take back a partition.
-func TestIndexIsAddedInRollingUpgrade(t *testing.T) {
-	if testing.Short() {
-		t.Skip("replaces the nodes of a platform one by one")
-	}
-	older, newer := depotApplication(), depotApplication()
-	older.Concerns[0].Indexes = nil
-	// Most partitions are those of shipment, so that a joining processor must take one of them from the older one.
-	w := newDepot(t, older, &platformv1.Concern{Name: new("shipment"), Partitions: new(int32(6))}, &platformv1.Concern{Name: new("ticket"), Partitions: new(int32(1))})
-	old := w.start(older, node.Roles{Processor: true})
-	oldEdge := w.start(older, node.Roles{Edge: true})
-	var ids []int64
-	create := func(n int64) {
-		for range n {
-			id := int64(len(ids))
-			retry(t, func() error { // the backfills of the three indexes complete one at a time
-				_, err := txn.Do(t.Context(), oldEdge, indexed.ShipmentCreate(shipment(id, "ann")))
-				return err
-			})
-			ids = append(ids, id)
-		}
-	}
-	create(5)
-	listConcerns := []string{"shipment_by_customer", "shipment_by_carrier", "shipment_unsent"}
-	for _, name := range listConcerns {
-		w.file.Concerns = append(w.file.Concerns, &platformv1.Concern{Name: &name, Partitions: new(int32(1))})
-	}
-	w.must(w.publish(newer))
-	front := w.start(newer, node.Roles{Edge: true, Storage: true})
-	// This processor serves only the lists, so the older one keeps all shipments.
-	lists := w.start(newer, node.Roles{Processor: true}, listConcerns...)
-	for range 6 { // the storage worker checks for backfills once a second
-		create(2)
-		if keys, err := list(t.Context(), front, "ann"); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "shipment_by_customer is being built") ||
-			!lists.hasLogged("shipment_by_customer is not complete") {
-			t.Fatalf("a scan while the older processor writes: %v, %v", keys, err)
-		}
-		time.Sleep(500 * time.Millisecond)
-	}
-
-	first := w.start(newer, node.Roles{Processor: true})
-	first.stop()
-	retry(t, func() error {
-		if !old.hasLogged("a program with newer indexes of shipment") {
-			return txn.Errorf(errcode.Unavailable, "the older processor has not refused the partition of the newer one")
-		}
-		return nil
-	})
-	old.stop()
-	w.start(newer, node.Roles{Processor: true})
-	wantList(t, front, "ann", ids...)
-	create(2)
-	wantList(t, front, "ann", ids...)
-}
-
 // While the only active processor is older than an index, the partitions of that index have no owner. That must
 // not keep the changes of the other Concerns from the database.
 func TestIndexIsAddedWithStandby(t *testing.T) {
@@ -268,16 +194,12 @@ func TestIndexIsAddedWithStandby(t *testing.T) {
 	wantList(t, standby, "ann", 1)
 }
 
-func TestPublishedIndexCanOnlyBeRetired(t *testing.T) {
-	app, changed, removed, retired := depotApplication(), depotApplication(), depotApplication(), depotApplication()
+func TestPublishedIndexCannotBeChanged(t *testing.T) {
+	app, changed := depotApplication(), depotApplication()
 	changed.Concerns[0].Indexes[1].Layout += "changed"
-	removed.Concerns[0].Indexes = removed.Concerns[0].Indexes[:2]
-	retired.Concerns[0].Indexes[1].Retired = true
 	w := newDepot(t, app)
-	p := w.start(app, node.AllRoles())
+	w.start(app, node.AllRoles())
 	w.wantError(w.publish(changed), "the definition of index shipment_by_carrier cannot be changed")
-	w.wantError(w.publish(removed), "mark it as retired")
-	w.wantError(w.publish(retired), "stop all processors first")
 	_, err := w.try(changed, node.AllRoles())
 	w.wantError(err, "another definition of index shipment_by_carrier")
 
@@ -287,21 +209,9 @@ func TestPublishedIndexCanOnlyBeRetired(t *testing.T) {
 	defer db.Close()
 	_, err = db.Load(t.Context(), "shipment_by_carrier", []string{"0"})
 	w.wantError(err, "was built for another definition")
-
-	p.stop()
-	w.must(w.publish(retired))
-	w.wantError(w.publish(app), "cannot be changed")
-	p = w.start(retired, node.AllRoles())
-	_, err = p.Run(t.Context(), indexed.ShipmentCreate(shipment(1, "ann")).Step)
-	w.must(err)
-	wantList(t, p, "ann", 1)
-	if keys, err := txn.Do(t.Context(), p, concern.Scan("shipment_by_carrier", "%null", &rkcyv1.IndexScan{Limit: 100})); err != nil || len(keys.GetKeys()) > 0 {
-		t.Errorf("the retired index lists %v, %v", keys, err)
-	}
 }
 
-// A program that lacks a published unique field would have a lower index revision, or the same one if it has another
-// unique field instead. It is refused before it serves anything, and the remedy works.
+// A program that lacks an active unique field is refused before it serves anything, and the remedy works.
 func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	unique := func(field string, value func(*indexed.Ticket) string) platform.Application {
 		app := depotApplication(pg.Schema(storage.UniqueMapping("ticket_type", nil)))

@@ -243,8 +243,8 @@ func TestPublishedPartitionKeysAreBinding(t *testing.T) {
 	w.wantError(w.publish(app), "realm has a partition key and 1 partitions, but guild has 2, and guild_ruler has 2")
 	w.file.Concerns = realmConcerns(1, 1, 1)
 
-	// The definition of a retired index is lost, so it keeps its published partition key.
-	app.Concerns[1].Indexes[0] = concern.Index{Name: "purse_by_gold", Retired: true}
+	// A dropped index keeps its published partition key.
+	app.Concerns[1].Indexes = app.Concerns[1].Indexes[1:]
 	w.must(w.publish(app))
 	state, err := registry.Read(t.Context(), w.log, w.file.Names())
 	w.must(err)

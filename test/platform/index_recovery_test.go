@@ -1,6 +1,7 @@
 package platform
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -30,13 +31,19 @@ func (w *depot) replaceDatabase() {
 // tryCommand is like command, but returns the command's error.
 func (w *depot) tryCommand(app platform.Application, args ...string) error {
 	w.t.Helper()
+	return w.commandTo(w.t.Output(), app, args...)
+}
+
+// commandTo is like tryCommand, but writes the command's output to out.
+func (w *depot) commandTo(out io.Writer, app platform.Application, args ...string) error {
+	w.t.Helper()
 	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(w.file.File)
 	w.must(err)
 	file := filepath.Join(w.t.TempDir(), "platform.json")
 	w.must(os.WriteFile(file, text, 0o600))
 	cmd := platform.Command(app)
 	cmd.SetArgs(append(args, "-f", file))
-	cmd.SetOut(w.t.Output())
+	cmd.SetOut(out)
 	cmd.SetErr(w.t.Output())
 	return cmd.ExecuteContext(w.t.Context())
 }

@@ -14,6 +14,7 @@ package member
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -52,6 +53,8 @@ type Member struct {
 	cfg        Config
 	membership *registry.Membership
 	state      atomic.Pointer[registry.State]
+	// applied is the offset before which OnState has seen every record.
+	applied atomic.Int64
 	// dead is true for the IDs of members that had no session when WatchProcessors last checked.
 	dead atomic.Pointer[map[string]bool]
 
@@ -80,6 +83,18 @@ func (m *Member) Announced() <-chan struct{} { return m.announced }
 
 // State returns the latest state of the platform topic, or nil before the first read.
 func (m *Member) State() *registry.State { return m.state.Load() }
+
+// Await waits until OnState has seen the record at an offset of the platform topic.
+func (m *Member) Await(ctx context.Context, offset int64) error {
+	for m.applied.Load() <= offset {
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("this process has not read the platform topic up to offset %d: %w", offset, ctx.Err())
+		case <-time.After(time.Millisecond):
+		}
+	}
+	return nil
+}
 
 // Members returns the members of the platform, oldest first.
 func (m *Member) Members() []*rkcyv1.Member {
@@ -141,6 +156,7 @@ func (m *Member) apply(s *registry.State) {
 	failpoint.Hit(failpoint.PlatformRead)
 	previous := m.state.Swap(s)
 	m.cfg.OnState(previous, s)
+	m.applied.Store(s.Next)
 	if previous == nil || pausesDiffer(previous, s) {
 		m.cfg.OnPauses(s)
 		m.mu.Lock()

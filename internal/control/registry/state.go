@@ -45,10 +45,14 @@ type State struct {
 	Mismatches []*rkcyv1.Mismatch
 	// Obligations are the obligations that have not been settled, oldest first. They never expire.
 	Obligations []*rkcyv1.Obligation
+	// TakeoversEnd is an offset of the cut topic. A worker whose takeover report is not before it knows this state.
+	TakeoversEnd int64
 
 	members   map[string]*rkcyv1.Member
 	acks      map[ackKey]*rkcyv1.Acknowledgement
 	schedules []*rkcyv1.ScheduleState // in the order of the published configuration
+	// indexes holds the states that differ from the initial ones; see Indexes. It is replaced, not modified.
+	indexes []*rkcyv1.IndexState
 	// starts has one entry for each group and topic that an OffsetGuard protects.
 	starts []*rkcyv1.ReaderStart
 	// decided is an offset in the platform topic. Every repartitioning announced at or before it has either
@@ -218,6 +222,10 @@ func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 		s.addStart(k.ReaderStart)
 	case *rkcyv1.PlatformRecord_Obligation:
 		s.Obligations = WithObligations(s.Obligations, k.Obligation)
+	case *rkcyv1.PlatformRecord_Index:
+		return s.applyIndex(k.Index)
+	case *rkcyv1.PlatformRecord_Takeover:
+		s.TakeoversEnd = max(s.TakeoversEnd, k.Takeover+1)
 	case *rkcyv1.PlatformRecord_Fence:
 		s.Fences = newest(append(s.Fences, k.Fence), maxFences)
 		for _, id := range k.Fence.GetMembers() {
@@ -324,7 +332,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
 		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(), Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
 		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
-		Mismatches: p.GetMismatches(), Obligations: p.GetObligations(),
+		Mismatches: p.GetMismatches(), Obligations: p.GetObligations(), indexes: p.GetIndexes(), TakeoversEnd: p.GetTakeoversEnd(),
 	}
 	if n := len(s.Versions); n > 0 {
 		s.Current = s.Versions[n-1]
@@ -344,6 +352,7 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 	p := &rkcyv1.PlatformSnapshot{
 		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,
 		DecidedAnnouncement: s.decided, ReaderStarts: s.starts, Mismatches: s.Mismatches, Obligations: s.Obligations,
+		Indexes: s.indexes, TakeoversEnd: s.TakeoversEnd,
 	}
 	for _, m := range s.Members() {
 		// An edge without a session may be frozen rather than dead, and could resume, so keep it until it is

@@ -18,6 +18,15 @@ import (
 // Current returns the published version. The error has code NotFound if nothing is published, and
 // Unavailable if the brokers do not respond before ctx is done.
 func Current(ctx context.Context, log kafka.Config, names topology.Names) (*rkcyv1.PlatformVersion, error) {
+	s, err := Published(ctx, log, names)
+	if err != nil {
+		return nil, err
+	}
+	return s.Current, nil
+}
+
+// Published is like Current, but returns the whole state.
+func Published(ctx context.Context, log kafka.Config, names topology.Names) (*State, error) {
 	s, err := Read(ctx, log, names)
 	if err != nil {
 		return nil, err
@@ -30,7 +39,7 @@ func Current(ctx context.Context, log kafka.Config, names topology.Names) (*rkcy
 		return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s; publish one with the command \"platform update\"%s",
 			names.Platform, names.Environment, hint)
 	}
-	return s.Current, nil
+	return s, nil
 }
 
 // Read returns the current state of the platform topic, or an empty state if the topic does not

@@ -147,6 +147,9 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 	if err := checkLog(ctx, admin, names, state.Current, topics); err != nil {
 		return nil, err
 	}
+	if err := checkUnique(state, wanted); err != nil {
+		return nil, err
+	}
 	u := &Update{log: log, Current: state.Current, Time: time.Now()}
 	var resolveErr, planErr error
 	u.Wanted, resolveErr = resolve(wanted, u.Current.GetConfig(), brokers, topics)
@@ -215,18 +218,18 @@ func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error 
 
 // Check returns an error if Apply would reject the update, and changes nothing. It does not test a
 // new message limit, because that requires writing to the brokers.
-func (u *Update) Check(ctx context.Context) error {
+func (u *Update) Check() error {
 	if r := u.Repartitions(); len(r) > 0 {
 		return errNeedsRepartition(r)
 	}
-	return u.checkRetirements(ctx)
+	return nil
 }
 
 // Apply performs the actions and returns the published version. Every action is idempotent, so
 // after a failure, prepare and apply the update again. If two updates publish concurrently, one
 // fails with code Aborted.
 func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVersion, error) {
-	if err := u.Check(ctx); err != nil {
+	if err := u.Check(); err != nil {
 		return nil, err
 	}
 	var specs, grown []kafka.TopicSpec

@@ -85,10 +85,9 @@ func PartitionerOf(c *rkcyv1.ConcernConfig) record.Partitioner {
 	return record.Partitioner(c.GetPartitionKey())
 }
 
-// CheckPartitionKey returns an error unless a published Concern has the given partition key. A retired index accepts
-// any, because the application no longer knows its fields.
+// CheckPartitionKey returns an error unless a published Concern has the given partition key.
 func CheckPartitionKey(c *rkcyv1.ConcernConfig, part int32) error {
-	if c.GetPartitionKey() == part || c.GetIndexLayout() == RetiredLayout {
+	if c.GetPartitionKey() == part {
 		return nil
 	}
 	return fmt.Errorf("the partition key of %s cannot be changed from %v to %v, because its log is partitioned by it; "+

@@ -33,9 +33,6 @@ type Traits struct {
 	Source string
 	// Derived lists the Concerns whose Source is this one.
 	Derived []string
-	// Revision grows whenever the Concern's writes begin or cease to add steps for another Concern. A program with
-	// a lower revision must not take over a partition; see rkcyv1.Checkpoint.
-	Revision uint32
 	// Shared is set if other programs write the table too, so that a cached instance can become stale.
 	Shared bool
 }
@@ -63,10 +60,29 @@ type Call struct {
 	Schedule Schedule
 	// Config is the value of engine.Input.Config, which the engine only passes on.
 	Config any
-	Limits Limits
+	// Indexes is the argument of the last call of engine.Engine.SetIndexes.
+	Indexes *Indexes
+	Limits  Limits
 	// Arena provides the memory for the Effect.
 	Arena *protocol.Arena
 }
+
+// Indexes describes the indexes and unique fields that are not active; see docs/design/index-lifecycle.md. It is
+// immutable, and nil means that all have always been active. The engine uses only Revision.
+type Indexes struct {
+	// Revision grows whenever an index changes its phase.
+	Revision uint64
+	// Unmaintained and Unreadable hold names of index Concerns.
+	Unmaintained, Unreadable map[string]bool
+	// Lacking maps each Concern that must not be written to an index of it that this program cannot maintain.
+	Lacking map[string]string
+}
+
+// Maintains reports whether writes add the steps for an index.
+func (x *Indexes) Maintains(index string) bool { return x == nil || !x.Unmaintained[index] }
+
+// IsActive reports whether an index can be read.
+func (x *Indexes) IsActive(index string) bool { return x == nil || !x.Unreadable[index] }
 
 // Schedule is a read-only view of scheduled calls.
 type Schedule interface {

@@ -147,6 +147,9 @@ func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.
 		if err := setPosition(ctx, tx, from, storage.Position{Log: log}); err != nil {
 			return err
 		}
+		if err := resetIndexes(ctx, tx, t.cfg.Mappings); err != nil {
+			return err
+		}
 		work := &pgx.Batch{}
 		work.Queue(resetAppliedOffsets)
 		work.Queue(resetKeys)

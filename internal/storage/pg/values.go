@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -16,12 +18,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
 	// An applied offset for the nonexistent partition -1 marks an index table as backfilled. Its last_number is the
-	// hash of the index's layout.
-	markComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number) VALUES ($1, 0, -1, 0, $2)`
+	// hash of the index's layout. Its next_offset is 1 if the table needs no backfill, because the index is built by
+	// transactions.
+	markComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
+VALUES ($1, 0, -1, $3, $2) ON CONFLICT DO NOTHING`
 	selectLayout = `SELECT last_number FROM ` + appliedOffsetTable + ` WHERE concern = $1 AND partition = -1`
 	hasRejected  = `SELECT EXISTS (SELECT FROM ` + rejectedTable + ` WHERE concern = $1)`
 
@@ -36,13 +41,24 @@ const (
 // Changes that were committed before an index existed do not update it, so they must be in the
 // rows before the backfill. The caller must therefore pass a position at which the database had caught up with
 // the log. If the database is no longer at or past that position, the error wraps storage.ErrStale.
-func (t *Target) CompleteValues(ctx context.Context, at storage.Position) error {
+//
+// indexes may give the states of the indexes. One that was added later gets all its entries from the log, so its table is
+// only marked. Any other one is skipped unless it is active, because its pages need not agree with the rows.
+func (t *Target) CompleteValues(ctx context.Context, at storage.Position, indexes ...*rkcyv1.IndexState) error {
+	states := map[string]*rkcyv1.IndexState{}
+	for _, x := range indexes {
+		states[x.GetName()] = x
+	}
 	for _, m := range t.cfg.Mappings {
 		if m.Index == nil || m.Index.Retired {
 			continue
 		}
 		done, err := isComplete(t.pool.QueryRow(ctx, selectLayout, m.Concern), m)
-		if err == nil && !done {
+		switch x := states[m.Concern]; {
+		case err != nil || done:
+		case x.GetAdded():
+			_, err = t.pool.Exec(ctx, markComplete, m.Concern, layoutHash(m), 1)
+		case x == nil || x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE:
 			// Use READ COMMITTED, so that takeValues sees the rows that were committed while it waited for its table lock.
 			err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error { return t.takeValues(ctx, tx, m, at) })
 		}
@@ -70,7 +86,7 @@ func isComplete(row pgx.Row, index storage.Mapping) (bool, error) {
 		return false, err
 	case layout != layoutHash(index):
 		return false, txn.Errorf(errcode.FailedPrecondition, "table %s was built for another definition of its index, and an index cannot be changed; "+
-			"mark the index as retired, and declare the new definition under another name", index.Table)
+			"give the new definition another name", index.Table)
 	}
 	return true, nil
 }
@@ -148,7 +164,7 @@ func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, index storage.Mappin
 		err = buildLists(ctx, tx, index)
 	}
 	if err == nil {
-		_, err = tx.Exec(ctx, markComplete, index.Concern, layoutHash(index))
+		_, err = tx.Exec(ctx, markComplete, index.Concern, layoutHash(index), 0)
 	}
 	return err
 }
@@ -159,73 +175,100 @@ type indexedRows struct {
 	orders       [][]byte
 }
 
-// add adds a row of the indexed table, unless it is not indexed.
-func (r *indexedRows) add(index storage.Mapping, row []any) error {
-	source := index.Index
-	key := source.Of.KeyOf(row)
-	m, err := source.Of.Decode(row)
-	if err != nil {
-		return txn.Errorf(errcode.Internal, "a row of table %s cannot be read: %w", source.Of.Table, fmt.Errorf("%q: %w", key, err))
+// add adds an instance, unless it is not indexed.
+func (r *indexedRows) add(index storage.Mapping, key string, m proto.Message) error {
+	value, order, err := PositionIn(index, key, m)
+	if err == nil && value != "" {
+		r.keys, r.values, r.orders = append(r.keys, key), append(r.values, value), append(r.orders, order)
 	}
-	value, order := source.Value(m), []byte{}
-	if value == "" {
-		return nil
+	return err
+}
+
+// PositionIn returns the fields of an IndexPosition for an instance. The value is empty if the instance is not indexed.
+// The error says why the index cannot hold it.
+func PositionIn(index storage.Mapping, key string, m proto.Message) (value string, order []byte, _ error) {
+	source := index.Index
+	if value = source.Value(m); value == "" {
+		return "", nil, nil
 	}
 	if err := txnlimit.CheckKey(value); err != nil {
 		what := "index " + index.Concern
 		if source.Unique() {
 			what = "the unique field " + source.Field
 		}
-		return txn.Errorf(errcode.Internal, "a row of table %s has an invalid value in %s: %w", source.Of.Table, what, fmt.Errorf("%q: %w", key, err))
+		return "", nil, txn.Errorf(errcode.Internal, "a row of table %s has an invalid value in %s: %w", source.Of.Table, what, fmt.Errorf("%q: %w", key, err))
 	}
-	if source.Order != nil {
+	if order = []byte{}; source.Order != nil {
 		order = append(order, source.Order(m)...) // a nil slice would be NULL
 	}
 	if len(order) > indextree.MaxOrderBytes {
-		return txn.Errorf(errcode.FailedPrecondition, "a row of table %s cannot be listed in index %s: %w", source.Of.Table, index.Concern,
+		return "", nil, txn.Errorf(errcode.FailedPrecondition, "a row of table %s cannot be listed in index %s: %w", source.Of.Table, index.Concern,
 			fmt.Errorf("%q: its sort key has %d bytes; at most %d are allowed, so shorten its fields", key, len(order), indextree.MaxOrderBytes))
 	}
 	if !source.Unique() {
 		value = indextree.RootKey(value)
 	}
-	r.keys, r.values, r.orders = append(r.keys, key), append(r.values, value), append(r.orders, order)
-	return nil
+	return value, order, nil
 }
 
-// scanRows reads the indexed table from one snapshot, and passes its rows to add in batches.
+// scanRows reads the indexed table from one snapshot, and passes its entries to add in batches.
 func scanRows(ctx context.Context, tx pgx.Tx, index storage.Mapping, add func(indexedRows) error) error {
-	of := index.Index.Of
-	columns := make([]string, len(of.Columns))
-	for i, c := range of.Columns {
-		columns[i] = readAs(c, quote(c.Name))
-	}
-	cursor := quote(index.Table)
-	if _, err := tx.Exec(ctx, fmt.Sprintf("DECLARE %s NO SCROLL CURSOR FOR SELECT %s FROM %s", cursor, strings.Join(columns, ", "), nameOf(of))); err != nil {
-		return err
-	}
-	for {
-		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM %s", valuesAtOnce, cursor))
-		if err != nil {
-			return err
-		}
-		read, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) ([]any, error) { return row.Values() })
-		if err != nil {
-			return err
-		}
-		if len(read) == 0 {
-			break
-		}
+	return scanInstances(ctx, tx, index.Index.Of, nil, func(keys []string, instances []proto.Message) error {
 		var batch indexedRows
-		for _, row := range read {
-			if err := batch.add(index, row); err != nil {
+		for i, key := range keys {
+			if err := batch.add(index, key, instances[i]); err != nil {
 				return err
 			}
 		}
-		if err := add(batch); err != nil {
+		return add(batch)
+	})
+}
+
+// scanInstances passes the decoded rows of a table to fn in batches, without their child rows. The columns in absent are
+// read as NULL.
+func scanInstances(ctx context.Context, tx pgx.Tx, m storage.Mapping, absent []string, fn func([]string, []proto.Message) error) error {
+	columns := make([]string, len(m.Columns))
+	for i, c := range m.Columns {
+		if columns[i] = readAs(c, quote(c.Name)); slices.Contains(absent, c.Name) {
+			columns[i] = "NULL"
+		}
+	}
+	query := fmt.Sprintf("SELECT %s FROM %s", strings.Join(columns, ", "), nameOf(m))
+	return inBatches(ctx, tx, query, pgx.CollectableRow.Values, func(rows [][]any) (err error) {
+		keys, instances := make([]string, len(rows)), make([]proto.Message, len(rows))
+		for i, row := range rows {
+			keys[i] = m.KeyOf(row)
+			if instances[i], err = m.Decode(row); err != nil {
+				return txn.Errorf(errcode.Internal, "a row of table %s cannot be read: %w", m.Table, fmt.Errorf("%q: %w", keys[i], err))
+			}
+		}
+		return fn(keys, instances)
+	})
+}
+
+// inBatches runs a query through a cursor, and passes its rows to fn in batches. fn may use the transaction.
+func inBatches[T any](ctx context.Context, tx pgx.Tx, query string, scan pgx.RowToFunc[T], fn func([]T) error) error {
+	if _, err := tx.Exec(ctx, "DECLARE rkcy_batches NO SCROLL CURSOR FOR "+query); err != nil {
+		return err
+	}
+	for {
+		// The statement's text is the same for every query, so its description must not be cached.
+		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_batches", valuesAtOnce), pgx.QueryExecModeDescribeExec)
+		if err != nil {
+			return err
+		}
+		batch, err := pgx.CollectRows(rows, scan)
+		if err != nil {
+			return err
+		}
+		if len(batch) == 0 {
+			break
+		}
+		if err := fn(batch); err != nil {
 			return err
 		}
 	}
-	_, err := tx.Exec(ctx, "CLOSE "+cursor)
+	_, err := tx.Exec(ctx, "CLOSE rkcy_batches")
 	return err
 }
 

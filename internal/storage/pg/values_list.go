@@ -17,8 +17,8 @@ import (
 // The backfill of a secondary index collects its entries in a temporary table, so that PostgreSQL sorts and groups
 // them, and memory does not limit the size of the indexed table.
 const (
-	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C") ON COMMIT DROP`
-	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT * FROM unnest($1::text[], $2::bytea[], $3::text[])`
+	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C", stale boolean) ON COMMIT DROP`
+	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT *, $4::boolean FROM unnest($1::text[], $2::bytea[], $3::text[])`
 	// declareEntries selects the fields of listedRow, given the index's table.
 	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n, t.entries, e.sort_key, e.key FROM (
 SELECT *, count(*) OVER (PARTITION BY value) AS n, row_number() OVER (PARTITION BY value ORDER BY sort_key, key) AS i FROM pg_temp.rkcy_entry
@@ -54,7 +54,7 @@ func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
 		return err
 	}
 	if err := scanRows(ctx, tx, index, func(rows indexedRows) error {
-		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys)
+		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys, false)
 		return err
 	}); err != nil {
 		return err
@@ -66,7 +66,7 @@ func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
 		return err
 	}
 	mismatch := func(what string) error {
-		return txn.Errorf(errcode.FailedPrecondition, "%s of index %s does not match the rows of table %s; restore the database from a backup, or retire the index",
+		return txn.Errorf(errcode.FailedPrecondition, "%s of index %s does not match the rows of table %s; restore the database from a backup, or drop the index",
 			what, index.Concern, index.Index.Of.Table).With(errdetail.Constraint, index.Concern)
 	}
 	for {

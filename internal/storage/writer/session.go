@@ -85,10 +85,6 @@ type session struct {
 	// progress is when the session last read a change of the current cut, or had nothing to wait for.
 	progress time.Time
 	backlog  backlog
-
-	// unindexed and indexObstacle are the last results of unindexedChanges. Once set, unindexed does not change.
-	unindexed     map[storage.Partition]uint64
-	indexObstacle string
 }
 
 func newSession(w *Writer, at storage.Position) (*session, error) {

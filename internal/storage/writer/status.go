@@ -40,10 +40,8 @@ type statusBoard struct {
 	outage  backoff
 	stopped string
 	// values is the current failure to backfill an index, or "".
-	values string
-	// indexObstacle is the reason why a backfill cannot start yet, or "".
-	indexObstacle string
-	rejected      []storage.RejectedRow
+	values   string
+	rejected []storage.RejectedRow
 }
 
 // Status returns the writer's current status for a Concern. It is safe for concurrent use.
@@ -53,7 +51,7 @@ func (w *Writer) Status(concern string) Status {
 	defer b.mu.Unlock()
 	s := b.counts[concern]
 	s.Outage, s.Stopped, s.Oldest = b.outage.err, b.stopped, b.oldest[concern]
-	reasons := []string{b.outage.reason, b.stopped, b.values, b.indexObstacle}
+	reasons := []string{b.outage.reason, b.stopped, b.values}
 	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r storage.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(rows), concern, rows[0].Key, rows[0].Reason))
 	}
@@ -80,10 +78,10 @@ func (b *statusBoard) count(before map[storage.Partition]storage.AppliedOffset, 
 // publish copies the writer's current failures, and the timestamp of each Concern's oldest unwritten change, to
 // w.status, where Writer.Status reads them from other goroutines.
 func (w *Writer) publish() {
-	stopped, indexObstacle := w.blockage.reason, ""
+	stopped := w.blockage.reason
 	var oldest map[string]time.Time
 	if s := w.session; s != nil {
-		oldest, indexObstacle = s.backlog.oldest(), s.indexObstacle
+		oldest = s.backlog.oldest()
 		if obstacle := s.obstacle(); stopped == "" {
 			stopped = obstacle
 		}
@@ -91,7 +89,7 @@ func (w *Writer) publish() {
 	b := &w.status
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.outage, b.stopped, b.oldest, b.indexObstacle = w.outage, stopped, oldest, indexObstacle
+	b.outage, b.stopped, b.oldest = w.outage, stopped, oldest
 }
 
 // backoff tracks a series of consecutive failures, and schedules the next attempt.

@@ -2,7 +2,6 @@ package writer
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -21,8 +20,8 @@ type IndexedTarget interface {
 	// CompleteValues backfills the index tables that are not complete from the rows. The target must
 	// have caught up with the log at the given position. The call may take a long time. Its error has
 	// errcode.Unavailable if the database is unreachable, is no longer at or past the position, or has
-	// rejected some of the rows.
-	CompleteValues(ctx context.Context, at storage.Position) error
+	// rejected some of the rows. It backfills none of the given indexes that was added later, or is not active.
+	CompleteValues(ctx context.Context, at storage.Position, indexes ...*rkcyv1.IndexState) error
 }
 
 // CompleteValues backfills the index tables if the target has consumed the whole cut topic, as
@@ -32,7 +31,7 @@ type IndexedTarget interface {
 // Only a comparison with the end of the cut topic shows that the target is current. A database that has never
 // been written may still be behind the log, and the consumer group's offsets prove nothing, because they are
 // rewound to match a restored database.
-func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget) error {
+func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget, indexes ...*rkcyv1.IndexState) error {
 	at, current, err := isCurrent(ctx, log, config, target)
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "compare the database with the log: %w", err)
@@ -40,7 +39,7 @@ func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.Platfo
 	if !current {
 		return nil
 	}
-	return target.CompleteValues(ctx, storage.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber})
+	return target.CompleteValues(ctx, storage.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, indexes...)
 }
 
 // isCurrent returns the position of a target, and reports whether it is at the end of the log.
@@ -61,43 +60,7 @@ func isCurrent(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformCon
 	defer admin.Close()
 	cutTopic := record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}
 	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{cutTopic})
-	goal, obstacle := unindexedChanges(config, f)
-	return at, err == nil && ends[cutTopic] == f.Next() && obstacle == "" && hasApplied(at, goal), err
-}
-
-// unindexedChanges returns, for the partitions of each Concern that has gained an index, a sequence number after which
-// every change maintains that index. A backfill must wait for the changes up to these numbers. If an older program can
-// still change a partition, the number is not known yet, and obstacle names the partition.
-func unindexedChanges(config *rkcyv1.PlatformConfig, f *frontier.Frontier) (last map[storage.Partition]uint64, obstacle string) {
-	last = map[storage.Partition]uint64{}
-	for _, c := range config.GetConcerns() {
-		revision, added := topology.IndexRevision(config, c.GetName())
-		if !added {
-			continue
-		}
-		for i := range c.GetPartitions() {
-			if f.IndexRevision(storage.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}) < revision {
-				return nil, fmt.Sprintf("a new index of %s cannot be backfilled until a processor with that index has taken over partition %d, "+
-					"and has ended the transactions that it found there; replace the older processors", c.GetName(), i)
-			}
-		}
-		for p, number := range f.Changes() {
-			if p.Concern == c.GetName() {
-				last[p] = number
-			}
-		}
-	}
-	return last, ""
-}
-
-// hasApplied reports whether a position includes the changes up to the given sequence numbers.
-func hasApplied(at storage.Position, numbers map[storage.Partition]uint64) bool {
-	for p, number := range numbers {
-		if at.Applied[p].Number < number {
-			return false
-		}
-	}
-	return true
+	return at, err == nil && ends[cutTopic] == f.Next(), err
 }
 
 // isIdle reports whether the target has every cut that the session has seen, including those that were
@@ -107,17 +70,10 @@ func (w *Writer) isIdle() bool {
 	return s.update == nil && s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber && s.frontier.Next() >= w.endOfReports
 }
 
-// noteCaughtUp stores the session's position in w.caughtUp when the target first catches up with the log, and has
-// every change that lacks its index updates. It then wakes the watchValues goroutine, which may now backfill.
+// noteCaughtUp stores the session's position in w.caughtUp when the target first catches up with the log. It then wakes
+// the watchValues goroutine, which may now backfill.
 func (w *Writer) noteCaughtUp() {
-	s := w.session
 	if w.caughtUp.Load() != nil || !w.isIdle() {
-		return
-	}
-	if s.unindexed == nil {
-		s.unindexed, s.indexObstacle = unindexedChanges(w.cfg.Published(), s.frontier)
-	}
-	if s.unindexed == nil || !hasApplied(s.position, s.unindexed) {
 		return
 	}
 	w.caughtUp.Store(&storage.Position{Log: w.session.position.Log, CutNumber: w.session.position.CutNumber})
@@ -144,7 +100,7 @@ func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 		if at := w.caughtUp.Load(); at == nil {
 			failure = backoff{}
 		} else if failure.due() {
-			switch err := target.CompleteValues(ctx, *at); {
+			switch err := target.CompleteValues(ctx, *at, w.cfg.Indexes()...); {
 			case err == nil:
 				failure = backoff{}
 			case ctx.Err() != nil, txn.CodeOf(err) == errcode.Unavailable: // the status already has the cause

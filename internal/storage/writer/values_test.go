@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // indexed is a target whose backfill is a function.
@@ -18,7 +19,9 @@ type indexed struct {
 	complete func(storage.Position) error
 }
 
-func (x indexed) CompleteValues(_ context.Context, at storage.Position) error { return x.complete(at) }
+func (x indexed) CompleteValues(_ context.Context, at storage.Position, _ ...*rkcyv1.IndexState) error {
+	return x.complete(at)
+}
 
 // A database that is behind is backfilled only when it has caught up. A failing backfill is reported
 // and retried, and does not stop the writer.

@@ -28,6 +28,8 @@ type Config struct {
 	Stream kafka.Config
 	// Published returns the current configuration of the platform.
 	Published func() *rkcyv1.PlatformConfig
+	// Indexes returns the current states of the indexes. Default: all have always been active.
+	Indexes func() []*rkcyv1.IndexState
 	// Target is the database to write to. If it is an IndexedTarget, the writer also backfills it.
 	Target storage.Target
 	// TargetName is the name of the target in the platform file.
@@ -60,6 +62,9 @@ type Config struct {
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
+	if c.Indexes == nil {
+		c.Indexes = func() []*rkcyv1.IndexState { return nil }
+	}
 	if c.BatchMax == 0 {
 		c.BatchMax = 20_000
 	}

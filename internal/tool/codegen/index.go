@@ -42,10 +42,7 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 	d := concern.message.Desc
 	for i, option := range concernOptions(concern.message).GetIndex() {
 		x := indexModel{option: option, i: i, name: concern.name + "_" + option.GetName(), method: camelCase(option.GetName(), true)}
-		parsed, err := &pgtype.SecondaryIndex{}, error(nil)
-		if !option.GetRetired() {
-			parsed, err = pgtype.NewSecondaryIndex(d, i)
-		}
+		parsed, err := pgtype.NewSecondaryIndex(d, i)
 		switch {
 		case concern.config:
 			c.errorf(d, "a config Concern has no table and takes no part in transactions; remove the \"index\" option")
@@ -101,10 +98,6 @@ func (p *goPrinter) indexDefinitions() {
 	}
 	p.P("Indexes: []", concernPackage.Ident("Index"), "{")
 	for _, x := range p.secondary {
-		if x.option.GetRetired() {
-			p.P("{Name: ", strconv.Quote(x.name), ", Retired: true},")
-			continue
-		}
 		v, partitionKey := x.variable(), ""
 		if part := p.indexPartitionKey(x); part != 0 {
 			partitionKey = ", " + p.partitionKeyField(part)
@@ -124,9 +117,6 @@ func (p *goPrinter) indexDefinitions() {
 // indexMethods prints the accessor's method for each secondary index.
 func (p *goPrinter) indexMethods() {
 	for _, x := range p.secondary {
-		if x.option.GetRetired() {
-			continue
-		}
 		if x.parent != nil {
 			p.doc(x.method+" returns the "+p.typ+" instances that refer to the given "+x.parent.message.GoIdent.GoName+", ordered by key.", "")
 			p.rangeMethod(x, "parentKey string", "parentKey")

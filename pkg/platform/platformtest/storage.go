@@ -27,7 +27,9 @@ func (memory) LockedTables(context.Context) ([]string, error) { return nil, nil 
 
 // CompleteValues implements node.Target. A real target backfills the index tables of unique fields from existing
 // rows. The in-memory target has no rows that another program wrote, so there is nothing to backfill.
-func (memory) CompleteValues(context.Context, storage.Position) error { return nil }
+func (memory) CompleteValues(context.Context, storage.Position, ...*rkcyv1.IndexState) error {
+	return nil
+}
 
 func errLists() error {
 	return txn.Errorf(errcode.Unimplemented, "lists need PostgreSQL; set Config.DSN to platformtest.Database(t)")
@@ -187,11 +189,11 @@ func (o outage) CheckSchema(ctx context.Context) error {
 }
 
 // CompleteValues implements node.Target.
-func (o outage) CompleteValues(ctx context.Context, at storage.Position) error {
+func (o outage) CompleteValues(ctx context.Context, at storage.Position, indexes ...*rkcyv1.IndexState) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.CompleteValues(ctx, at)
+	return o.Target.CompleteValues(ctx, at, indexes...)
 }
 
 // StopStorage makes the database unreachable, for all nodes, until StartStorage

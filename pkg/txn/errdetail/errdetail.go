@@ -35,7 +35,7 @@ const (
 	// Public, if a command's handler sets it to "true", declares that the error reveals nothing private. An end
 	// user then gets the whole error, instead of only its code, even from an instance that it does not fully see.
 	Public = "public"
-	// Backfill is set with errcode.Unavailable. It is the name of an index that is still being built.
+	// Backfill is set with errcode.Unavailable. It is the name of an index that cannot be read yet.
 	Backfill = "backfill"
 	// Precondition describes the precondition that failed.
 	Precondition = "precondition"

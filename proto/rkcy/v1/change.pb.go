@@ -399,6 +399,69 @@ func (x *IndexEntry) GetKey() string {
 	return ""
 }
 
+// Reindex is the payload of the command that makes an index agree with an instance.
+type Reindex struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the index Concern.
+	Index string `protobuf:"bytes,1,opt,name=index,proto3" json:"index,omitempty"`
+	// The value and sort key of an entry that is added if the instance has them, and otherwise removed.
+	Value         string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Order         []byte `protobuf:"bytes,3,opt,name=order,proto3" json:"order,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reindex) Reset() {
+	*x = Reindex{}
+	mi := &file_rkcy_v1_change_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reindex) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reindex) ProtoMessage() {}
+
+func (x *Reindex) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_change_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reindex.ProtoReflect.Descriptor instead.
+func (*Reindex) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Reindex) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+func (x *Reindex) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *Reindex) GetOrder() []byte {
+	if x != nil {
+		return x.Order
+	}
+	return nil
+}
+
 // IndexScan is the payload of the command that reads a secondary index.
 type IndexScan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -417,7 +480,7 @@ type IndexScan struct {
 
 func (x *IndexScan) Reset() {
 	*x = IndexScan{}
-	mi := &file_rkcy_v1_change_proto_msgTypes[5]
+	mi := &file_rkcy_v1_change_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -429,7 +492,7 @@ func (x *IndexScan) String() string {
 func (*IndexScan) ProtoMessage() {}
 
 func (x *IndexScan) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_change_proto_msgTypes[5]
+	mi := &file_rkcy_v1_change_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -442,7 +505,7 @@ func (x *IndexScan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexScan.ProtoReflect.Descriptor instead.
 func (*IndexScan) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *IndexScan) GetLimit() uint32 {
@@ -494,7 +557,7 @@ type IndexKeys struct {
 
 func (x *IndexKeys) Reset() {
 	*x = IndexKeys{}
-	mi := &file_rkcy_v1_change_proto_msgTypes[6]
+	mi := &file_rkcy_v1_change_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +569,7 @@ func (x *IndexKeys) String() string {
 func (*IndexKeys) ProtoMessage() {}
 
 func (x *IndexKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_change_proto_msgTypes[6]
+	mi := &file_rkcy_v1_change_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +582,7 @@ func (x *IndexKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexKeys.ProtoReflect.Descriptor instead.
 func (*IndexKeys) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *IndexKeys) GetKeys() []string {
@@ -577,7 +640,11 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
 	"IndexEntry\x12\x14\n" +
 	"\x05order\x18\x01 \x01(\fR\x05order\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\xa3\x01\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"K\n" +
+	"\aReindex\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\tR\x05index\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x14\n" +
+	"\x05order\x18\x03 \x01(\fR\x05order\"\xa3\x01\n" +
 	"\tIndexScan\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x1e\n" +
 	"\n" +
@@ -603,30 +670,31 @@ func file_rkcy_v1_change_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_change_proto_rawDescData
 }
 
-var file_rkcy_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_rkcy_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_rkcy_v1_change_proto_goTypes = []any{
 	(*Change)(nil),         // 0: rkcy.v1.Change
 	(*Pending)(nil),        // 1: rkcy.v1.Pending
 	(*UniqueEntry)(nil),    // 2: rkcy.v1.UniqueEntry
 	(*IndexPage)(nil),      // 3: rkcy.v1.IndexPage
 	(*IndexEntry)(nil),     // 4: rkcy.v1.IndexEntry
-	(*IndexScan)(nil),      // 5: rkcy.v1.IndexScan
-	(*IndexKeys)(nil),      // 6: rkcy.v1.IndexKeys
-	(*Instance)(nil),       // 7: rkcy.v1.Instance
-	(*Event)(nil),          // 8: rkcy.v1.Event
-	(*OutcomeBlock)(nil),   // 9: rkcy.v1.OutcomeBlock
-	(Origin)(0),            // 10: rkcy.v1.Origin
-	(*CallChange)(nil),     // 11: rkcy.v1.CallChange
-	(*SuspendedVisit)(nil), // 12: rkcy.v1.SuspendedVisit
+	(*Reindex)(nil),        // 5: rkcy.v1.Reindex
+	(*IndexScan)(nil),      // 6: rkcy.v1.IndexScan
+	(*IndexKeys)(nil),      // 7: rkcy.v1.IndexKeys
+	(*Instance)(nil),       // 8: rkcy.v1.Instance
+	(*Event)(nil),          // 9: rkcy.v1.Event
+	(*OutcomeBlock)(nil),   // 10: rkcy.v1.OutcomeBlock
+	(Origin)(0),            // 11: rkcy.v1.Origin
+	(*CallChange)(nil),     // 12: rkcy.v1.CallChange
+	(*SuspendedVisit)(nil), // 13: rkcy.v1.SuspendedVisit
 }
 var file_rkcy_v1_change_proto_depIdxs = []int32{
-	7,  // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
-	8,  // 1: rkcy.v1.Change.events:type_name -> rkcy.v1.Event
-	9,  // 2: rkcy.v1.Change.outcomes:type_name -> rkcy.v1.OutcomeBlock
+	8,  // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
+	9,  // 1: rkcy.v1.Change.events:type_name -> rkcy.v1.Event
+	10, // 2: rkcy.v1.Change.outcomes:type_name -> rkcy.v1.OutcomeBlock
 	1,  // 3: rkcy.v1.Change.pending:type_name -> rkcy.v1.Pending
-	10, // 4: rkcy.v1.Change.origin:type_name -> rkcy.v1.Origin
-	11, // 5: rkcy.v1.Change.calls:type_name -> rkcy.v1.CallChange
-	12, // 6: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit
+	11, // 4: rkcy.v1.Change.origin:type_name -> rkcy.v1.Origin
+	12, // 5: rkcy.v1.Change.calls:type_name -> rkcy.v1.CallChange
+	13, // 6: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit
 	4,  // 7: rkcy.v1.IndexScan.from:type_name -> rkcy.v1.IndexEntry
 	4,  // 8: rkcy.v1.IndexScan.to:type_name -> rkcy.v1.IndexEntry
 	9,  // [9:9] is the sub-list for method output_type
@@ -649,7 +717,7 @@ func file_rkcy_v1_change_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_change_proto_rawDesc), len(file_rkcy_v1_change_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

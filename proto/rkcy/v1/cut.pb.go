@@ -137,9 +137,9 @@ type PartitionReport struct {
 	// The transactions that a barrier has passed. Unset if the partition is not locked, or if the
 	// sender cannot list them. The partition's previous list then stays in force, and barrier is 0.
 	Unresolved *Unresolved `protobuf:"bytes,12,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
-	// Every change after the reported ones maintains the indexes of this revision; see
-	// Checkpoint.index_revision. It is 0 while the partition has write intents from earlier owners.
-	IndexRevision uint32 `protobuf:"varint,13,opt,name=index_revision,json=indexRevision,proto3" json:"index_revision,omitempty"`
+	// Every later change, and every transaction that has a lock, follows the phases of this index
+	// revision or a later one; see IndexState.
+	IndexRevision uint64 `protobuf:"varint,13,opt,name=index_revision,json=indexRevision,proto3" json:"index_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -258,7 +258,7 @@ func (x *PartitionReport) GetUnresolved() *Unresolved {
 	return nil
 }
 
-func (x *PartitionReport) GetIndexRevision() uint32 {
+func (x *PartitionReport) GetIndexRevision() uint64 {
 	if x != nil {
 		return x.IndexRevision
 	}
@@ -618,7 +618,7 @@ const file_rkcy_v1_cut_proto_rawDesc = "" +
 	"\n" +
 	"unresolved\x18\f \x01(\v2\x13.rkcy.v1.UnresolvedR\n" +
 	"unresolved\x12%\n" +
-	"\x0eindex_revision\x18\r \x01(\rR\rindexRevision\":\n" +
+	"\x0eindex_revision\x18\r \x01(\x04R\rindexRevision\":\n" +
 	"\n" +
 	"Unresolved\x12,\n" +
 	"\battempts\x18\x01 \x03(\v2\x10.rkcy.v1.AttemptR\battempts\"8\n" +

@@ -397,11 +397,7 @@ type Index struct {
 	Order []string `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
 	// If set, only the instances that match this filter are listed, as in "status = OPEN". It has
 	// the syntax of the filter of a list request.
-	Where string `protobuf:"bytes,4,opt,name=where,proto3" json:"where,omitempty"`
-	// The index is no longer maintained, and has no method. A published index can be neither changed
-	// nor removed, so retire it instead, and declare its replacement under another name. The other
-	// options of a retired index are ignored, except for its name.
-	Retired       bool `protobuf:"varint,5,opt,name=retired,proto3" json:"retired,omitempty"`
+	Where         string `protobuf:"bytes,4,opt,name=where,proto3" json:"where,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,13 +458,6 @@ func (x *Index) GetWhere() string {
 		return x.Where
 	}
 	return ""
-}
-
-func (x *Index) GetRetired() bool {
-	if x != nil {
-		return x.Retired
-	}
-	return false
 }
 
 // Check is a CHECK constraint.
@@ -1422,13 +1411,12 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x06tenant\x18\x03 \x01(\tR\x06tenant\x12\x18\n" +
 	"\aprivate\x18\x04 \x03(\tR\aprivate\x12\x16\n" +
 	"\x06custom\x18\x05 \x01(\bR\x06custom\x12\x1a\n" +
-	"\bwritable\x18\x06 \x03(\tR\bwritable\"q\n" +
+	"\bwritable\x18\x06 \x03(\tR\bwritable\"W\n" +
 	"\x05Index\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
 	"\x05order\x18\x03 \x03(\tR\x05order\x12\x14\n" +
-	"\x05where\x18\x04 \x01(\tR\x05where\x12\x18\n" +
-	"\aretired\x18\x05 \x01(\bR\aretired\";\n" +
+	"\x05where\x18\x04 \x01(\tR\x05where\";\n" +
 	"\x05Check\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +

@@ -24,6 +24,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type IndexState_Phase int32
+
+const (
+	// The index is neither maintained nor read.
+	IndexState_PHASE_DECLARED IndexState_Phase = 0
+	// Writes maintain the index, but it may lack entries or have stale ones.
+	IndexState_PHASE_BUILDING IndexState_Phase = 1
+	IndexState_PHASE_ACTIVE   IndexState_Phase = 2
+	// Writes maintain the index until no transaction can be reading it.
+	IndexState_PHASE_CLOSING IndexState_Phase = 3
+)
+
+// Enum value maps for IndexState_Phase.
+var (
+	IndexState_Phase_name = map[int32]string{
+		0: "PHASE_DECLARED",
+		1: "PHASE_BUILDING",
+		2: "PHASE_ACTIVE",
+		3: "PHASE_CLOSING",
+	}
+	IndexState_Phase_value = map[string]int32{
+		"PHASE_DECLARED": 0,
+		"PHASE_BUILDING": 1,
+		"PHASE_ACTIVE":   2,
+		"PHASE_CLOSING":  3,
+	}
+)
+
+func (x IndexState_Phase) Enum() *IndexState_Phase {
+	p := new(IndexState_Phase)
+	*p = x
+	return p
+}
+
+func (x IndexState_Phase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (IndexState_Phase) Descriptor() protoreflect.EnumDescriptor {
+	return file_rkcy_v1_platform_proto_enumTypes[0].Descriptor()
+}
+
+func (IndexState_Phase) Type() protoreflect.EnumType {
+	return &file_rkcy_v1_platform_proto_enumTypes[0]
+}
+
+func (x IndexState_Phase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use IndexState_Phase.Descriptor instead.
+func (IndexState_Phase) EnumDescriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6, 0}
+}
+
 // PlatformVersion is a published version of the configuration. It is the value of the records on
 // the platform topic whose key is "config".
 type PlatformVersion struct {
@@ -359,10 +414,9 @@ type ConcernConfig struct {
 	ChangeHandlers []*ChangeHandlerConfig `protobuf:"bytes,8,rep,name=change_handlers,json=changeHandlers,proto3" json:"change_handlers,omitempty"`
 	// For the index Concern of a unique field or a secondary index, the name of the indexed Concern.
 	IndexOf string `protobuf:"bytes,9,opt,name=index_of,json=indexOf,proto3" json:"index_of,omitempty"`
-	// For a secondary index, a hash of its definition, or "retired".
+	// For a secondary index, a hash of its definition.
 	IndexLayout string `protobuf:"bytes,10,opt,name=index_layout,json=indexLayout,proto3" json:"index_layout,omitempty"`
-	// The index was published after the indexed Concern, so programs that do not maintain it may
-	// still be running.
+	// The index was published after the indexed Concern, so it begins in PHASE_DECLARED.
 	IndexAdded bool `protobuf:"varint,11,opt,name=index_added,json=indexAdded,proto3" json:"index_added,omitempty"`
 	// The part of a key that selects its partition, counted from 1. It is -1 if the whole key is the
 	// partition key, and 0 if the Concern has none. It never changes.
@@ -664,6 +718,8 @@ type PlatformRecord struct {
 	//	*PlatformRecord_RepartitionAbort
 	//	*PlatformRecord_ReaderStart
 	//	*PlatformRecord_Obligation
+	//	*PlatformRecord_Index
+	//	*PlatformRecord_Takeover
 	Kind          isPlatformRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -787,6 +843,24 @@ func (x *PlatformRecord) GetObligation() *Obligation {
 	return nil
 }
 
+func (x *PlatformRecord) GetIndex() *IndexState {
+	if x != nil {
+		if x, ok := x.Kind.(*PlatformRecord_Index); ok {
+			return x.Index
+		}
+	}
+	return nil
+}
+
+func (x *PlatformRecord) GetTakeover() int64 {
+	if x != nil {
+		if x, ok := x.Kind.(*PlatformRecord_Takeover); ok {
+			return x.Takeover
+		}
+	}
+	return 0
+}
+
 type isPlatformRecord_Kind interface {
 	isPlatformRecord_Kind()
 }
@@ -827,6 +901,16 @@ type PlatformRecord_Obligation struct {
 	Obligation *Obligation `protobuf:"bytes,9,opt,name=obligation,proto3,oneof"`
 }
 
+type PlatformRecord_Index struct {
+	Index *IndexState `protobuf:"bytes,10,opt,name=index,proto3,oneof"`
+}
+
+type PlatformRecord_Takeover struct {
+	// The offset of a takeover report in the cut topic. Its worker reads up to this record before
+	// it serves the partitions.
+	Takeover int64 `protobuf:"varint,11,opt,name=takeover,proto3,oneof"`
+}
+
 func (*PlatformRecord_Member) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_Acknowledgement) isPlatformRecord_Kind() {}
@@ -845,6 +929,125 @@ func (*PlatformRecord_ReaderStart) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_Obligation) isPlatformRecord_Kind() {}
 
+func (*PlatformRecord_Index) isPlatformRecord_Kind() {}
+
+func (*PlatformRecord_Takeover) isPlatformRecord_Kind() {}
+
+// IndexState is the state of a unique field or a secondary index; see docs/design/index-lifecycle.md.
+type IndexState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the index Concern.
+	Name  string           `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Phase IndexState_Phase `protobuf:"varint,2,opt,name=phase,proto3,enum=rkcy.v1.IndexState_Phase" json:"phase,omitempty"`
+	// The platform's index revision at which the phase began. That revision counts the changes of
+	// phase of all indexes. A record takes effect only if it names the revision that it replaces.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The number of entries that the build has corrected, and that it has to correct.
+	Done  int64 `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
+	Total int64 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
+	// Why the last attempt to build the index has failed.
+	Failure string `protobuf:"bytes,6,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The name of the indexed Concern.
+	Of            string `protobuf:"bytes,7,opt,name=of,proto3" json:"of,omitempty"`
+	Unique        bool   `protobuf:"varint,8,opt,name=unique,proto3" json:"unique,omitempty"`
+	Added         bool   `protobuf:"varint,9,opt,name=added,proto3" json:"added,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexState) Reset() {
+	*x = IndexState{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexState) ProtoMessage() {}
+
+func (x *IndexState) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexState.ProtoReflect.Descriptor instead.
+func (*IndexState) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *IndexState) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *IndexState) GetPhase() IndexState_Phase {
+	if x != nil {
+		return x.Phase
+	}
+	return IndexState_PHASE_DECLARED
+}
+
+func (x *IndexState) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *IndexState) GetDone() int64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *IndexState) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *IndexState) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *IndexState) GetOf() string {
+	if x != nil {
+		return x.Of
+	}
+	return ""
+}
+
+func (x *IndexState) GetUnique() bool {
+	if x != nil {
+		return x.Unique
+	}
+	return false
+}
+
+func (x *IndexState) GetAdded() bool {
+	if x != nil {
+		return x.Added
+	}
+	return false
+}
+
 // Obligation is work that a recovery or a restore has left to an operator. The status reports it
 // until it is settled.
 type Obligation struct {
@@ -861,7 +1064,7 @@ type Obligation struct {
 
 func (x *Obligation) Reset() {
 	*x = Obligation{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -873,7 +1076,7 @@ func (x *Obligation) String() string {
 func (*Obligation) ProtoMessage() {}
 
 func (x *Obligation) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -886,7 +1089,7 @@ func (x *Obligation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Obligation.ProtoReflect.Descriptor instead.
 func (*Obligation) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Obligation) GetId() string {
@@ -921,7 +1124,7 @@ type RepartitionAbort struct {
 
 func (x *RepartitionAbort) Reset() {
 	*x = RepartitionAbort{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -933,7 +1136,7 @@ func (x *RepartitionAbort) String() string {
 func (*RepartitionAbort) ProtoMessage() {}
 
 func (x *RepartitionAbort) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -946,7 +1149,7 @@ func (x *RepartitionAbort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepartitionAbort.ProtoReflect.Descriptor instead.
 func (*RepartitionAbort) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RepartitionAbort) GetAnnouncement() int64 {
@@ -978,7 +1181,7 @@ type ReaderStart struct {
 
 func (x *ReaderStart) Reset() {
 	*x = ReaderStart{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1193,7 @@ func (x *ReaderStart) String() string {
 func (*ReaderStart) ProtoMessage() {}
 
 func (x *ReaderStart) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1206,7 @@ func (x *ReaderStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReaderStart.ProtoReflect.Descriptor instead.
 func (*ReaderStart) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReaderStart) GetReader() *PauseScope {
@@ -1079,7 +1282,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1091,7 +1294,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1104,7 +1307,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ScheduleRun) GetSchedule() string {
@@ -1205,7 +1408,7 @@ type ScheduleState struct {
 
 func (x *ScheduleState) Reset() {
 	*x = ScheduleState{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1420,7 @@ func (x *ScheduleState) String() string {
 func (*ScheduleState) ProtoMessage() {}
 
 func (x *ScheduleState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1433,7 @@ func (x *ScheduleState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleState.ProtoReflect.Descriptor instead.
 func (*ScheduleState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ScheduleState) GetName() string {
@@ -1299,6 +1502,10 @@ type Member struct {
 	Stalls []*Stall `protobuf:"bytes,10,rep,name=stalls,proto3" json:"stalls,omitempty"`
 	// For a processor, the Concerns that it can serve.
 	Concerns []string `protobuf:"bytes,11,rep,name=concerns,proto3" json:"concerns,omitempty"`
+	// The index Concerns of the process's program.
+	Indexes []string `protobuf:"bytes,12,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	// The process can build these indexes, because it has the storage role for the primary target.
+	BuildsIndexes bool `protobuf:"varint,13,opt,name=builds_indexes,json=buildsIndexes,proto3" json:"builds_indexes,omitempty"`
 	// For a processor, the Concerns that its program defines, but that it was told not to serve. It owns the partitions
 	// of all other published Concerns, if only to end their transactions.
 	ExcludedConcerns []string `protobuf:"bytes,20,rep,name=excluded_concerns,json=excludedConcerns,proto3" json:"excluded_concerns,omitempty"`
@@ -1308,7 +1515,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1527,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1540,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Member) GetId() string {
@@ -1413,6 +1620,20 @@ func (x *Member) GetConcerns() []string {
 	return nil
 }
 
+func (x *Member) GetIndexes() []string {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+func (x *Member) GetBuildsIndexes() bool {
+	if x != nil {
+		return x.BuildsIndexes
+	}
+	return false
+}
+
 func (x *Member) GetExcludedConcerns() []string {
 	if x != nil {
 		return x.ExcludedConcerns
@@ -1444,7 +1665,7 @@ type Stall struct {
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1456,7 +1677,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1469,7 +1690,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Stall) GetConcern() string {
@@ -1543,7 +1764,7 @@ type Acknowledgement struct {
 
 func (x *Acknowledgement) Reset() {
 	*x = Acknowledgement{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1776,7 @@ func (x *Acknowledgement) String() string {
 func (*Acknowledgement) ProtoMessage() {}
 
 func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1789,7 @@ func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledgement.ProtoReflect.Descriptor instead.
 func (*Acknowledgement) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Acknowledgement) GetMember() string {
@@ -1625,7 +1846,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1637,7 +1858,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1650,7 +1871,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Operation) GetId() string {
@@ -1739,7 +1960,7 @@ type Mismatch struct {
 
 func (x *Mismatch) Reset() {
 	*x = Mismatch{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1972,7 @@ func (x *Mismatch) String() string {
 func (*Mismatch) ProtoMessage() {}
 
 func (x *Mismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1985,7 @@ func (x *Mismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mismatch.ProtoReflect.Descriptor instead.
 func (*Mismatch) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Mismatch) GetConcern() string {
@@ -1806,7 +2027,7 @@ type InstanceName struct {
 
 func (x *InstanceName) Reset() {
 	*x = InstanceName{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +2039,7 @@ func (x *InstanceName) String() string {
 func (*InstanceName) ProtoMessage() {}
 
 func (x *InstanceName) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +2052,7 @@ func (x *InstanceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
 func (*InstanceName) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *InstanceName) GetConcern() string {
@@ -1865,7 +2086,7 @@ type PauseScope struct {
 
 func (x *PauseScope) Reset() {
 	*x = PauseScope{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +2098,7 @@ func (x *PauseScope) String() string {
 func (*PauseScope) ProtoMessage() {}
 
 func (x *PauseScope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2111,7 @@ func (x *PauseScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScope.ProtoReflect.Descriptor instead.
 func (*PauseScope) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PauseScope) GetConcern() string {
@@ -1946,7 +2167,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2179,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2192,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Fence) GetVersion() uint64 {
@@ -2029,13 +2250,16 @@ type PlatformSnapshot struct {
 	ReaderStarts        []*ReaderStart `protobuf:"bytes,10,rep,name=reader_starts,json=readerStarts,proto3" json:"reader_starts,omitempty"`
 	Mismatches          []*Mismatch    `protobuf:"bytes,11,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
 	Obligations         []*Obligation  `protobuf:"bytes,12,rep,name=obligations,proto3" json:"obligations,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	Indexes             []*IndexState  `protobuf:"bytes,13,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	// The offset after the last takeover report that a record has named.
+	TakeoversEnd  int64 `protobuf:"varint,14,opt,name=takeovers_end,json=takeoversEnd,proto3" json:"takeovers_end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlatformSnapshot) Reset() {
 	*x = PlatformSnapshot{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2271,7 @@ func (x *PlatformSnapshot) String() string {
 func (*PlatformSnapshot) ProtoMessage() {}
 
 func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2284,7 @@ func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformSnapshot.ProtoReflect.Descriptor instead.
 func (*PlatformSnapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlatformSnapshot) GetOffset() int64 {
@@ -2147,6 +2371,20 @@ func (x *PlatformSnapshot) GetObligations() []*Obligation {
 	return nil
 }
 
+func (x *PlatformSnapshot) GetIndexes() []*IndexState {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+func (x *PlatformSnapshot) GetTakeoversEnd() int64 {
+	if x != nil {
+		return x.TakeoversEnd
+	}
+	return 0
+}
+
 var File_rkcy_v1_platform_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_platform_proto_rawDesc = "" +
@@ -2224,7 +2462,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
 	"cut_number\x18\x05 \x01(\x04R\tcutNumber\x12!\n" +
-	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\x84\x04\n" +
+	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\xcf\x04\n" +
 	"\x0ePlatformRecord\x12)\n" +
 	"\x06member\x18\x01 \x01(\v2\x0f.rkcy.v1.MemberH\x00R\x06member\x12D\n" +
 	"\x0facknowledgement\x18\x02 \x01(\v2\x18.rkcy.v1.AcknowledgementH\x00R\x0facknowledgement\x122\n" +
@@ -2236,8 +2474,27 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\freader_start\x18\b \x01(\v2\x14.rkcy.v1.ReaderStartH\x00R\vreaderStart\x125\n" +
 	"\n" +
 	"obligation\x18\t \x01(\v2\x13.rkcy.v1.ObligationH\x00R\n" +
-	"obligationB\x06\n" +
-	"\x04kind\"J\n" +
+	"obligation\x12+\n" +
+	"\x05index\x18\n" +
+	" \x01(\v2\x13.rkcy.v1.IndexStateH\x00R\x05index\x12\x1c\n" +
+	"\btakeover\x18\v \x01(\x03H\x00R\btakeoverB\x06\n" +
+	"\x04kind\"\xc5\x02\n" +
+	"\n" +
+	"IndexState\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\x05phase\x18\x02 \x01(\x0e2\x19.rkcy.v1.IndexState.PhaseR\x05phase\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x12\n" +
+	"\x04done\x18\x04 \x01(\x03R\x04done\x12\x14\n" +
+	"\x05total\x18\x05 \x01(\x03R\x05total\x12\x18\n" +
+	"\afailure\x18\x06 \x01(\tR\afailure\x12\x0e\n" +
+	"\x02of\x18\a \x01(\tR\x02of\x12\x16\n" +
+	"\x06unique\x18\b \x01(\bR\x06unique\x12\x14\n" +
+	"\x05added\x18\t \x01(\bR\x05added\"T\n" +
+	"\x05Phase\x12\x12\n" +
+	"\x0ePHASE_DECLARED\x10\x00\x12\x12\n" +
+	"\x0ePHASE_BUILDING\x10\x01\x12\x10\n" +
+	"\fPHASE_ACTIVE\x10\x02\x12\x11\n" +
+	"\rPHASE_CLOSING\x10\x03\"J\n" +
 	"\n" +
 	"Obligation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
@@ -2276,7 +2533,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\bcalendar\x18\x04 \x01(\tR\bcalendar\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\x05 \x01(\x03R\tstartedMs\x12!\n" +
-	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\xcd\x02\n" +
+	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\x8e\x03\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x12\n" +
@@ -2290,7 +2547,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06gossip\x18\t \x01(\tR\x06gossip\x12&\n" +
 	"\x06stalls\x18\n" +
 	" \x03(\v2\x0e.rkcy.v1.StallR\x06stalls\x12\x1a\n" +
-	"\bconcerns\x18\v \x03(\tR\bconcerns\x12+\n" +
+	"\bconcerns\x18\v \x03(\tR\bconcerns\x12\x18\n" +
+	"\aindexes\x18\f \x03(\tR\aindexes\x12%\n" +
+	"\x0ebuilds_indexes\x18\r \x01(\bR\rbuildsIndexes\x12+\n" +
 	"\x11excluded_concerns\x18\x14 \x03(\tR\x10excludedConcerns\"\xd2\x01\n" +
 	"\x05Stall\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
@@ -2342,7 +2601,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05edges\x18\x04 \x03(\x06R\x05edges\x12\x18\n" +
-	"\amembers\x18\x05 \x03(\tR\amembers\"\xe7\x04\n" +
+	"\amembers\x18\x05 \x03(\tR\amembers\"\xbb\x05\n" +
 	"\x10PlatformSnapshot\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x124\n" +
 	"\bversions\x18\x02 \x03(\v2\x18.rkcy.v1.PlatformVersionR\bversions\x12)\n" +
@@ -2360,7 +2619,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"mismatches\x18\v \x03(\v2\x11.rkcy.v1.MismatchR\n" +
 	"mismatches\x125\n" +
-	"\vobligations\x18\f \x03(\v2\x13.rkcy.v1.ObligationR\vobligationsB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"\vobligations\x18\f \x03(\v2\x13.rkcy.v1.ObligationR\vobligations\x12-\n" +
+	"\aindexes\x18\r \x03(\v2\x13.rkcy.v1.IndexStateR\aindexes\x12#\n" +
+	"\rtakeovers_end\x18\x0e \x01(\x03R\ftakeoversEndB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_platform_proto_rawDescOnce sync.Once
@@ -2374,77 +2635,83 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_rkcy_v1_platform_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_rkcy_v1_platform_proto_goTypes = []any{
-	(*PlatformVersion)(nil),     // 0: rkcy.v1.PlatformVersion
-	(*PlatformConfig)(nil),      // 1: rkcy.v1.PlatformConfig
-	(*ConcernConfig)(nil),       // 2: rkcy.v1.ConcernConfig
-	(*ChangeHandlerConfig)(nil), // 3: rkcy.v1.ChangeHandlerConfig
-	(*RetiredGeneration)(nil),   // 4: rkcy.v1.RetiredGeneration
-	(*PlatformRecord)(nil),      // 5: rkcy.v1.PlatformRecord
-	(*Obligation)(nil),          // 6: rkcy.v1.Obligation
-	(*RepartitionAbort)(nil),    // 7: rkcy.v1.RepartitionAbort
-	(*ReaderStart)(nil),         // 8: rkcy.v1.ReaderStart
-	(*ScheduleRun)(nil),         // 9: rkcy.v1.ScheduleRun
-	(*ScheduleState)(nil),       // 10: rkcy.v1.ScheduleState
-	(*Member)(nil),              // 11: rkcy.v1.Member
-	(*Stall)(nil),               // 12: rkcy.v1.Stall
-	(*Acknowledgement)(nil),     // 13: rkcy.v1.Acknowledgement
-	(*Operation)(nil),           // 14: rkcy.v1.Operation
-	(*Mismatch)(nil),            // 15: rkcy.v1.Mismatch
-	(*InstanceName)(nil),        // 16: rkcy.v1.InstanceName
-	(*PauseScope)(nil),          // 17: rkcy.v1.PauseScope
-	(*Fence)(nil),               // 18: rkcy.v1.Fence
-	(*PlatformSnapshot)(nil),    // 19: rkcy.v1.PlatformSnapshot
-	nil,                         // 20: rkcy.v1.PlatformVersion.TopicIdsEntry
-	(*v1.Schedule)(nil),         // 21: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),           // 22: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),      // 23: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),       // 24: rkcy.platform.v1.EventTopic
-	(*Error)(nil),               // 25: rkcy.v1.Error
+	(IndexState_Phase)(0),       // 0: rkcy.v1.IndexState.Phase
+	(*PlatformVersion)(nil),     // 1: rkcy.v1.PlatformVersion
+	(*PlatformConfig)(nil),      // 2: rkcy.v1.PlatformConfig
+	(*ConcernConfig)(nil),       // 3: rkcy.v1.ConcernConfig
+	(*ChangeHandlerConfig)(nil), // 4: rkcy.v1.ChangeHandlerConfig
+	(*RetiredGeneration)(nil),   // 5: rkcy.v1.RetiredGeneration
+	(*PlatformRecord)(nil),      // 6: rkcy.v1.PlatformRecord
+	(*IndexState)(nil),          // 7: rkcy.v1.IndexState
+	(*Obligation)(nil),          // 8: rkcy.v1.Obligation
+	(*RepartitionAbort)(nil),    // 9: rkcy.v1.RepartitionAbort
+	(*ReaderStart)(nil),         // 10: rkcy.v1.ReaderStart
+	(*ScheduleRun)(nil),         // 11: rkcy.v1.ScheduleRun
+	(*ScheduleState)(nil),       // 12: rkcy.v1.ScheduleState
+	(*Member)(nil),              // 13: rkcy.v1.Member
+	(*Stall)(nil),               // 14: rkcy.v1.Stall
+	(*Acknowledgement)(nil),     // 15: rkcy.v1.Acknowledgement
+	(*Operation)(nil),           // 16: rkcy.v1.Operation
+	(*Mismatch)(nil),            // 17: rkcy.v1.Mismatch
+	(*InstanceName)(nil),        // 18: rkcy.v1.InstanceName
+	(*PauseScope)(nil),          // 19: rkcy.v1.PauseScope
+	(*Fence)(nil),               // 20: rkcy.v1.Fence
+	(*PlatformSnapshot)(nil),    // 21: rkcy.v1.PlatformSnapshot
+	nil,                         // 22: rkcy.v1.PlatformVersion.TopicIdsEntry
+	(*v1.Schedule)(nil),         // 23: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 24: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 25: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 26: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 27: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
-	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
-	20, // 1: rkcy.v1.PlatformVersion.topic_ids:type_name -> rkcy.v1.PlatformVersion.TopicIdsEntry
-	2,  // 2: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	21, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	22, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	23, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	24, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
-	4,  // 7: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
-	3,  // 8: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
-	11, // 9: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
-	13, // 10: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
-	14, // 11: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
-	18, // 12: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
-	19, // 13: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
-	9,  // 14: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
-	7,  // 15: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
-	8,  // 16: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
-	6,  // 17: rkcy.v1.PlatformRecord.obligation:type_name -> rkcy.v1.Obligation
-	17, // 18: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
-	25, // 19: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	21, // 20: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
-	9,  // 21: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
-	12, // 22: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
-	17, // 23: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	15, // 24: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
-	16, // 25: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
-	0,  // 26: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	11, // 27: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	13, // 28: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	14, // 29: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	14, // 30: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	18, // 31: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	10, // 32: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	8,  // 33: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
-	15, // 34: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
-	6,  // 35: rkcy.v1.PlatformSnapshot.obligations:type_name -> rkcy.v1.Obligation
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	2,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
+	22, // 1: rkcy.v1.PlatformVersion.topic_ids:type_name -> rkcy.v1.PlatformVersion.TopicIdsEntry
+	3,  // 2: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
+	23, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	24, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	25, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	26, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	5,  // 7: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
+	4,  // 8: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
+	13, // 9: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
+	15, // 10: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
+	16, // 11: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
+	20, // 12: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
+	21, // 13: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
+	11, // 14: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
+	9,  // 15: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
+	10, // 16: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
+	8,  // 17: rkcy.v1.PlatformRecord.obligation:type_name -> rkcy.v1.Obligation
+	7,  // 18: rkcy.v1.PlatformRecord.index:type_name -> rkcy.v1.IndexState
+	0,  // 19: rkcy.v1.IndexState.phase:type_name -> rkcy.v1.IndexState.Phase
+	19, // 20: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
+	27, // 21: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	23, // 22: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	11, // 23: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
+	14, // 24: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
+	19, // 25: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	17, // 26: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
+	18, // 27: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
+	1,  // 28: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	13, // 29: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	15, // 30: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	16, // 31: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	16, // 32: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	20, // 33: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	12, // 34: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	10, // 35: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
+	17, // 36: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
+	8,  // 37: rkcy.v1.PlatformSnapshot.obligations:type_name -> rkcy.v1.Obligation
+	7,  // 38: rkcy.v1.PlatformSnapshot.indexes:type_name -> rkcy.v1.IndexState
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -2463,19 +2730,22 @@ func file_rkcy_v1_platform_proto_init() {
 		(*PlatformRecord_RepartitionAbort)(nil),
 		(*PlatformRecord_ReaderStart)(nil),
 		(*PlatformRecord_Obligation)(nil),
+		(*PlatformRecord_Index)(nil),
+		(*PlatformRecord_Takeover)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   21,
+			NumEnums:      1,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_rkcy_v1_platform_proto_goTypes,
 		DependencyIndexes: file_rkcy_v1_platform_proto_depIdxs,
+		EnumInfos:         file_rkcy_v1_platform_proto_enumTypes,
 		MessageInfos:      file_rkcy_v1_platform_proto_msgTypes,
 	}.Build()
 	File_rkcy_v1_platform_proto = out.File

@@ -4330,12 +4330,8 @@ type Checkpoint struct {
 	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
 	// Number of consecutive owners of the partition that crashed. It is reset once an owner has
 	// caught up and then survived for 90 seconds.
-	Crashes  uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
-	Suspects []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
-	// The highest index revision that an owner of the partition has had: the number of the Concern's
-	// unique fields and secondary indexes, with retired indexes counted twice. A program with a lower
-	// revision does not take over the partition, because its changes would miss an index.
-	IndexRevision uint32 `protobuf:"varint,13,opt,name=index_revision,json=indexRevision,proto3" json:"index_revision,omitempty"`
+	Crashes       uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	Suspects      []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4452,13 +4448,6 @@ func (x *Checkpoint) GetSuspects() []*Suspect {
 		return x.Suspects
 	}
 	return nil
-}
-
-func (x *Checkpoint) GetIndexRevision() uint32 {
-	if x != nil {
-		return x.IndexRevision
-	}
-	return 0
 }
 
 // Suspect identifies a visit that may have crashed an owner of the partition: its handler was
@@ -5661,7 +5650,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
 	"checkpoint\x12K\n" +
 	"\x12idempotency_bounds\x18\x13 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsH\x00R\x11idempotencyBoundsB\x06\n" +
-	"\x04kind\"\xb1\x03\n" +
+	"\x04kind\"\x8a\x03\n" +
 	"\n" +
 	"Checkpoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
@@ -5677,8 +5666,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0ejournal_offset\x18\n" +
 	" \x01(\x03R\rjournalOffset\x12\x18\n" +
 	"\acrashes\x18\v \x01(\rR\acrashes\x12,\n" +
-	"\bsuspects\x18\f \x03(\v2\x10.rkcy.v1.SuspectR\bsuspects\x12%\n" +
-	"\x0eindex_revision\x18\r \x01(\rR\rindexRevision\"k\n" +
+	"\bsuspects\x18\f \x03(\v2\x10.rkcy.v1.SuspectR\bsuspects\"k\n" +
 	"\aSuspect\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x14\n" +
 	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x1a\n" +

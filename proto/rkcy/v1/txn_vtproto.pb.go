@@ -1439,7 +1439,6 @@ func (m *Checkpoint) CloneVT() *Checkpoint {
 	r.JournalPartition = m.JournalPartition
 	r.JournalOffset = m.JournalOffset
 	r.Crashes = m.Crashes
-	r.IndexRevision = m.IndexRevision
 	if rhs := m.Suspects; rhs != nil {
 		tmpContainer := make([]*Suspect, len(rhs))
 		for k, v := range rhs {
@@ -4039,9 +4038,6 @@ func (this *Checkpoint) EqualVT(that *Checkpoint) bool {
 				return false
 			}
 		}
-	}
-	if this.IndexRevision != that.IndexRevision {
-		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
@@ -8141,11 +8137,6 @@ func (m *Checkpoint) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.IndexRevision != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.IndexRevision))
-		i--
-		dAtA[i] = 0x68
-	}
 	if len(m.Suspects) > 0 {
 		for iNdEx := len(m.Suspects) - 1; iNdEx >= 0; iNdEx-- {
 			size, err := m.Suspects[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
@@ -10570,9 +10561,6 @@ func (m *Checkpoint) SizeVT() (n int) {
 			l = e.SizeVT()
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
-	}
-	if m.IndexRevision != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.IndexRevision))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -20264,25 +20252,6 @@ func (m *Checkpoint) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
-		case 13:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field IndexRevision", wireType)
-			}
-			m.IndexRevision = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.IndexRevision |= uint32(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -538,7 +538,9 @@ type UpdatePlatformResponse struct {
 	// without a clean shutdown.
 	Fenced []*Member `protobuf:"bytes,8,rep,name=fenced,proto3" json:"fenced,omitempty"`
 	// Set if a partition count was changed.
-	Repartition   *Repartition `protobuf:"bytes,9,opt,name=repartition,proto3" json:"repartition,omitempty"`
+	Repartition *Repartition `protobuf:"bytes,9,opt,name=repartition,proto3" json:"repartition,omitempty"`
+	// Set in a dry run of UpdatePlatform, if the platform exists and the program has Concerns.
+	Check         *ReleaseCheck `protobuf:"bytes,10,opt,name=check,proto3" json:"check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -636,6 +638,95 @@ func (x *UpdatePlatformResponse) GetRepartition() *Repartition {
 	return nil
 }
 
+func (x *UpdatePlatformResponse) GetCheck() *ReleaseCheck {
+	if x != nil {
+		return x.Check
+	}
+	return nil
+}
+
+// ReleaseCheck is the result of comparing a program with the running one, and with the data.
+type ReleaseCheck struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why the two programs cannot run together. Empty if they can.
+	Conflicts []string `protobuf:"bytes,1,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	// The steps after which the running program can no longer start.
+	Irreversible []string `protobuf:"bytes,2,rep,name=irreversible,proto3" json:"irreversible,omitempty"`
+	// The constraints of the program that existing rows violate.
+	Violations []string `protobuf:"bytes,3,rep,name=violations,proto3" json:"violations,omitempty"`
+	// What could not be checked.
+	Unchecked []string `protobuf:"bytes,4,rep,name=unchecked,proto3" json:"unchecked,omitempty"`
+	// Other effects of the release.
+	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseCheck) Reset() {
+	*x = ReleaseCheck{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseCheck) ProtoMessage() {}
+
+func (x *ReleaseCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseCheck.ProtoReflect.Descriptor instead.
+func (*ReleaseCheck) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ReleaseCheck) GetConflicts() []string {
+	if x != nil {
+		return x.Conflicts
+	}
+	return nil
+}
+
+func (x *ReleaseCheck) GetIrreversible() []string {
+	if x != nil {
+		return x.Irreversible
+	}
+	return nil
+}
+
+func (x *ReleaseCheck) GetViolations() []string {
+	if x != nil {
+		return x.Violations
+	}
+	return nil
+}
+
+func (x *ReleaseCheck) GetUnchecked() []string {
+	if x != nil {
+		return x.Unchecked
+	}
+	return nil
+}
+
+func (x *ReleaseCheck) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
 // PlatformAction is one step in publishing a version.
 type PlatformAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -659,7 +750,7 @@ type PlatformAction struct {
 
 func (x *PlatformAction) Reset() {
 	*x = PlatformAction{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +762,7 @@ func (x *PlatformAction) String() string {
 func (*PlatformAction) ProtoMessage() {}
 
 func (x *PlatformAction) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +775,7 @@ func (x *PlatformAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformAction.ProtoReflect.Descriptor instead.
 func (*PlatformAction) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PlatformAction) GetKind() string {
@@ -749,7 +840,7 @@ type Repartition struct {
 
 func (x *Repartition) Reset() {
 	*x = Repartition{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +852,7 @@ func (x *Repartition) String() string {
 func (*Repartition) ProtoMessage() {}
 
 func (x *Repartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +865,7 @@ func (x *Repartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repartition.ProtoReflect.Descriptor instead.
 func (*Repartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Repartition) GetPauseMs() int64 {
@@ -799,7 +890,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +902,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +915,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 type PlatformStatus struct {
@@ -859,7 +950,7 @@ type PlatformStatus struct {
 
 func (x *PlatformStatus) Reset() {
 	*x = PlatformStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +962,7 @@ func (x *PlatformStatus) String() string {
 func (*PlatformStatus) ProtoMessage() {}
 
 func (x *PlatformStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +975,7 @@ func (x *PlatformStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformStatus.ProtoReflect.Descriptor instead.
 func (*PlatformStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PlatformStatus) GetPlatform() string {
@@ -1030,7 +1121,7 @@ type SourceStatus struct {
 
 func (x *SourceStatus) Reset() {
 	*x = SourceStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1042,7 +1133,7 @@ func (x *SourceStatus) String() string {
 func (*SourceStatus) ProtoMessage() {}
 
 func (x *SourceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1055,7 +1146,7 @@ func (x *SourceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceStatus.ProtoReflect.Descriptor instead.
 func (*SourceStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SourceStatus) GetName() string {
@@ -1116,7 +1207,7 @@ type DatabaseStatus struct {
 
 func (x *DatabaseStatus) Reset() {
 	*x = DatabaseStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1219,7 @@ func (x *DatabaseStatus) String() string {
 func (*DatabaseStatus) ProtoMessage() {}
 
 func (x *DatabaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1232,7 @@ func (x *DatabaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseStatus.ProtoReflect.Descriptor instead.
 func (*DatabaseStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DatabaseStatus) GetTarget() string {
@@ -1188,7 +1279,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1200,7 +1291,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1213,7 +1304,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Worker) GetClient() string {
@@ -1275,7 +1366,7 @@ type WorkerLoad struct {
 
 func (x *WorkerLoad) Reset() {
 	*x = WorkerLoad{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1378,7 @@ func (x *WorkerLoad) String() string {
 func (*WorkerLoad) ProtoMessage() {}
 
 func (x *WorkerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1391,7 @@ func (x *WorkerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerLoad.ProtoReflect.Descriptor instead.
 func (*WorkerLoad) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WorkerLoad) GetTimeMs() int64 {
@@ -1373,7 +1464,7 @@ type HotInstance struct {
 
 func (x *HotInstance) Reset() {
 	*x = HotInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1476,7 @@ func (x *HotInstance) String() string {
 func (*HotInstance) ProtoMessage() {}
 
 func (x *HotInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1489,7 @@ func (x *HotInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotInstance.ProtoReflect.Descriptor instead.
 func (*HotInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HotInstance) GetConcern() string {
@@ -1433,7 +1524,7 @@ type ConcernStatus struct {
 
 func (x *ConcernStatus) Reset() {
 	*x = ConcernStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1445,7 +1536,7 @@ func (x *ConcernStatus) String() string {
 func (*ConcernStatus) ProtoMessage() {}
 
 func (x *ConcernStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1458,7 +1549,7 @@ func (x *ConcernStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcernStatus.ProtoReflect.Descriptor instead.
 func (*ConcernStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ConcernStatus) GetName() string {
@@ -1502,7 +1593,7 @@ type PartitionStatus struct {
 
 func (x *PartitionStatus) Reset() {
 	*x = PartitionStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +1605,7 @@ func (x *PartitionStatus) String() string {
 func (*PartitionStatus) ProtoMessage() {}
 
 func (x *PartitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +1618,7 @@ func (x *PartitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionStatus.ProtoReflect.Descriptor instead.
 func (*PartitionStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PartitionStatus) GetPartition() int32 {
@@ -1594,7 +1685,7 @@ type StorageStatus struct {
 
 func (x *StorageStatus) Reset() {
 	*x = StorageStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1697,7 @@ func (x *StorageStatus) String() string {
 func (*StorageStatus) ProtoMessage() {}
 
 func (x *StorageStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1710,7 @@ func (x *StorageStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StorageStatus.ProtoReflect.Descriptor instead.
 func (*StorageStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StorageStatus) GetConcern() string {
@@ -1687,7 +1778,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1699,7 +1790,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1712,7 +1803,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Member) GetId() string {
@@ -1795,7 +1886,7 @@ type ResolveTransactionRequest struct {
 
 func (x *ResolveTransactionRequest) Reset() {
 	*x = ResolveTransactionRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1898,7 @@ func (x *ResolveTransactionRequest) String() string {
 func (*ResolveTransactionRequest) ProtoMessage() {}
 
 func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +1911,7 @@ func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTransactionRequest.ProtoReflect.Descriptor instead.
 func (*ResolveTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ResolveTransactionRequest) GetId() string {
@@ -1874,7 +1965,7 @@ type ResolveTransactionResponse struct {
 
 func (x *ResolveTransactionResponse) Reset() {
 	*x = ResolveTransactionResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +1977,7 @@ func (x *ResolveTransactionResponse) String() string {
 func (*ResolveTransactionResponse) ProtoMessage() {}
 
 func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +1990,7 @@ func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTransactionResponse.ProtoReflect.Descriptor instead.
 func (*ResolveTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ResolveTransactionResponse) GetResult() string {
@@ -1946,7 +2037,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2049,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2062,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListTransactionsRequest) GetStates() []string {
@@ -2042,7 +2133,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2145,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2158,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*WaitingTransaction {
@@ -2129,7 +2220,7 @@ type SearchTransactionsRequest struct {
 
 func (x *SearchTransactionsRequest) Reset() {
 	*x = SearchTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2141,7 +2232,7 @@ func (x *SearchTransactionsRequest) String() string {
 func (*SearchTransactionsRequest) ProtoMessage() {}
 
 func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2154,7 +2245,7 @@ func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SearchTransactionsRequest) GetKey() string {
@@ -2267,7 +2358,7 @@ type SearchTransactionsResponse struct {
 
 func (x *SearchTransactionsResponse) Reset() {
 	*x = SearchTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2279,7 +2370,7 @@ func (x *SearchTransactionsResponse) String() string {
 func (*SearchTransactionsResponse) ProtoMessage() {}
 
 func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2292,7 +2383,7 @@ func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SearchTransactionsResponse) GetTransactions() []*Activity {
@@ -2326,7 +2417,7 @@ type InstanceName struct {
 
 func (x *InstanceName) Reset() {
 	*x = InstanceName{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2429,7 @@ func (x *InstanceName) String() string {
 func (*InstanceName) ProtoMessage() {}
 
 func (x *InstanceName) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2442,7 @@ func (x *InstanceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
 func (*InstanceName) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *InstanceName) GetConcern() string {
@@ -2399,7 +2490,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2502,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2515,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Activity) GetTxnId() string {
@@ -2536,7 +2627,7 @@ type ActivityStep struct {
 
 func (x *ActivityStep) Reset() {
 	*x = ActivityStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2639,7 @@ func (x *ActivityStep) String() string {
 func (*ActivityStep) ProtoMessage() {}
 
 func (x *ActivityStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2652,7 @@ func (x *ActivityStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityStep.ProtoReflect.Descriptor instead.
 func (*ActivityStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ActivityStep) GetConcern() string {
@@ -2605,7 +2696,7 @@ type FollowTransactionsRequest struct {
 
 func (x *FollowTransactionsRequest) Reset() {
 	*x = FollowTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2708,7 @@ func (x *FollowTransactionsRequest) String() string {
 func (*FollowTransactionsRequest) ProtoMessage() {}
 
 func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2721,7 @@ func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*FollowTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FollowTransactionsRequest) GetStates() []string {
@@ -2684,7 +2775,7 @@ type TraceTransactionRequest struct {
 
 func (x *TraceTransactionRequest) Reset() {
 	*x = TraceTransactionRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2787,7 @@ func (x *TraceTransactionRequest) String() string {
 func (*TraceTransactionRequest) ProtoMessage() {}
 
 func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2800,7 @@ func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTransactionRequest.ProtoReflect.Descriptor instead.
 func (*TraceTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TraceTransactionRequest) GetId() string {
@@ -2765,7 +2856,7 @@ type TransactionTrace struct {
 
 func (x *TransactionTrace) Reset() {
 	*x = TransactionTrace{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2868,7 @@ func (x *TransactionTrace) String() string {
 func (*TransactionTrace) ProtoMessage() {}
 
 func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2881,7 @@ func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionTrace.ProtoReflect.Descriptor instead.
 func (*TransactionTrace) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TransactionTrace) GetTxnId() string {
@@ -2997,7 +3088,7 @@ type TracedStep struct {
 
 func (x *TracedStep) Reset() {
 	*x = TracedStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3100,7 @@ func (x *TracedStep) String() string {
 func (*TracedStep) ProtoMessage() {}
 
 func (x *TracedStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3113,7 @@ func (x *TracedStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedStep.ProtoReflect.Descriptor instead.
 func (*TracedStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TracedStep) GetConcern() string {
@@ -3197,7 +3288,7 @@ type BulkRequest struct {
 
 func (x *BulkRequest) Reset() {
 	*x = BulkRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3209,7 +3300,7 @@ func (x *BulkRequest) String() string {
 func (*BulkRequest) ProtoMessage() {}
 
 func (x *BulkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3222,7 +3313,7 @@ func (x *BulkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkRequest.ProtoReflect.Descriptor instead.
 func (*BulkRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BulkRequest) GetFilter() *ListTransactionsRequest {
@@ -3273,7 +3364,7 @@ type BulkResponse struct {
 
 func (x *BulkResponse) Reset() {
 	*x = BulkResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3376,7 @@ func (x *BulkResponse) String() string {
 func (*BulkResponse) ProtoMessage() {}
 
 func (x *BulkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3389,7 @@ func (x *BulkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkResponse.ProtoReflect.Descriptor instead.
 func (*BulkResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *BulkResponse) GetItems() []*BulkItem {
@@ -3334,7 +3425,7 @@ type BulkItem struct {
 
 func (x *BulkItem) Reset() {
 	*x = BulkItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3437,7 @@ func (x *BulkItem) String() string {
 func (*BulkItem) ProtoMessage() {}
 
 func (x *BulkItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3450,7 @@ func (x *BulkItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkItem.ProtoReflect.Descriptor instead.
 func (*BulkItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *BulkItem) GetTxnId() string {
@@ -3400,7 +3491,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3503,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3516,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListDeadLettersRequest) GetConcern() string {
@@ -3473,7 +3564,7 @@ type ListDeadLettersResponse struct {
 
 func (x *ListDeadLettersResponse) Reset() {
 	*x = ListDeadLettersResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3485,7 +3576,7 @@ func (x *ListDeadLettersResponse) String() string {
 func (*ListDeadLettersResponse) ProtoMessage() {}
 
 func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3498,7 +3589,7 @@ func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListDeadLettersResponse) GetDeadLetters() []*DeadLetter {
@@ -3544,7 +3635,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3647,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3660,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeadLetter) GetConcern() string {
@@ -3674,7 +3765,7 @@ type GetDeadLetterRequest struct {
 
 func (x *GetDeadLetterRequest) Reset() {
 	*x = GetDeadLetterRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +3777,7 @@ func (x *GetDeadLetterRequest) String() string {
 func (*GetDeadLetterRequest) ProtoMessage() {}
 
 func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +3790,7 @@ func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDeadLetterRequest.ProtoReflect.Descriptor instead.
 func (*GetDeadLetterRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetDeadLetterRequest) GetConcern() string {
@@ -3754,7 +3845,7 @@ type RedriveRequest struct {
 
 func (x *RedriveRequest) Reset() {
 	*x = RedriveRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3857,7 @@ func (x *RedriveRequest) String() string {
 func (*RedriveRequest) ProtoMessage() {}
 
 func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3870,7 @@ func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveRequest.ProtoReflect.Descriptor instead.
 func (*RedriveRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RedriveRequest) GetConcern() string {
@@ -3893,7 +3984,7 @@ type RedriveResponse struct {
 
 func (x *RedriveResponse) Reset() {
 	*x = RedriveResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3905,7 +3996,7 @@ func (x *RedriveResponse) String() string {
 func (*RedriveResponse) ProtoMessage() {}
 
 func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3918,7 +4009,7 @@ func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveResponse.ProtoReflect.Descriptor instead.
 func (*RedriveResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RedriveResponse) GetItems() []*RedriveItem {
@@ -3961,7 +4052,7 @@ type RedriveItem struct {
 
 func (x *RedriveItem) Reset() {
 	*x = RedriveItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3973,7 +4064,7 @@ func (x *RedriveItem) String() string {
 func (*RedriveItem) ProtoMessage() {}
 
 func (x *RedriveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3986,7 +4077,7 @@ func (x *RedriveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveItem.ProtoReflect.Descriptor instead.
 func (*RedriveItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RedriveItem) GetConcern() string {
@@ -4039,7 +4130,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4051,7 +4142,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4064,7 +4155,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
 }
 
 type ListSchedulesResponse struct {
@@ -4076,7 +4167,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4088,7 +4179,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4101,7 +4192,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleStatus {
@@ -4122,7 +4213,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4225,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4238,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RunScheduleRequest) GetSchedule() string {
@@ -4186,7 +4277,7 @@ type ScheduleStatus struct {
 
 func (x *ScheduleStatus) Reset() {
 	*x = ScheduleStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4198,7 +4289,7 @@ func (x *ScheduleStatus) String() string {
 func (*ScheduleStatus) ProtoMessage() {}
 
 func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4211,7 +4302,7 @@ func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleStatus.ProtoReflect.Descriptor instead.
 func (*ScheduleStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ScheduleStatus) GetName() string {
@@ -4295,7 +4386,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4307,7 +4398,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4320,7 +4411,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Scope) GetConcern() string {
@@ -4369,7 +4460,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4472,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4485,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PauseRequest) GetScope() *Scope {
@@ -4423,7 +4514,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4526,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4539,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PauseResponse) GetPauses() []*PauseState {
@@ -4477,7 +4568,7 @@ type PauseState struct {
 
 func (x *PauseState) Reset() {
 	*x = PauseState{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +4580,7 @@ func (x *PauseState) String() string {
 func (*PauseState) ProtoMessage() {}
 
 func (x *PauseState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +4593,7 @@ func (x *PauseState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseState.ProtoReflect.Descriptor instead.
 func (*PauseState) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PauseState) GetScope() *Scope {
@@ -4546,7 +4637,7 @@ type SkipRequest struct {
 
 func (x *SkipRequest) Reset() {
 	*x = SkipRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4558,7 +4649,7 @@ func (x *SkipRequest) String() string {
 func (*SkipRequest) ProtoMessage() {}
 
 func (x *SkipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4571,7 +4662,7 @@ func (x *SkipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipRequest.ProtoReflect.Descriptor instead.
 func (*SkipRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SkipRequest) GetChangeHandler() string {
@@ -4605,7 +4696,7 @@ type SkipResponse struct {
 
 func (x *SkipResponse) Reset() {
 	*x = SkipResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4617,7 +4708,7 @@ func (x *SkipResponse) String() string {
 func (*SkipResponse) ProtoMessage() {}
 
 func (x *SkipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4630,7 +4721,7 @@ func (x *SkipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipResponse.ProtoReflect.Descriptor instead.
 func (*SkipResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SkipResponse) GetFailing() []*SkippableChange {
@@ -4652,7 +4743,7 @@ type SkippableChange struct {
 
 func (x *SkippableChange) Reset() {
 	*x = SkippableChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4664,7 +4755,7 @@ func (x *SkippableChange) String() string {
 func (*SkippableChange) ProtoMessage() {}
 
 func (x *SkippableChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4677,7 +4768,7 @@ func (x *SkippableChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippableChange.ProtoReflect.Descriptor instead.
 func (*SkippableChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SkippableChange) GetConcern() string {
@@ -4727,7 +4818,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4739,7 +4830,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4752,7 +4843,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PurgeRequest) GetConcern() string {
@@ -4800,7 +4891,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +4903,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +4916,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PurgeResponse) GetPartitions() []*PurgedPartition {
@@ -4858,7 +4949,7 @@ type PurgedPartition struct {
 
 func (x *PurgedPartition) Reset() {
 	*x = PurgedPartition{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4870,7 +4961,7 @@ func (x *PurgedPartition) String() string {
 func (*PurgedPartition) ProtoMessage() {}
 
 func (x *PurgedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4883,7 +4974,7 @@ func (x *PurgedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgedPartition.ProtoReflect.Descriptor instead.
 func (*PurgedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PurgedPartition) GetTopic() string {
@@ -4934,7 +5025,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4946,7 +5037,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4959,7 +5050,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListAuditRequest) GetSinceMs() int64 {
@@ -4993,7 +5084,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5005,7 +5096,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5018,7 +5109,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListAuditResponse) GetEntries() []*AuditEntry {
@@ -5054,7 +5145,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5066,7 +5157,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5079,7 +5170,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AuditEntry) GetId() string {
@@ -5148,7 +5239,7 @@ type ListInstancesRequest struct {
 
 func (x *ListInstancesRequest) Reset() {
 	*x = ListInstancesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5251,7 @@ func (x *ListInstancesRequest) String() string {
 func (*ListInstancesRequest) ProtoMessage() {}
 
 func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5264,7 @@ func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
 func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListInstancesRequest) GetConcern() string {
@@ -5225,7 +5316,7 @@ type ListInstancesResponse struct {
 
 func (x *ListInstancesResponse) Reset() {
 	*x = ListInstancesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5237,7 +5328,7 @@ func (x *ListInstancesResponse) String() string {
 func (*ListInstancesResponse) ProtoMessage() {}
 
 func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5250,7 +5341,7 @@ func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
 func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListInstancesResponse) GetInstances() []*ListedInstance {
@@ -5285,7 +5376,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5297,7 +5388,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5310,7 +5401,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListedInstance) GetKey() string {
@@ -5344,7 +5435,7 @@ type ShowInstanceRequest struct {
 
 func (x *ShowInstanceRequest) Reset() {
 	*x = ShowInstanceRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5356,7 +5447,7 @@ func (x *ShowInstanceRequest) String() string {
 func (*ShowInstanceRequest) ProtoMessage() {}
 
 func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5369,7 +5460,7 @@ func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ShowInstanceRequest) GetConcern() string {
@@ -5408,7 +5499,7 @@ type InstanceView struct {
 
 func (x *InstanceView) Reset() {
 	*x = InstanceView{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5420,7 +5511,7 @@ func (x *InstanceView) String() string {
 func (*InstanceView) ProtoMessage() {}
 
 func (x *InstanceView) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5433,7 +5524,7 @@ func (x *InstanceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceView.ProtoReflect.Descriptor instead.
 func (*InstanceView) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *InstanceView) GetConcern() string {
@@ -5529,7 +5620,7 @@ type DatabaseRow struct {
 
 func (x *DatabaseRow) Reset() {
 	*x = DatabaseRow{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5541,7 +5632,7 @@ func (x *DatabaseRow) String() string {
 func (*DatabaseRow) ProtoMessage() {}
 
 func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5554,7 +5645,7 @@ func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseRow.ProtoReflect.Descriptor instead.
 func (*DatabaseRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DatabaseRow) GetTarget() string {
@@ -5605,7 +5696,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5617,7 +5708,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5630,7 +5721,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -5673,7 +5764,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5685,7 +5776,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5698,7 +5789,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -5741,7 +5832,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5844,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5857,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -5840,7 +5931,7 @@ type ReadRecordsRequest struct {
 
 func (x *ReadRecordsRequest) Reset() {
 	*x = ReadRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5852,7 +5943,7 @@ func (x *ReadRecordsRequest) String() string {
 func (*ReadRecordsRequest) ProtoMessage() {}
 
 func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5865,7 +5956,7 @@ func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReadRecordsRequest) GetTopic() string {
@@ -5905,7 +5996,7 @@ type ReadRecordsResponse struct {
 
 func (x *ReadRecordsResponse) Reset() {
 	*x = ReadRecordsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5917,7 +6008,7 @@ func (x *ReadRecordsResponse) String() string {
 func (*ReadRecordsResponse) ProtoMessage() {}
 
 func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5930,7 +6021,7 @@ func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
@@ -5964,7 +6055,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5976,7 +6067,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +6080,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -6068,7 +6159,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6080,7 +6171,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6093,7 +6184,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{74}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -6213,7 +6304,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12)\n" +
 	"\x0eack_timeout_ms\x18\x05 \x01(\x03H\x01R\fackTimeoutMs\x88\x01\x01B\x13\n" +
 	"\x11_expected_versionB\x11\n" +
-	"\x0f_ack_timeout_ms\"\x9a\x03\n" +
+	"\x0f_ack_timeout_ms\"\xcd\x03\n" +
 	"\x16UpdatePlatformResponse\x12\x1a\n" +
 	"\bplatform\x18\x01 \x01(\tR\bplatform\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x12\x16\n" +
@@ -6223,7 +6314,17 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\facknowledged\x18\x06 \x03(\v2\x15.rkcy.admin.v1.MemberR\facknowledged\x12/\n" +
 	"\amissing\x18\a \x03(\v2\x15.rkcy.admin.v1.MemberR\amissing\x12-\n" +
 	"\x06fenced\x18\b \x03(\v2\x15.rkcy.admin.v1.MemberR\x06fenced\x12<\n" +
-	"\vrepartition\x18\t \x01(\v2\x1a.rkcy.admin.v1.RepartitionR\vrepartition\"\xaa\x02\n" +
+	"\vrepartition\x18\t \x01(\v2\x1a.rkcy.admin.v1.RepartitionR\vrepartition\x121\n" +
+	"\x05check\x18\n" +
+	" \x01(\v2\x1b.rkcy.admin.v1.ReleaseCheckR\x05check\"\xa4\x01\n" +
+	"\fReleaseCheck\x12\x1c\n" +
+	"\tconflicts\x18\x01 \x03(\tR\tconflicts\x12\"\n" +
+	"\firreversible\x18\x02 \x03(\tR\firreversible\x12\x1e\n" +
+	"\n" +
+	"violations\x18\x03 \x03(\tR\n" +
+	"violations\x12\x1c\n" +
+	"\tunchecked\x18\x04 \x03(\tR\tunchecked\x12\x14\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"\xaa\x02\n" +
 	"\x0ePlatformAction\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1e\n" +
@@ -6745,7 +6846,7 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
@@ -6756,209 +6857,211 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*UpdatePlatformRequest)(nil),      // 6: rkcy.admin.v1.UpdatePlatformRequest
 	(*RollbackPlatformRequest)(nil),    // 7: rkcy.admin.v1.RollbackPlatformRequest
 	(*UpdatePlatformResponse)(nil),     // 8: rkcy.admin.v1.UpdatePlatformResponse
-	(*PlatformAction)(nil),             // 9: rkcy.admin.v1.PlatformAction
-	(*Repartition)(nil),                // 10: rkcy.admin.v1.Repartition
-	(*GetStatusRequest)(nil),           // 11: rkcy.admin.v1.GetStatusRequest
-	(*PlatformStatus)(nil),             // 12: rkcy.admin.v1.PlatformStatus
-	(*SourceStatus)(nil),               // 13: rkcy.admin.v1.SourceStatus
-	(*DatabaseStatus)(nil),             // 14: rkcy.admin.v1.DatabaseStatus
-	(*Worker)(nil),                     // 15: rkcy.admin.v1.Worker
-	(*WorkerLoad)(nil),                 // 16: rkcy.admin.v1.WorkerLoad
-	(*HotInstance)(nil),                // 17: rkcy.admin.v1.HotInstance
-	(*ConcernStatus)(nil),              // 18: rkcy.admin.v1.ConcernStatus
-	(*PartitionStatus)(nil),            // 19: rkcy.admin.v1.PartitionStatus
-	(*StorageStatus)(nil),              // 20: rkcy.admin.v1.StorageStatus
-	(*Member)(nil),                     // 21: rkcy.admin.v1.Member
-	(*ResolveTransactionRequest)(nil),  // 22: rkcy.admin.v1.ResolveTransactionRequest
-	(*ResolveTransactionResponse)(nil), // 23: rkcy.admin.v1.ResolveTransactionResponse
-	(*ListTransactionsRequest)(nil),    // 24: rkcy.admin.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 25: rkcy.admin.v1.ListTransactionsResponse
-	(*SearchTransactionsRequest)(nil),  // 26: rkcy.admin.v1.SearchTransactionsRequest
-	(*SearchTransactionsResponse)(nil), // 27: rkcy.admin.v1.SearchTransactionsResponse
-	(*InstanceName)(nil),               // 28: rkcy.admin.v1.InstanceName
-	(*Activity)(nil),                   // 29: rkcy.admin.v1.Activity
-	(*ActivityStep)(nil),               // 30: rkcy.admin.v1.ActivityStep
-	(*FollowTransactionsRequest)(nil),  // 31: rkcy.admin.v1.FollowTransactionsRequest
-	(*TraceTransactionRequest)(nil),    // 32: rkcy.admin.v1.TraceTransactionRequest
-	(*TransactionTrace)(nil),           // 33: rkcy.admin.v1.TransactionTrace
-	(*TracedStep)(nil),                 // 34: rkcy.admin.v1.TracedStep
-	(*BulkRequest)(nil),                // 35: rkcy.admin.v1.BulkRequest
-	(*BulkResponse)(nil),               // 36: rkcy.admin.v1.BulkResponse
-	(*BulkItem)(nil),                   // 37: rkcy.admin.v1.BulkItem
-	(*ListDeadLettersRequest)(nil),     // 38: rkcy.admin.v1.ListDeadLettersRequest
-	(*ListDeadLettersResponse)(nil),    // 39: rkcy.admin.v1.ListDeadLettersResponse
-	(*DeadLetter)(nil),                 // 40: rkcy.admin.v1.DeadLetter
-	(*GetDeadLetterRequest)(nil),       // 41: rkcy.admin.v1.GetDeadLetterRequest
-	(*RedriveRequest)(nil),             // 42: rkcy.admin.v1.RedriveRequest
-	(*RedriveResponse)(nil),            // 43: rkcy.admin.v1.RedriveResponse
-	(*RedriveItem)(nil),                // 44: rkcy.admin.v1.RedriveItem
-	(*ListSchedulesRequest)(nil),       // 45: rkcy.admin.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 46: rkcy.admin.v1.ListSchedulesResponse
-	(*RunScheduleRequest)(nil),         // 47: rkcy.admin.v1.RunScheduleRequest
-	(*ScheduleStatus)(nil),             // 48: rkcy.admin.v1.ScheduleStatus
-	(*Scope)(nil),                      // 49: rkcy.admin.v1.Scope
-	(*PauseRequest)(nil),               // 50: rkcy.admin.v1.PauseRequest
-	(*PauseResponse)(nil),              // 51: rkcy.admin.v1.PauseResponse
-	(*PauseState)(nil),                 // 52: rkcy.admin.v1.PauseState
-	(*SkipRequest)(nil),                // 53: rkcy.admin.v1.SkipRequest
-	(*SkipResponse)(nil),               // 54: rkcy.admin.v1.SkipResponse
-	(*SkippableChange)(nil),            // 55: rkcy.admin.v1.SkippableChange
-	(*PurgeRequest)(nil),               // 56: rkcy.admin.v1.PurgeRequest
-	(*PurgeResponse)(nil),              // 57: rkcy.admin.v1.PurgeResponse
-	(*PurgedPartition)(nil),            // 58: rkcy.admin.v1.PurgedPartition
-	(*ListAuditRequest)(nil),           // 59: rkcy.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 60: rkcy.admin.v1.ListAuditResponse
-	(*AuditEntry)(nil),                 // 61: rkcy.admin.v1.AuditEntry
-	(*ListInstancesRequest)(nil),       // 62: rkcy.admin.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),      // 63: rkcy.admin.v1.ListInstancesResponse
-	(*ListedInstance)(nil),             // 64: rkcy.admin.v1.ListedInstance
-	(*ShowInstanceRequest)(nil),        // 65: rkcy.admin.v1.ShowInstanceRequest
-	(*InstanceView)(nil),               // 66: rkcy.admin.v1.InstanceView
-	(*DatabaseRow)(nil),                // 67: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 68: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 69: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 70: rkcy.admin.v1.InstanceChange
-	(*ReadRecordsRequest)(nil),         // 71: rkcy.admin.v1.ReadRecordsRequest
-	(*ReadRecordsResponse)(nil),        // 72: rkcy.admin.v1.ReadRecordsResponse
-	(*WatchRecordsRequest)(nil),        // 73: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 74: rkcy.admin.v1.WatchedRecord
-	nil,                                // 75: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 76: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 77: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 78: rkcy.admin.v1.WaitingTransaction
-	(*v1.Error)(nil),                   // 79: rkcy.v1.Error
-	(*structpb.Value)(nil),             // 80: google.protobuf.Value
-	(TransactionStatus_State)(0),       // 81: rkcy.admin.v1.TransactionStatus.State
-	(*v1.ScheduleRun)(nil),             // 82: rkcy.v1.ScheduleRun
+	(*ReleaseCheck)(nil),               // 9: rkcy.admin.v1.ReleaseCheck
+	(*PlatformAction)(nil),             // 10: rkcy.admin.v1.PlatformAction
+	(*Repartition)(nil),                // 11: rkcy.admin.v1.Repartition
+	(*GetStatusRequest)(nil),           // 12: rkcy.admin.v1.GetStatusRequest
+	(*PlatformStatus)(nil),             // 13: rkcy.admin.v1.PlatformStatus
+	(*SourceStatus)(nil),               // 14: rkcy.admin.v1.SourceStatus
+	(*DatabaseStatus)(nil),             // 15: rkcy.admin.v1.DatabaseStatus
+	(*Worker)(nil),                     // 16: rkcy.admin.v1.Worker
+	(*WorkerLoad)(nil),                 // 17: rkcy.admin.v1.WorkerLoad
+	(*HotInstance)(nil),                // 18: rkcy.admin.v1.HotInstance
+	(*ConcernStatus)(nil),              // 19: rkcy.admin.v1.ConcernStatus
+	(*PartitionStatus)(nil),            // 20: rkcy.admin.v1.PartitionStatus
+	(*StorageStatus)(nil),              // 21: rkcy.admin.v1.StorageStatus
+	(*Member)(nil),                     // 22: rkcy.admin.v1.Member
+	(*ResolveTransactionRequest)(nil),  // 23: rkcy.admin.v1.ResolveTransactionRequest
+	(*ResolveTransactionResponse)(nil), // 24: rkcy.admin.v1.ResolveTransactionResponse
+	(*ListTransactionsRequest)(nil),    // 25: rkcy.admin.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 26: rkcy.admin.v1.ListTransactionsResponse
+	(*SearchTransactionsRequest)(nil),  // 27: rkcy.admin.v1.SearchTransactionsRequest
+	(*SearchTransactionsResponse)(nil), // 28: rkcy.admin.v1.SearchTransactionsResponse
+	(*InstanceName)(nil),               // 29: rkcy.admin.v1.InstanceName
+	(*Activity)(nil),                   // 30: rkcy.admin.v1.Activity
+	(*ActivityStep)(nil),               // 31: rkcy.admin.v1.ActivityStep
+	(*FollowTransactionsRequest)(nil),  // 32: rkcy.admin.v1.FollowTransactionsRequest
+	(*TraceTransactionRequest)(nil),    // 33: rkcy.admin.v1.TraceTransactionRequest
+	(*TransactionTrace)(nil),           // 34: rkcy.admin.v1.TransactionTrace
+	(*TracedStep)(nil),                 // 35: rkcy.admin.v1.TracedStep
+	(*BulkRequest)(nil),                // 36: rkcy.admin.v1.BulkRequest
+	(*BulkResponse)(nil),               // 37: rkcy.admin.v1.BulkResponse
+	(*BulkItem)(nil),                   // 38: rkcy.admin.v1.BulkItem
+	(*ListDeadLettersRequest)(nil),     // 39: rkcy.admin.v1.ListDeadLettersRequest
+	(*ListDeadLettersResponse)(nil),    // 40: rkcy.admin.v1.ListDeadLettersResponse
+	(*DeadLetter)(nil),                 // 41: rkcy.admin.v1.DeadLetter
+	(*GetDeadLetterRequest)(nil),       // 42: rkcy.admin.v1.GetDeadLetterRequest
+	(*RedriveRequest)(nil),             // 43: rkcy.admin.v1.RedriveRequest
+	(*RedriveResponse)(nil),            // 44: rkcy.admin.v1.RedriveResponse
+	(*RedriveItem)(nil),                // 45: rkcy.admin.v1.RedriveItem
+	(*ListSchedulesRequest)(nil),       // 46: rkcy.admin.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 47: rkcy.admin.v1.ListSchedulesResponse
+	(*RunScheduleRequest)(nil),         // 48: rkcy.admin.v1.RunScheduleRequest
+	(*ScheduleStatus)(nil),             // 49: rkcy.admin.v1.ScheduleStatus
+	(*Scope)(nil),                      // 50: rkcy.admin.v1.Scope
+	(*PauseRequest)(nil),               // 51: rkcy.admin.v1.PauseRequest
+	(*PauseResponse)(nil),              // 52: rkcy.admin.v1.PauseResponse
+	(*PauseState)(nil),                 // 53: rkcy.admin.v1.PauseState
+	(*SkipRequest)(nil),                // 54: rkcy.admin.v1.SkipRequest
+	(*SkipResponse)(nil),               // 55: rkcy.admin.v1.SkipResponse
+	(*SkippableChange)(nil),            // 56: rkcy.admin.v1.SkippableChange
+	(*PurgeRequest)(nil),               // 57: rkcy.admin.v1.PurgeRequest
+	(*PurgeResponse)(nil),              // 58: rkcy.admin.v1.PurgeResponse
+	(*PurgedPartition)(nil),            // 59: rkcy.admin.v1.PurgedPartition
+	(*ListAuditRequest)(nil),           // 60: rkcy.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 61: rkcy.admin.v1.ListAuditResponse
+	(*AuditEntry)(nil),                 // 62: rkcy.admin.v1.AuditEntry
+	(*ListInstancesRequest)(nil),       // 63: rkcy.admin.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),      // 64: rkcy.admin.v1.ListInstancesResponse
+	(*ListedInstance)(nil),             // 65: rkcy.admin.v1.ListedInstance
+	(*ShowInstanceRequest)(nil),        // 66: rkcy.admin.v1.ShowInstanceRequest
+	(*InstanceView)(nil),               // 67: rkcy.admin.v1.InstanceView
+	(*DatabaseRow)(nil),                // 68: rkcy.admin.v1.DatabaseRow
+	(*InstanceHistoryRequest)(nil),     // 69: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 70: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 71: rkcy.admin.v1.InstanceChange
+	(*ReadRecordsRequest)(nil),         // 72: rkcy.admin.v1.ReadRecordsRequest
+	(*ReadRecordsResponse)(nil),        // 73: rkcy.admin.v1.ReadRecordsResponse
+	(*WatchRecordsRequest)(nil),        // 74: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 75: rkcy.admin.v1.WatchedRecord
+	nil,                                // 76: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 77: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 78: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 79: rkcy.admin.v1.WaitingTransaction
+	(*v1.Error)(nil),                   // 80: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 81: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 82: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 83: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	77, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
-	9,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
-	21, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
-	21, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
-	21, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
-	10, // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
-	75, // 7: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
-	15, // 8: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
-	18, // 9: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
-	20, // 10: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
-	21, // 11: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
-	52, // 12: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	78, // 13: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	76, // 14: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
-	14, // 15: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
-	13, // 16: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
-	16, // 17: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
-	17, // 18: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
-	19, // 19: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	78, // 20: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	78, // 21: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
-	29, // 22: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
-	28, // 23: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
-	30, // 24: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	79, // 25: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	79, // 26: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
-	34, // 27: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
-	74, // 28: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
-	80, // 29: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
-	80, // 30: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	79, // 31: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	80, // 32: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	80, // 33: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	80, // 34: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	80, // 35: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
-	34, // 36: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
-	24, // 37: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	37, // 38: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	81, // 39: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	79, // 40: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	40, // 41: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	80, // 42: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
-	44, // 43: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	81, // 44: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	48, // 45: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	82, // 46: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	49, // 47: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	52, // 48: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	49, // 49: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	55, // 50: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	58, // 51: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
-	61, // 52: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	64, // 53: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	80, // 54: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	80, // 55: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	78, // 56: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	78, // 57: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	67, // 58: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	80, // 59: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	70, // 60: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	80, // 61: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	74, // 62: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	80, // 63: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 64: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 65: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 66: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
-	6,  // 67: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	7,  // 68: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	11, // 69: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	24, // 70: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	26, // 71: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	31, // 72: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	32, // 73: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	35, // 74: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	35, // 75: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	22, // 76: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	38, // 77: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	41, // 78: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	42, // 79: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	42, // 80: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	45, // 81: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	47, // 82: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	50, // 83: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	50, // 84: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	53, // 85: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	56, // 86: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
-	59, // 87: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	62, // 88: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	65, // 89: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	68, // 90: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	71, // 91: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	73, // 92: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	77, // 93: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 94: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 95: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
-	8,  // 96: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	8,  // 97: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	12, // 98: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	25, // 99: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	27, // 100: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	29, // 101: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	33, // 102: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	36, // 103: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	36, // 104: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	23, // 105: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	39, // 106: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	40, // 107: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	43, // 108: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	43, // 109: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	46, // 110: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	46, // 111: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	51, // 112: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	51, // 113: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	54, // 114: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	57, // 115: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
-	60, // 116: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	63, // 117: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	66, // 118: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	69, // 119: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	72, // 120: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	74, // 121: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	93, // [93:122] is the sub-list for method output_type
-	64, // [64:93] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	78, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	10, // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
+	22, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
+	22, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
+	22, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
+	11, // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
+	9,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
+	76, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	16, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
+	19, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
+	21, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
+	22, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
+	53, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
+	79, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	77, // 15: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	15, // 16: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
+	14, // 17: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
+	17, // 18: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
+	18, // 19: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
+	20, // 20: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
+	79, // 21: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	79, // 22: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	30, // 23: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
+	29, // 24: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
+	31, // 25: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
+	80, // 26: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	80, // 27: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	35, // 28: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
+	75, // 29: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	81, // 30: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	81, // 31: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	80, // 32: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	81, // 33: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	81, // 34: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	81, // 35: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	81, // 36: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	35, // 37: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
+	25, // 38: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	38, // 39: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	82, // 40: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	80, // 41: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	41, // 42: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
+	81, // 43: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	45, // 44: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	82, // 45: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	49, // 46: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	83, // 47: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	50, // 48: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	53, // 49: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	50, // 50: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	56, // 51: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	59, // 52: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
+	62, // 53: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	65, // 54: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	81, // 55: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	81, // 56: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	79, // 57: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	79, // 58: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	68, // 59: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	81, // 60: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	71, // 61: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	81, // 62: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	75, // 63: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
+	81, // 64: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 65: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 66: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 67: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
+	6,  // 68: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	7,  // 69: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
+	12, // 70: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	25, // 71: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	27, // 72: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	32, // 73: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	33, // 74: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	36, // 75: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	36, // 76: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	23, // 77: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	39, // 78: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	42, // 79: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	43, // 80: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	43, // 81: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	46, // 82: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	48, // 83: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	51, // 84: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	51, // 85: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	54, // 86: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	57, // 87: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
+	60, // 88: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	63, // 89: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	66, // 90: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	69, // 91: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	72, // 92: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
+	74, // 93: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	78, // 94: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 95: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 96: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
+	8,  // 97: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	8,  // 98: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	13, // 99: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	26, // 100: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	28, // 101: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	30, // 102: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	34, // 103: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	37, // 104: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	37, // 105: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	24, // 106: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	40, // 107: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	41, // 108: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	44, // 109: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	44, // 110: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	47, // 111: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	47, // 112: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	52, // 113: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	52, // 114: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	55, // 115: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	58, // 116: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
+	61, // 117: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	64, // 118: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	67, // 119: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	70, // 120: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	73, // 121: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
+	75, // 122: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	94, // [94:123] is the sub-list for method output_type
+	65, // [65:94] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -6969,14 +7072,14 @@ func file_rkcy_admin_v1_platform_proto_init() {
 	file_rkcy_admin_v1_admin_proto_init()
 	file_rkcy_admin_v1_platform_proto_msgTypes[6].OneofWrappers = []any{}
 	file_rkcy_admin_v1_platform_proto_msgTypes[7].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[49].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[50].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   77,
+			NumMessages:   78,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -509,8 +509,7 @@ type Concern struct {
 	// For the index Concern of a unique field or a secondary index, the name of the indexed Concern.
 	// The application sets it automatically.
 	IndexOf *string `protobuf:"bytes,5,opt,name=index_of,json=indexOf" json:"index_of,omitempty"`
-	// For a secondary index, a hash of its definition, or "retired". The application sets it
-	// automatically.
+	// For a secondary index, a hash of its definition. The application sets it automatically.
 	IndexLayout *string `protobuf:"bytes,6,opt,name=index_layout,json=indexLayout" json:"index_layout,omitempty"`
 	// Fills the cache with the Concern's instances in the background, until it reaches
 	// `processor.cache_bytes`. Applies to active processors and standbys, and to the Concern's indexes

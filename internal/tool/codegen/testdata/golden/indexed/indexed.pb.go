@@ -267,7 +267,7 @@ const file_indexed_indexed_proto_rawDesc = "" +
 	"total descR#\n" +
 	"\x06unsent\x12\x06s_w_id\x1a\x02id\"\rNOT carrier:*B\n" +
 	"\n" +
-	"\b_carrier\"\xdd\x03\n" +
+	"\b_carrier\"\xca\x03\n" +
 	"\x06Ticket\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x122\n" +
@@ -281,12 +281,11 @@ const file_indexed_indexed_proto_rawDesc = "" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
-	"STATE_OPEN\x10\x01:\x9b\x01\xa2\x86\x19\x96\x01R\x1f\n" +
+	"STATE_OPEN\x10\x01:\x88\x01\xa2\x86\x19\x83\x01R\x1f\n" +
 	"\x05queue\x1a\x05state\x1a\x03due\x1a\n" +
 	"score descR/\n" +
 	"\bby_kinds\x12\x04type\x12\x05state\x12\x03due\x12\x06urgent\x12\x03tag\x12\x04sizeR/\n" +
-	"\bby_owner\x12\x05owner\x1a\ttype desc\x1a\x03tag\x1a\x06urgent\x1a\x04sizeR\x11\n" +
-	"\aby_team\x12\x04team(\x01B\b\n" +
+	"\bby_owner\x12\x05owner\x1a\ttype desc\x1a\x03tag\x1a\x06urgent\x1a\x04sizeB\b\n" +
 	"\x06_ownerBRZPgithub.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexedb\x06proto3"
 
 var (

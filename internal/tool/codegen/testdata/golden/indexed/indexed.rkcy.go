@@ -375,7 +375,6 @@ func NewTicket(h TicketHandler) concern.Definition {
 			{Name: "ticket_queue", Value: index_ticket_queue.Value, Order: index_ticket_queue.Order, Layout: index_ticket_queue.Layout(), Inputs: index_ticket_queue.Inputs},
 			{Name: "ticket_by_kinds", Value: index_ticket_by_kinds.Value, Order: index_ticket_by_kinds.Order, Layout: index_ticket_by_kinds.Layout(), Inputs: index_ticket_by_kinds.Inputs},
 			{Name: "ticket_by_owner", Value: index_ticket_by_owner.Value, Order: index_ticket_by_owner.Order, Layout: index_ticket_by_owner.Layout(), Inputs: index_ticket_by_owner.Inputs},
-			{Name: "ticket_by_team", Retired: true},
 		},
 		Fit: column.Fit(new(Ticket)),
 	}

@@ -65,11 +65,3 @@ CREATE TABLE ticket_by_owner (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
 );
-
--- The lists of index by_team of Ticket.
-CREATE TABLE ticket_by_team (
-    value        text        PRIMARY KEY,
-    entries      bytea       NOT NULL,
-    rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL
-);

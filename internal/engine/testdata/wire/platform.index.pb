@@ -1,0 +1,2 @@
+R
+name (2failure:of@H

@@ -1,0 +1,69 @@
+package node
+
+import (
+	"context"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/storage/indexing"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// indexNames returns the names of the application's index Concerns.
+func (a Application) indexNames() (names []string) {
+	for _, m := range a.Mappings() {
+		if m.Index != nil {
+			names = append(names, m.Concern)
+		}
+	}
+	return names
+}
+
+// setIndexes passes the phases of the indexes in s to the processor, unless it has them already. It returns an error if
+// the processor must not run, because it lacks an active unique field.
+func (r *processorRole) setIndexes(s *registry.State) error {
+	if have := r.indexes.Load(); have != nil && have.Revision >= s.IndexRevision() {
+		return nil
+	}
+	own := r.cfg.Application.indexNames()
+	phases := &seam.Indexes{Revision: s.IndexRevision(), Unmaintained: map[string]bool{}, Unreadable: map[string]bool{}, Lacking: map[string]string{}}
+	for _, x := range s.Indexes() {
+		if x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE {
+			phases.Unreadable[x.GetName()] = true
+		}
+		if x.GetPhase() == rkcyv1.IndexState_PHASE_DECLARED {
+			phases.Unmaintained[x.GetName()] = true
+		} else if !slices.Contains(own, x.GetName()) {
+			phases.Lacking[x.GetOf()] = x.GetName()
+		}
+	}
+	r.indexes.Store(phases)
+	if !r.cfg.Roles.Processor {
+		return nil
+	}
+	return s.CheckUnique(r.cfg.concernNames(), own)
+}
+
+// buildTarget returns the database from which the node builds indexes, or nil if it builds none.
+func (n *Node) buildTarget() *pg.Target {
+	primary := n.cfg.Platform.Primary()
+	if db, ok := n.targets[primary.GetName()].(*pg.Target); ok && n.cfg.writes(primary) {
+		return db
+	}
+	return nil
+}
+
+// runIndexing moves the indexes through their phases until ctx is done.
+func (n *Node) runIndexing(ctx context.Context, router *topology.Router, c *components) error {
+	if !await(ctx, n.member.Announced()) {
+		return nil
+	}
+	return indexing.Run(ctx, indexing.Config{
+		Log: n.cfg.log(), Names: router.Names(), Member: n.id, State: n.member.State, Position: n.guard.Position, Target: n.buildTarget(),
+		Connect: func(ctx context.Context) (txn.Runner, error) { return n.storageClient(ctx, router, c) }, Logger: n.cfg.Logger,
+	})
+}

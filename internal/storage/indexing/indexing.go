@@ -1,0 +1,279 @@
+// Package indexing moves unique fields and secondary indexes through their phases, and builds them while the platform
+// runs. See docs/design/index-lifecycle.md.
+//
+// Every processor and storage process runs it. Each change of phase is a compare-and-set in the platform topic, so they
+// need no leader. Sessions decide only when a change is made, never whether it is safe.
+package indexing
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	pollInterval = 100 * time.Millisecond
+	// sessionInterval is how long the knowledge of the members' sessions is used.
+	sessionInterval = time.Second
+	// The pause after a failure doubles from minPause to maxPause. Once it has reached lastingPause, even a transient
+	// failure needs an operator.
+	minPause, lastingPause, maxPause = 250 * time.Millisecond, 16 * time.Second, time.Minute
+)
+
+// Config configures Run. All fields are required.
+type Config struct {
+	Log   kafka.Config
+	Names topology.Names
+	// Member is the ID of this process.
+	Member string
+	// State returns the latest state of the platform topic.
+	State func() *registry.State
+	// Position returns the last known position of the primary target, or nil.
+	Position func() *storage.Position
+	// Target is the primary target. Connect returns a client that lasts until its context ends. Both are used only if the
+	// member builds indexes.
+	Target  *pg.Target
+	Connect func(context.Context) (txn.Runner, error)
+	Logger  *slog.Logger
+}
+
+// action is what an index needs from this process.
+type action int
+
+const (
+	none action = iota
+	begin
+	build
+	abandon
+	closeIndex
+	drain
+)
+
+// task is the action for one phase of an index.
+type task struct {
+	index    string
+	revision uint64
+	action   action
+}
+
+type driver struct {
+	Config
+	// turn admits one build at a time, because each occupies a connection to the database.
+	turn chan struct{}
+
+	// The remaining fields belong to the goroutine of Run.
+
+	// alive says for each member of the last check whether it had a session.
+	alive   map[string]bool
+	checked time.Time
+}
+
+// Run does this process's part until ctx ends.
+func Run(ctx context.Context, cfg Config) error {
+	d := &driver{Config: cfg, turn: make(chan struct{}, 1)}
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	running := map[task]context.CancelFunc{}
+	var settled *registry.State // a state that needs nothing from this process, whatever the sessions
+	for sleep(ctx, pollInterval) == nil {
+		s := cfg.State()
+		if s == settled {
+			continue
+		}
+		pending := slices.DeleteFunc(s.Indexes(), func(x *rkcyv1.IndexState) bool { return !d.mayAct(s, x) })
+		if len(pending) == 0 {
+			settled = s
+		} else if err := d.checkSessions(ctx, s); err != nil {
+			cfg.Logger.Debug("cannot list the live members", "error", err)
+			continue
+		}
+		wanted := map[task]bool{}
+		for _, x := range pending {
+			t := task{x.GetName(), x.GetRevision(), d.next(s, x)}
+			if wanted[t] = true; t.action != none && running[t] == nil {
+				own, stop := context.WithCancel(ctx)
+				running[t] = stop
+				tasks.Go(func() { d.retry(own, t.action, x) })
+			}
+		}
+		for t, stop := range running {
+			if !wanted[t] {
+				stop()
+				delete(running, t)
+			}
+		}
+	}
+	return nil
+}
+
+// mayAct reports whether next could return an action, depending on the members' sessions.
+func (d *driver) mayAct(s *registry.State, x *rkcyv1.IndexState) bool {
+	return x.GetPhase() == rkcyv1.IndexState_PHASE_CLOSING || slices.ContainsFunc(s.Members(), func(m *rkcyv1.Member) bool {
+		return x.GetPhase() != rkcyv1.IndexState_PHASE_DECLARED && registry.Lacks(m, x) ||
+			x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE && m.GetId() == d.Member && canBuild(m, x)
+	})
+}
+
+func canBuild(m *rkcyv1.Member, x *rkcyv1.IndexState) bool {
+	return m.GetBuildsIndexes() && slices.Contains(m.GetIndexes(), x.GetName())
+}
+
+// checkSessions updates d.alive if it is old, or lacks a member of s.
+func (d *driver) checkSessions(ctx context.Context, s *registry.State) error {
+	isNew := func(m *rkcyv1.Member) bool {
+		_, known := d.alive[m.GetId()]
+		return !known
+	}
+	if time.Since(d.checked) < sessionInterval && !slices.ContainsFunc(s.Members(), isNew) {
+		return nil
+	}
+	admin, err := kafka.SharedAdmin(d.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	alive, err := registry.Alive(ctx, admin, d.Names)
+	if err != nil {
+		return err
+	}
+	d.alive, d.checked = map[string]bool{}, time.Now()
+	for _, m := range s.Members() {
+		d.alive[m.GetId()] = alive[m.GetId()]
+	}
+	return nil
+}
+
+// next returns the action that an index needs from this process.
+func (d *driver) next(s *registry.State, x *rkcyv1.IndexState) action {
+	live := slices.DeleteFunc(s.Members(), func(m *rkcyv1.Member) bool { return !d.alive[m.GetId()] })
+	lacked := slices.ContainsFunc(live, func(m *rkcyv1.Member) bool { return registry.Lacks(m, x) })
+	served := slices.ContainsFunc(live, func(m *rkcyv1.Member) bool { return slices.Contains(m.GetConcerns(), x.GetOf()) })
+	oldest := slices.IndexFunc(live, func(m *rkcyv1.Member) bool { return canBuild(m, x) })
+	builds := oldest >= 0 && live[oldest].GetId() == d.Member
+	switch phase := x.GetPhase(); {
+	case phase == rkcyv1.IndexState_PHASE_DECLARED && builds && served && !lacked:
+		return begin
+	case phase == rkcyv1.IndexState_PHASE_BUILDING && lacked:
+		return abandon
+	case phase == rkcyv1.IndexState_PHASE_BUILDING && builds:
+		return build
+	case phase == rkcyv1.IndexState_PHASE_ACTIVE && lacked && !x.GetUnique():
+		return closeIndex
+	case phase == rkcyv1.IndexState_PHASE_CLOSING:
+		return drain
+	}
+	return none
+}
+
+// retry repeats an action until it succeeds or ctx ends. It publishes the failures that need an operator.
+func (d *driver) retry(ctx context.Context, a action, x *rkcyv1.IndexState) {
+	for pause := minPause; ; pause = min(2*pause, maxPause) {
+		err := d.do(ctx, a, x)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		switch failure := pg.Redact(txn.AsError(err).Message); {
+		case a != begin && a != build: // writes may be waiting
+			d.Logger.Warn("cannot close an index; retrying", "index", x.GetName(), "error", err)
+			pause = min(pause, time.Second)
+		case isTransient(err) && pause < lastingPause, failure == x.GetFailure():
+			d.Logger.Debug("cannot build an index; retrying", "index", x.GetName(), "error", err)
+		default:
+			d.Logger.Error("cannot build an index; retrying", "index", x.GetName(), "error", err)
+			x.Failure = failure
+			if err := registry.SetIndex(ctx, d.Log, d.Names, x); err != nil {
+				x.Failure = "" // publish it after the next attempt
+			}
+		}
+		if sleep(ctx, pause) != nil {
+			return
+		}
+	}
+}
+
+func isTransient(err error) bool {
+	_, coded := errors.AsType[*txn.Error](err)
+	code := txn.CodeOf(err)
+	return !coded || code == errcode.Unavailable || code == errcode.Aborted || code == errcode.DeadlineExceeded
+}
+
+// do performs an action, and publishes the phase to which it leads.
+func (d *driver) do(ctx context.Context, a action, x *rkcyv1.IndexState) (err error) {
+	next := rkcyv1.IndexState_PHASE_DECLARED
+	switch a {
+	case begin: // writes would fail if the index's table could not be read
+		next = rkcyv1.IndexState_PHASE_BUILDING
+		_, err = d.Target.Load(ctx, x.GetName(), []string{"all"})
+	case build:
+		next, err = rkcyv1.IndexState_PHASE_ACTIVE, d.build(ctx, x)
+	case closeIndex:
+		next = rkcyv1.IndexState_PHASE_CLOSING
+	case drain:
+		_, err = d.awaitPhase(ctx, x)
+	case abandon, none:
+	}
+	if err != nil {
+		return err
+	}
+	d.Logger.Info("changing the phase of an index", "index", x.GetName(), "phase", next.String())
+	return registry.SetIndex(ctx, d.Log, d.Names, &rkcyv1.IndexState{Name: x.GetName(), Revision: x.GetRevision(), Phase: next})
+}
+
+// awaitPhase waits until no transaction can use an earlier phase of the index, and returns the reports that prove it. It
+// reads them from the cut topic, so it does not need a storage worker.
+func (d *driver) awaitPhase(ctx context.Context, x *rkcyv1.IndexState) (*frontier.Frontier, error) {
+	at, least := d.Position(), d.State().TakeoversEnd
+	if at == nil {
+		return nil, errors.New("the position of the primary database is unknown")
+	}
+	f, err := frontier.Decode(at.Frontier)
+	if err != nil {
+		return nil, err
+	}
+	reader, err := kafka.NewReader(d.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer reader.Close()
+	for err == nil {
+		_, err = reader.ReadPast(ctx, record.TopicPartition{Topic: d.Names.CutTopic()}, f.Next(), least, func(r record.Record) error {
+			if r.Offset != f.Next() {
+				return fmt.Errorf("%s continues at offset %d instead of %d", r.Topic, r.Offset, f.Next())
+			}
+			return f.Add(r.Value)
+		})
+		if err == nil && f.Next() >= least && f.Uses(x.GetRevision(), x.GetOf(), x.GetName()) {
+			return f, nil
+		}
+		if err == nil {
+			err = sleep(ctx, pollInterval/2)
+		}
+	}
+	return nil, err
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}

@@ -1,0 +1,243 @@
+package platform
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// awaitIndex waits until the state of an index satisfies a condition.
+func (w *depot) awaitIndex(name string, is func(*rkcyv1.IndexState) bool) {
+	w.t.Helper()
+	retry(w.t, func() error {
+		s, err := registry.Read(w.t.Context(), w.log, w.file.Names())
+		if err == nil && !is(s.Index(name)) {
+			return txn.Errorf(errcode.Unavailable, "the index is %v", s.Index(name))
+		}
+		return err
+	})
+}
+
+func inPhase(phase rkcyv1.IndexState_Phase) func(*rkcyv1.IndexState) bool {
+	return func(x *rkcyv1.IndexState) bool { return x.GetPhase() == phase }
+}
+
+func hasFailed(x *rkcyv1.IndexState) bool { return x.GetFailure() != "" }
+
+// wantOutput runs a command, and checks whether it fails, and that it prints the given texts.
+func (w *depot) wantOutput(app platform.Application, command string, fails bool, texts ...string) {
+	w.t.Helper()
+	var out strings.Builder
+	err := w.commandTo(&out, app, strings.Fields(command)...)
+	if (err != nil) != fails || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out.String(), text) }) {
+		w.t.Errorf("%s: %v\n%s\nwant failure: %t, and %q", command, err, &out, fails, texts)
+	}
+}
+
+// Two slots are served by old and new processors in turn. Each client moves its own shipments between its two customers,
+// and then scans their lists. Whenever a scan succeeds, it is exact.
+func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
+	if testing.Short() {
+		t.Skip("replaces the nodes of a platform several times")
+	}
+	const clients, each, index = 3, 150, "shipment_by_customer"
+	rows := fmt.Sprintf("INSERT INTO shipment SELECT 1, i, 'a' || i / %d FROM generate_series(0, %d) AS i", each, clients*each-1)
+	older, newer := depotApplication(), depotApplication(rows)
+	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
+	w := newDepot(t, older)
+	old := w.start(older, node.Roles{Processor: true, Storage: true})
+	w.must(w.publish(newer))
+	front := w.start(newer, node.Roles{Edge: true, Storage: true})
+
+	var writes, scans atomic.Int64
+	var done atomic.Bool
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer done.Store(true)
+	for c := range clients {
+		load.Go(func() {
+			names, customerOf := []string{fmt.Sprint("a", c), fmt.Sprint("b", c)}, map[int64]string{}
+			for i := range each {
+				customerOf[int64(c*each+i)] = names[0]
+			}
+			for ; !done.Load(); time.Sleep(10 * time.Millisecond) {
+				id, name := int64(c*each+rand.N(each)), names[rand.N(2)]
+				ctx, _ := txn.WithIdempotency(t.Context(), txn.NewID().String(), nil)
+				retry(t, func() error {
+					_, err := txn.Do(ctx, front, indexed.ShipmentUpdate(shipment(id, name), "customer"))
+					return err
+				})
+				customerOf[id] = name
+				writes.Add(1)
+				var want []string
+				for _, id := range slices.Sorted(maps.Keys(customerOf)) {
+					if customerOf[id] == name {
+						want = append(want, shipment(id, "").GetId())
+					}
+				}
+				switch got, err := list(t.Context(), front, name); {
+				case err == nil && slices.Equal(got, want):
+					scans.Add(1)
+				case txn.CodeOf(err) != errcode.Unavailable && txn.CodeOf(err) != errcode.DeadlineExceeded:
+					t.Errorf("the shipments of %s are %v, %v; want %v", name, got, err, want)
+					return
+				}
+			}
+		})
+	}
+	await := func(counter *atomic.Int64) {
+		t.Helper()
+		goal := counter.Load() + 60
+		eventually(t, "the clients make progress", func() bool { return counter.Load() >= goal || t.Failed() })
+	}
+
+	current := w.start(newer, node.Roles{Processor: true})
+	for range 2 {
+		w.awaitIndex(index, inPhase(rkcyv1.IndexState_PHASE_DECLARED))
+		await(&writes)
+		before := scans.Load()
+		await(&writes)
+		if scans.Load() != before {
+			t.Error("the index was read while an older processor ran")
+		}
+		w.wantOutput(newer, "status", false, "index "+index+" is declared, but processor")
+		old.stop()
+		await(&scans)
+		old = w.start(older, node.Roles{Processor: true, Storage: true})
+	}
+
+	// The older program alone is also what remains when the index is dropped.
+	current.stop()
+	done.Store(true)
+	load.Wait()
+	front.stop()
+	w.must(w.publish(older))
+	_, err := txn.Do(t.Context(), w.start(older, node.Roles{Edge: true}), indexed.ShipmentDelete("1/0"))
+	w.must(err)
+}
+
+// withTicketIndexes returns a release in which the type of a ticket is unique, its tag orders an index, and its owner is
+// the key of another ticket, together with the release before it.
+func withTicketIndexes(statements ...string) (older, newer platform.Application) {
+	statements = append(statements, pg.Schema(storage.UniqueMapping("ticket_type", nil)), pg.Schema(storage.ListMapping("ticket_by_tag", nil)))
+	older, newer = depotApplication(statements...), depotApplication(statements...)
+	older.Concerns[1].Indexes = nil
+	ticket := func(m proto.Message) *indexed.Ticket { return m.(*indexed.Ticket) }
+	owner := func(m proto.Message) string { return ticket(m).GetOwner() }
+	c := &newer.Concerns[1]
+	c.Unique = []concern.Unique{{Field: "type", Index: "ticket_type", Value: func(m proto.Message) string { return ticket(m).GetType() }}}
+	c.Indexes = []concern.Index{
+		{Name: "ticket_by_tag", Value: func(proto.Message) string { return "all" }, Order: func(m proto.Message) []byte { return ticket(m).GetTag() }},
+		{Name: "ticket_by_owner", Value: owner},
+	}
+	c.References = []concern.Reference{{Concern: indexed.TicketConcern, Key: owner, Index: "ticket_by_owner"}}
+	return older, newer
+}
+
+// Builds that fail affect neither writes nor the way back, and the dry run predicts them. They succeed once the rows are
+// corrected. Only the active unique field then closes the way back.
+func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
+	older, newer := withTicketIndexes()
+	w := newDepot(t, older)
+	p := w.start(older, node.AllRoles())
+	put := func(ticket *indexed.Ticket) (err error) {
+		retry(t, func() error {
+			if _, err = txn.Do(t.Context(), p, indexed.TicketUpsert(ticket, txn.AllFields)); txn.CodeOf(err) == errcode.Unavailable {
+				return err
+			}
+			return nil
+		})
+		return err
+	}
+	long := []byte(strings.Repeat("x", 2000))
+	for _, ticket := range []*indexed.Ticket{{Id: "a", Type: "bug"}, {Id: "b", Type: "bug", Owner: new("nobody")}, {Id: "c", Type: "task", Tag: long}} {
+		w.must(put(ticket))
+	}
+	w.command(older, "db", "backup", t.TempDir()) // waits until the database has every transaction
+	const duplicate, tooLong = `rows "a" and "b" have the same value`, `"c": its sort key has 2000 bytes`
+	w.exec("ALTER TABLE ticket RENAME COLUMN size TO later") // as before the release's migration
+	w.wantOutput(newer, "platform update --dry-run", true, "no way back: ", "violation: table ticket: type must be unique", tooLong, `refers to ticket "nobody"`)
+	w.exec("ALTER TABLE ticket RENAME COLUMN later TO size")
+
+	w.must(w.publish(newer))
+	p.stop()
+	p = w.start(newer, node.AllRoles())
+	w.awaitIndex("ticket_type", hasFailed)
+	w.awaitIndex("ticket_by_tag", hasFailed)
+	w.awaitIndex("ticket_by_owner", inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
+	w.wantOutput(newer, "status", true, "problem: index ticket_type cannot be built", duplicate, tooLong)
+	scan := concern.Scan("ticket_by_tag", "all", &rkcyv1.IndexScan{Limit: 10})
+	if _, err := txn.Do(t.Context(), p, scan); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("a scan of the failed index: %v", err)
+	}
+	w.must(put(&indexed.Ticket{Id: "c", Type: "task", Tag: append(long, 'y')}))
+	w.must(put(&indexed.Ticket{Id: "d", Type: "idea"}))
+	if err := put(&indexed.Ticket{Id: "e", Tag: long}); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("another sort key that is too long: %v", err)
+	}
+
+	// The older program leaves stale entries of d behind.
+	p.stop()
+	p = w.start(older, node.AllRoles())
+	w.must(put(&indexed.Ticket{Id: "d", Type: "wish", Tag: []byte("z")}))
+	w.wantOutput(older, "status", false)
+	p.stop()
+	p = w.start(newer, node.AllRoles())
+	w.awaitIndex("ticket_type", hasFailed)
+	w.must(put(&indexed.Ticket{Id: "b", Type: "idea"}))
+	w.must(put(&indexed.Ticket{Id: "c", Type: "task", Tag: []byte("x")}))
+	w.awaitIndex("ticket_type", inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
+	retry(t, func() error {
+		got, err := txn.Do(t.Context(), p, scan)
+		if err == nil && !slices.Equal(got.GetKeys(), []string{"a", "b", "c", "d"}) {
+			t.Errorf("the index lists %v", got.GetKeys())
+		}
+		return err
+	})
+	for _, taken := range []string{"bug", "idea", "task", "wish"} {
+		if err := put(&indexed.Ticket{Id: "e", Type: taken}); txn.CodeOf(err) != errcode.AlreadyExists {
+			t.Errorf("a second %s: %v", taken, err)
+		}
+	}
+	_, err := w.try(older, node.AllRoles())
+	w.wantError(err, "no way back")
+	w.wantError(w.publish(older), "no way back")
+}
+
+// A new log starts with active indexes, so a recovery must not keep the entries of one that was closed.
+func TestRecoveryRebuildsClosedIndex(t *testing.T) {
+	newer, older := depotApplication("INSERT INTO shipment VALUES (1, 1, 'ann'), (1, 2, 'ann')"), depotApplication()
+	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
+	w := newDepot(t, newer)
+	w.start(newer, node.AllRoles()).stop()
+	p := w.start(older, node.AllRoles())
+	retry(t, func() error {
+		_, err := txn.Do(t.Context(), p, indexed.ShipmentUpdate(shipment(1, "bob"), "customer"))
+		return err
+	})
+	w.command(older, "db", "backup", t.TempDir()) // waits until the database has every transaction
+	p.stop()
+	w.command(newer, "log", "recover", "--yes", "--reason", "test")
+	p = w.start(newer, node.AllRoles())
+	wantList(t, p, "ann", 2)
+	wantList(t, p, "bob", 1)
+}
