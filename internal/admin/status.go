@@ -147,9 +147,14 @@ func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPar
 	names := l.service.Router.Names()
 	owners, excluded := map[record.TopicPartition]string{}, map[string][]string{}
 	for _, m := range l.state.Members() {
-		if len(m.GetConcerns()) > 0 {
-			excluded[m.GetClient()] = m.GetExcludedConcerns()
+		if len(m.GetConcerns()) == 0 {
+			continue
 		}
+		list := slices.Clone(m.GetExcludedConcerns())
+		if other, shared := excluded[m.GetClient()]; shared { // processors in one process have the same client ID
+			list = slices.DeleteFunc(list, func(c string) bool { return !slices.Contains(other, c) })
+		}
+		excluded[m.GetClient()] = list
 	}
 	group := l.positions.groups[names.ProcessGroup()]
 	for _, m := range group.Members {
