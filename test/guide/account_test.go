@@ -84,9 +84,9 @@ func TestAccount(t *testing.T) {
 
 // The README shows a function within its first 30 lines.
 func TestReadmeOpensWithFunction(t *testing.T) {
-	first := fences(t, "README.md")[0]
-	if end := first.line + len(first.text); end > 30 || !strings.Contains(strings.Join(first.text, "\n"), "(tx txn.Tx, ") {
-		t.Errorf("the first code block ends on line %d:\n%s", end, strings.Join(first.text, "\n"))
+	first := Fences(t, "README.md")[0]
+	if end := first.line + len(first.Text); end > 30 || !strings.Contains(strings.Join(first.Text, "\n"), "(tx txn.Tx, ") {
+		t.Errorf("the first code block ends on line %d:\n%s", end, strings.Join(first.Text, "\n"))
 	}
 }
 

@@ -10,9 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -176,88 +174,6 @@ func (g *game) get(url string) string {
 	return string(raw)
 }
 
-var id = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[78][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
-
-// answers reports whether a command's actual output matches the output shown in a page. In the
-// page, "…" matches any text, or any number of lines if it is on a line by itself. The first
-// occurrence of a UUID matches any UUID, and the pair is recorded in ids; later occurrences must
-// match the same UUID.
-func answers(shown []string, got string, ids map[string]string) bool {
-	var pattern strings.Builder
-	var named []string
-	pattern.WriteString(`(?s)^\s*`)
-	text := strings.TrimSpace(strings.Join(shown, "\n"))
-	for at := 0; at < len(text); {
-		if loc := id.FindStringIndex(text[at:]); loc != nil && loc[0] == 0 {
-			name := text[at : at+loc[1]]
-			if real, ok := ids[name]; ok {
-				pattern.WriteString(regexp.QuoteMeta(real))
-			} else {
-				pattern.WriteString("(" + id.String() + ")")
-				named = append(named, name)
-			}
-			at += loc[1]
-			continue
-		}
-		if rest, ok := strings.CutPrefix(text[at:], "…\n"); ok && (at == 0 || text[at-1] == '\n') {
-			pattern.WriteString(`(?:.*\n)??`) // zero or more lines
-			at = len(text) - len(rest)
-			continue
-		}
-		if rest, ok := strings.CutPrefix(text[at:], "…"); ok {
-			pattern.WriteString(`.*?`)
-			at = len(text) - len(rest)
-			continue
-		}
-		pattern.WriteString(regexp.QuoteMeta(text[at : at+1]))
-		at++
-	}
-	pattern.WriteString(`\s*$`)
-	found := regexp.MustCompile(pattern.String()).FindStringSubmatch(got)
-	for i, name := range named {
-		if found != nil {
-			ids[name] = found[i+1]
-		}
-	}
-	return found != nil
-}
-
-// exits matches the comment that gives a command's expected exit code.
-var exits = regexp.MustCompile(` +# exit ([0-9]+)$`)
-
-var blankLines = regexp.MustCompile(`\n(\s*\n)+`)
-
-// console runs the commands of a console block and checks their output.
-func console(t *testing.T, f fence, ids map[string]string, shell func(string) (string, int)) (commands int) {
-	t.Helper()
-	for i := 0; i < len(f.text); i++ {
-		command, ok := strings.CutPrefix(f.text[i], "$ ")
-		if !ok {
-			continue
-		}
-		end := i + 1
-		for end < len(f.text) && !strings.HasPrefix(f.text[end], "$ ") {
-			end++
-		}
-		shown := slices.DeleteFunc(slices.Clone(f.text[i+1:end]), func(s string) bool { return strings.TrimSpace(s) == "" })
-		want := 0
-		if m := exits.FindStringSubmatch(command); m != nil {
-			want, _ = strconv.Atoi(m[1])
-			command = strings.TrimSuffix(command, m[0])
-		}
-		for name, real := range ids {
-			command = strings.ReplaceAll(command, name, real)
-		}
-		out, code := shell(command)
-		out = blankLines.ReplaceAllString(out, "\n")
-		commands++
-		if code != want || len(shown) > 0 && !answers(shown, out, ids) {
-			t.Errorf("%v: %s\nexit code %d, want %d\n%s", f, command, code, want, out)
-		}
-	}
-	return commands
-}
-
 // The commands in the shop's README work, with its fake payment provider.
 func TestShop(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
@@ -268,9 +184,9 @@ func TestShop(t *testing.T) {
 	g := run(t, "shop", "SHOP_PARTNERS="+partners.URL)
 	g.names["localhost:11380"] = partners.URL
 	n, ids := 0, map[string]string{}
-	for _, f := range fences(t, "examples/shop/README.md") {
-		if f.language == "console" {
-			n += console(t, f, ids, g.shell)
+	for _, f := range Fences(t, "examples/shop/README.md") {
+		if f.Language == "console" {
+			n += Console(t, f, ids, g.shell)
 		}
 	}
 	if n < 10 {
@@ -281,9 +197,9 @@ func TestShop(t *testing.T) {
 // The commands in the exchange's README work.
 func TestExchange(t *testing.T) {
 	g, n := run(t, "exchange"), 0
-	for _, f := range fences(t, "examples/exchange/README.md") {
-		if f.language == "console" {
-			n += console(t, f, map[string]string{}, g.shell)
+	for _, f := range Fences(t, "examples/exchange/README.md") {
+		if f.Language == "console" {
+			n += Console(t, f, map[string]string{}, g.shell)
 		}
 	}
 	if n < 7 {
@@ -298,13 +214,16 @@ func TestConsole(t *testing.T) {
 	g.names["postgres://shop@127.0.0.1/shop"] = "'" + shopDatabase(t) + "'"
 	n := 0
 	for _, page := range append(pages(t), "examples/rpg/README.md") {
+		if page == "docs/guide/releases.md" { // TestDrillRelease in test/integration runs it
+			continue
+		}
 		ids := map[string]string{}
-		for _, f := range fences(t, page) {
+		for _, f := range Fences(t, page) {
 			if startsLogRouting(f) {
 				break
 			}
-			if f.language == "console" {
-				n += console(t, f, ids, g.shell)
+			if f.Language == "console" {
+				n += Console(t, f, ids, g.shell)
 			}
 		}
 	}
@@ -320,24 +239,24 @@ func TestConsole(t *testing.T) {
 }
 
 // startsLogRouting reports whether a block starts the platform on which the rest of its page runs.
-func startsLogRouting(f fence) bool {
-	return f.language == "sh" && strings.Contains(strings.Join(f.text, "\n"), "--set routing=log")
+func startsLogRouting(f Fence) bool {
+	return f.Language == "sh" && strings.Contains(strings.Join(f.Text, "\n"), "--set routing=log")
 }
 
 // The rpg's README shows a transaction moving between processors that each serve one Concern.
 func TestConsoleWithLogRouting(t *testing.T) {
-	blocks := fences(t, "examples/rpg/README.md")
+	blocks := Fences(t, "examples/rpg/README.md")
 	i := slices.IndexFunc(blocks, startsLogRouting)
 	if i < 0 {
 		t.Fatal("no block starts the platform")
 	}
-	g := runWith(t, "rpg", strings.Fields(blocks[i].text[0])[1:], nil)
-	for _, line := range blocks[i].text[1:] {
+	g := runWith(t, "rpg", strings.Fields(blocks[i].Text[0])[1:], nil)
+	for _, line := range blocks[i].Text[1:] {
 		serve(t, g.dir, nil, strings.Fields(line)...)
 	}
 	n, ids := 0, map[string]string{}
 	for _, f := range blocks[i+1:] {
-		n += console(t, f, ids, g.shell)
+		n += Console(t, f, ids, g.shell)
 	}
 	if n < 3 {
 		t.Errorf("ran only %d commands", n)

@@ -1,9 +1,7 @@
 package guide
 
 import (
-	"bufio"
 	"bytes"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,50 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
-
-// root is the repository's root directory.
-const root = "../.."
-
-// fence is a fenced code block in a page.
-type fence struct {
-	page     string
-	line     int
-	language string
-	path     string
-	text     []string
-}
-
-func (f fence) String() string { return fmt.Sprintf("%s:%d", f.page, f.line) }
-
-// fences returns the code blocks of a page.
-func fences(t *testing.T, page string) (out []fence) {
-	t.Helper()
-	file, err := os.Open(filepath.Join(root, page))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = file.Close() }()
-	var open *fence
-	s := bufio.NewScanner(file)
-	for line := 1; s.Scan(); line++ {
-		text := s.Text()
-		rest, mark := strings.CutPrefix(text, "```")
-		switch {
-		case mark && open != nil:
-			out = append(out, *open)
-			open = nil
-		case mark:
-			language, path, _ := strings.Cut(rest, " ")
-			open = &fence{page: page, line: line, language: language, path: path}
-		case open != nil:
-			open.text = append(open.text, text)
-		}
-	}
-	if err := s.Err(); err != nil || open != nil {
-		t.Fatalf("%s: %v, a fence is open: %v", page, err, open)
-	}
-	return out
-}
 
 // pages returns the paths of the README and the guides.
 func pages(t *testing.T) []string {
@@ -107,32 +61,33 @@ func isExcerpt(lines []string, text string) bool {
 func TestCodeBlocksMatchRepository(t *testing.T) {
 	n := 0
 	for _, page := range pages(t) {
-		for _, f := range fences(t, page) {
+		for _, f := range Fences(t, page) {
 			switch {
-			case f.language == "yaml" && f.path == "":
-				if err := ofPlatformFile(f.text); err != nil {
+			case f.Language == "yaml" && f.Path == "":
+				if err := ofPlatformFile(f.Text); err != nil {
 					t.Errorf("%v: not a piece of a platform file: %v", f, err)
 				}
 				n++
-			case f.language == "proto" && f.path == "":
-				if err := ofProtoFile(t, f.text); err != nil {
+			case f.Language == "proto" && f.Path == "":
+				if err := ofProtoFile(t, f.Text); err != nil {
 					t.Errorf("%v: not a piece of a .proto file: %v", f, err)
 				}
 				n++
-			case f.language == "go" || f.language == "ts" || f.language == "proto" || f.language == "sql" || f.language == "yaml" || f.language == "text" && f.path != "":
-				if f.path == "" {
+			case f.Language == "go" || f.Language == "ts" || f.Language == "proto" || f.Language == "sql" || f.Language == "yaml" ||
+				(f.Language == "text" || f.Language == "diff") && f.Path != "":
+				if f.Path == "" {
 					t.Errorf("%v: the block must name its source file after the language", f)
 					continue
 				}
-				raw, err := os.ReadFile(filepath.Join(root, f.path))
+				raw, err := os.ReadFile(filepath.Join(root, f.Path))
 				if err != nil {
 					t.Errorf("%v: %v", f, err)
-				} else if !isExcerpt(f.text, string(raw)) {
-					t.Errorf("%v: not in %s:\n%s", f, f.path, strings.Join(f.text, "\n"))
+				} else if !isExcerpt(f.Text, string(raw)) {
+					t.Errorf("%v: not in %s:\n%s", f, f.Path, strings.Join(f.Text, "\n"))
 				}
 				n++
-			case f.path != "":
-				t.Errorf("%v: unsupported block: %s %s", f, f.language, f.path)
+			case f.Path != "":
+				t.Errorf("%v: unsupported block: %s %s", f, f.Language, f.Path)
 			}
 		}
 	}
@@ -320,8 +275,8 @@ func TestGuaranteeTestsExist(t *testing.T) {
 // Each sed command in docs/guarantees.md still changes its source file.
 func TestDocumentedMutationsStillApply(t *testing.T) {
 	n := 0
-	for _, f := range fences(t, filepath.Join("docs", "guarantees.md")) {
-		for _, line := range f.text {
+	for _, f := range Fences(t, filepath.Join("docs", "guarantees.md")) {
+		for _, line := range f.Text {
 			part := regexp.MustCompile(`^sed -i '([^']+)' ([a-z_./]+) +# `).FindStringSubmatch(line)
 			if part == nil {
 				t.Errorf("%v: %q is not a sed command with a comment", f, line)

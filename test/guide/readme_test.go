@@ -35,11 +35,11 @@ func TestReadmeCommands(t *testing.T) {
 	own := map[string]string{"RKCY_KAFKA_BOOTSTRAP": broker.Bootstrap(), "RKCY_POSTGRES_DSN": devpostgres.Test(t).NewDatabase(t)}
 	env := append(os.Environ(), "RPG="+program, "PATH="+filepath.Dir(program)+string(filepath.ListSeparator)+os.Getenv("PATH"))
 	ran := map[string]bool{}
-	for _, f := range fences(t, "README.md") {
-		if f.language != "sh" {
+	for _, f := range Fences(t, "README.md") {
+		if f.Language != "sh" {
 			continue
 		}
-		for _, line := range f.text {
+		for _, line := range f.Text {
 			command := strings.TrimSpace(comment.ReplaceAllString(line, ""))
 			word, rest, _ := strings.Cut(command, " ")
 			switch {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -181,65 +180,32 @@ func (a *apprentice) run() (string, int) {
 }
 
 // write creates a project file with the contents of a code block.
-func (a *apprentice) write(f fence) {
+func (a *apprentice) write(f Fence) {
 	a.t.Helper()
-	path := filepath.Join(a.dir, f.path)
+	path := filepath.Join(a.dir, f.Path)
 	if _, err := os.Stat(path); err == nil {
-		a.t.Errorf("%v: %s already exists", f, f.path)
+		a.t.Errorf("%v: %s already exists", f, f.Path)
 	}
-	if err := os.WriteFile(path, []byte(strings.Join(f.text, "\n")+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(strings.Join(f.Text, "\n")+"\n"), 0o600); err != nil {
 		a.t.Fatal(err)
 	}
 }
 
 // patch applies a diff block to a project file.
-func (a *apprentice) patch(f fence) {
+func (a *apprentice) patch(f Fence) {
 	a.t.Helper()
-	path := filepath.Join(a.dir, f.path)
+	path := filepath.Join(a.dir, f.Path)
 	raw, err := os.ReadFile(path)
 	if err != nil {
 		a.t.Fatalf("%v: %v", f, err)
 	}
-	after, err := patched(string(raw), f.text)
+	after, err := Patched(string(raw), f.Text)
 	if err != nil {
-		a.t.Fatalf("%v: %s: %v", f, f.path, err)
+		a.t.Fatalf("%v: %s: %v", f, f.Path, err)
 	}
 	if err := os.WriteFile(path, []byte(after), 0o600); err != nil {
 		a.t.Fatal(err)
 	}
-}
-
-// patched applies a diff to text. Lines that start with + are added, lines with - are removed, and
-// the others are context. A line "@@" starts the next hunk.
-func patched(text string, diff []string) (string, error) {
-	var before, after []string
-	flush := func() error {
-		old := strings.Join(before, "\n") + "\n"
-		if first := strings.Index("\n"+text, "\n"+old); first < 0 {
-			return fmt.Errorf("hunk not found:\n%s", old)
-		} else if strings.Contains(("\n" + text)[first+1:], "\n"+old) {
-			return fmt.Errorf("hunk matches more than once:\n%s", old)
-		}
-		text = strings.TrimPrefix(strings.Replace("\n"+text, "\n"+old, "\n"+strings.Join(after, "\n")+"\n", 1), "\n")
-		before, after = nil, nil
-		return nil
-	}
-	for _, line := range append(slices.Clone(diff), "@@") {
-		switch {
-		case line == "@@":
-			if err := flush(); err != nil {
-				return "", err
-			}
-		case strings.HasPrefix(line, "+"):
-			after = append(after, line[1:])
-		case strings.HasPrefix(line, "-"):
-			before = append(before, line[1:])
-		default:
-			line = strings.TrimPrefix(line, " ")
-			before, after = append(before, line), append(after, line)
-		}
-	}
-	return text, nil
 }
 
 func withoutEmptyLines(s string) string {
@@ -255,10 +221,10 @@ func TestTutorial(t *testing.T) {
 	const page = "docs/tutorial.md"
 	a := newApprentice(t)
 	ids, n := map[string]string{}, 0
-	for _, f := range fences(t, page) {
-		switch f.language {
+	for _, f := range Fences(t, page) {
+		switch f.Language {
 		case "console":
-			n += console(t, f, ids, func(command string) (string, int) {
+			n += Console(t, f, ids, func(command string) (string, int) {
 				out, code := a.shell(command)
 				return withoutEmptyLines(out), code
 			})
@@ -267,7 +233,7 @@ func TestTutorial(t *testing.T) {
 		case "diff":
 			a.patch(f)
 		default:
-			t.Errorf("%v: unsupported block language %q", f, f.language)
+			t.Errorf("%v: unsupported block language %q", f, f.Language)
 		}
 		if t.Failed() {
 			t.FailNow() // later steps depend on this one
@@ -280,15 +246,15 @@ func TestTutorial(t *testing.T) {
 
 func TestPatched(t *testing.T) {
 	const text = "a\nb\nc\n"
-	if got, err := patched(text, []string{" b", "+x", "@@", "-a", "+y"}); err != nil || got != "y\nb\nx\nc\n" {
+	if got, err := Patched(text, []string{" b", "+x", "@@", "-a", "+y"}); err != nil || got != "y\nb\nx\nc\n" {
 		t.Errorf("%q, %v", got, err)
 	}
 	for _, wrong := range [][]string{{" d", "+x"}, {" b", " a"}, {"-bb"}} {
-		if got, err := patched(text, wrong); err == nil {
+		if got, err := Patched(text, wrong); err == nil {
 			t.Errorf("%q gave %q", wrong, got)
 		}
 	}
-	if got, err := patched("a\na\n", []string{"-a"}); err == nil {
+	if got, err := Patched("a\na\n", []string{"-a"}); err == nil {
 		t.Errorf("ambiguous hunk was applied: %q", got)
 	}
 }
