@@ -48,7 +48,7 @@ test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lis
 	build/tools/testrun $(SLICE)
 
 .PHONY: drill
-drill: ## lose Kafka, restore a database and make other mistakes under load, and check the remedies
+drill: ## lose Kafka, restore a database and roll back releases under load, and check the data
 	$(MAKE) test-all SLICE=drill
 
 .PHONY: simulate

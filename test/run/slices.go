@@ -197,14 +197,14 @@ var all = []slice{
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
 	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", chaos("embedded", "-run", alerts)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded, alerts}, "|"))},
-	{"drill", "disasters and operator mistakes, each followed by its remedy", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
+	{"drill", "disasters and operator mistakes with their remedies, and releases with their rollbacks", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
 }
 
 func raced(packages ...string) []call { return []call{{packages: packages, flags: []string{"-race"}}} }
 
-// drills matches the names of the disaster drills in test/integration.
+// drills matches the names of the drills in test/integration.
 const drills = "^TestDrill"
 
 // Groups of fault scenarios. Each is a regular expression that matches subtest names of TestChaos in test/faults.

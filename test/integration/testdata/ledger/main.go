@@ -1,0 +1,33 @@
+// Command ledger is the first release of the application of TestDrillRelease.
+package main
+
+import (
+	_ "embed"
+	"os"
+	"path/filepath"
+
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+
+	pb "ledger/proto/ledger/v1"
+)
+
+//go:embed platform.yaml
+var platformFile []byte
+
+func main() {
+	// The migrations are not embedded, so that each release is linked only once.
+	program, err := os.Executable()
+	if err != nil {
+		panic(err)
+	}
+	migrations := os.DirFS(filepath.Join(filepath.Dir(program), "..", "db", "migrations"))
+	os.Exit(platform.Main(platform.Application{
+		Name: "ledger",
+		Concerns: []platform.Concern{
+			pb.NewAccount(Account{}),
+		},
+		Services:     []platform.Service{pb.NewLedgerService(Service{})},
+		Migrations:   migrations,
+		PlatformFile: platformFile,
+	}))
+}

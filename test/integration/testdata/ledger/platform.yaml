@@ -1,0 +1,6 @@
+name: ledger
+concerns:
+  - {name: account, partitions: 2}
+storage:
+  targets:
+    - name: main
