@@ -64,7 +64,7 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	if err := pg.CheckIndexes(ctx, t.Target); err != nil {
 		return err
 	}
-	reasons, err := t.RecordModels(ctx)
+	reasons, err := pg.RecordModels(ctx, t.Target)
 	if err != nil {
 		return err
 	}

@@ -82,7 +82,7 @@ func TestConcernSurvivesRollback(t *testing.T) {
 	create(old, "account")
 
 	w.exec(pg.Schema(newer.Concerns[2].Mapping))
-	_, err = db.RecordModels(t.Context())
+	_, err = pg.RecordModels(t.Context(), db)
 	w.must(err)
 	oldFile := w.file.Clone()
 	w.file.Concerns = append(w.file.Concerns, partitioned("bonus", 1))

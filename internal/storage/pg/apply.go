@@ -81,7 +81,7 @@ type row struct {
 
 // Apply implements storage.Target.
 func (t *Target) Apply(ctx context.Context, u storage.Update) error {
-	return t.write(ctx, func(t *Target) error {
+	return writeRows(ctx, t, func(t *Target) error {
 		err := t.apply(ctx, &u, false)
 		if errors.Is(err, errRejected) {
 			err = t.apply(ctx, &u, true)
@@ -90,15 +90,15 @@ func (t *Target) Apply(ctx context.Context, u storage.Update) error {
 	})
 }
 
-// write is like withReleases for a function that writes rows.
-func (t *Target) write(ctx context.Context, fn func(*Target) error) error {
-	err := t.withReleases(ctx, func(*Target) error {
-		if err := t.ensureRecorded(ctx); err != nil {
+// writeRows is like withReleases for a function that writes rows.
+func writeRows(ctx context.Context, t *Target, fn func(*Target) error) error {
+	err := withReleases(ctx, t, func(*Target) error {
+		if err := ensureRecorded(ctx, t); err != nil {
 			return applyError(err)
 		}
 		return fn(t.extended.Load())
 	})
-	if classify(err) == classSchema { // the columns may be added before the next attempt; see record
+	if classify(err) == classSchema { // the columns may be added before the next attempt; see recordModels
 		t.recorded.Store(false)
 	}
 	return err
@@ -131,7 +131,7 @@ func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error 
 	work.Queue(setWriterSession, transactionTimeout(ctx))
 	work.Queue(deferConstraints)
 	queuePosition(work, u)
-	t.queueCheckNumber(work)
+	queueCheckNumber(t, work)
 	if err := queueOutcomes(work, u.Batches); err != nil {
 		return err
 	}

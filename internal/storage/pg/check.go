@@ -83,7 +83,7 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 	if len(errs) > 0 {
 		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))
 	}
-	if err := t.checkReleases(ctx); err != nil {
+	if err := checkReleases(ctx, t); err != nil {
 		return err
 	}
 	return checkRules(ctx, t)

@@ -43,7 +43,7 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 // LoadDeleted implements processor.Loader.
 func (t *Target) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
 	deleted := record.DeletedVersions{}
-	err := t.guardedTable(ctx, concern, func(ctx context.Context, t *Target, tbl *table) error {
+	err := guardedTable(ctx, t, concern, func(ctx context.Context, t *Target, tbl *table) error {
 		work := &pgx.Batch{}
 		t.queueCheck(work)
 		tbl.queueReadDeleted(work, nil, deleted)

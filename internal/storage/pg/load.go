@@ -38,7 +38,7 @@ func (t *Target) LoadWithDeleted(ctx context.Context, concern string, keys []str
 	}
 	var found map[string]*rkcyv1.Instance
 	var unreadable []error
-	err := t.guardedTable(ctx, concern, func(ctx context.Context, t *Target, tbl *table) (err error) {
+	err := guardedTable(ctx, t, concern, func(ctx context.Context, t *Target, tbl *table) (err error) {
 		ask := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !tbl.canHave(key) })
 		found, unreadable, err = t.read(ctx, tbl, ask, deleted)
 		return err
@@ -68,9 +68,9 @@ func (t *Target) tableOf(concern string) (*table, error) {
 }
 
 // guardedTable combines guarded and withReleases for a read of one Concern.
-func (t *Target) guardedTable(ctx context.Context, concern string, read func(context.Context, *Target, *table) error) error {
+func guardedTable(ctx context.Context, t *Target, concern string, read func(context.Context, *Target, *table) error) error {
 	return t.guarded(ctx, concern, func(ctx context.Context) error {
-		return t.withReleases(ctx, func(t *Target) error {
+		return withReleases(ctx, t, func(t *Target) error {
 			tbl, err := t.tableOf(concern)
 			if err != nil {
 				return err

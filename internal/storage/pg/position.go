@@ -142,6 +142,6 @@ func (t *Target) queueCheck(work *pgx.Batch) {
 			return txn.Errorf(errcode.Unavailable, "the database is behind the log, probably because it was restored or a standby was promoted; "+
 				"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
 		}
-		return t.checkNumber(number)
+		return checkNumber(t, number)
 	})
 }

@@ -206,7 +206,7 @@ func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error
 
 // RetryRejected implements storage.Target.
 func (t *Target) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
-	if err := t.write(ctx, func(t *Target) error { return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) }) }); err != nil {
+	if err := writeRows(ctx, t, func(t *Target) error { return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) }) }); err != nil {
 		return nil, applyError(err)
 	}
 	return t.RejectedRows(ctx)
@@ -242,7 +242,7 @@ func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	work := &pgx.Batch{}
-	t.queueCheckNumber(work)
+	queueCheckNumber(t, work)
 	if err := tx.SendBatch(ctx, work).Close(); err != nil || len(all) == 0 {
 		return err
 	}

@@ -48,7 +48,7 @@ type releases struct {
 	columns map[string][]string
 }
 
-func (t *Target) readReleases(ctx context.Context) (*releases, error) {
+func readReleases(ctx context.Context, t *Target) (*releases, error) {
 	r := &releases{models: map[string][]*model{}, own: map[string]bool{}, columns: map[string][]string{}}
 	own, err := t.ownModels()
 	if err != nil {
@@ -98,9 +98,9 @@ func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err err
 	return models, nil
 }
 
-// refresh reads the recorded models, and replaces t.extended.
-func (t *Target) refresh(ctx context.Context) (*Target, error) {
-	r, err := t.readReleases(ctx)
+// refreshReleases reads the recorded models, and replaces t.extended.
+func refreshReleases(ctx context.Context, t *Target) (*Target, error) {
+	r, err := readReleases(ctx, t)
 	if err != nil {
 		return nil, err
 	}
@@ -134,15 +134,15 @@ func (t *Target) refresh(ctx context.Context) (*Target, error) {
 }
 
 // withReleases calls fn with the Target that also stores the fields and Concerns of other releases. If fn fails because
-// that Target is outdated, it is called again with a new one. The receiver must be the result of Open.
-func (t *Target) withReleases(ctx context.Context, fn func(*Target) error) error {
+// that Target is outdated, it is called again with a new one. t must be the result of Open.
+func withReleases(ctx context.Context, t *Target, fn func(*Target) error) error {
 	current := t.extended.Load()
 	for n := 0; ; n++ {
 		err := fn(current)
 		if err == nil || n == maxRefreshes || !errors.Is(err, errModels) && classify(err) != classSchema {
 			return err
 		}
-		next, readErr := t.refresh(ctx)
+		next, readErr := refreshReleases(ctx, t)
 		if readErr != nil && errors.Is(err, errModels) {
 			return readErr
 		}
@@ -154,7 +154,7 @@ func (t *Target) withReleases(ctx context.Context, fn func(*Target) error) error
 }
 
 // checkNumber returns an error if the table of models has changed since t read it.
-func (t *Target) checkNumber(number int64) error {
+func checkNumber(t *Target, number int64) error {
 	if t.releases == nil || t.releases.number == number {
 		return nil
 	}
@@ -162,19 +162,19 @@ func (t *Target) checkNumber(number int64) error {
 }
 
 // queueCheckNumber adds a statement that fails like checkNumber.
-func (t *Target) queueCheckNumber(work *pgx.Batch) {
+func queueCheckNumber(t *Target, work *pgx.Batch) {
 	work.Queue("SELECT " + modelNumber).QueryRow(func(row pgx.Row) error {
 		var number int64
 		if err := row.Scan(&number); err != nil {
 			return err
 		}
-		return t.checkNumber(number)
+		return checkNumber(t, number)
 	})
 }
 
 // checkReleases returns an error if the program cannot store one of its Concerns next to the other releases.
-func (t *Target) checkReleases(ctx context.Context) error {
-	extended, err := t.refresh(ctx)
+func checkReleases(ctx context.Context, t *Target) error {
+	extended, err := refreshReleases(ctx, t)
 	if err != nil {
 		return schemaError(err)
 	}
@@ -189,22 +189,22 @@ func (t *Target) checkReleases(ctx context.Context) error {
 }
 
 // ensureRecorded records the program's models, unless it has done so and they are still there. It must precede every write.
-func (t *Target) ensureRecorded(ctx context.Context) error {
+func ensureRecorded(ctx context.Context, t *Target) error {
 	extended := t.extended.Load()
 	if t.recorded.Load() && !slices.ContainsFunc(t.cfg.Mappings, func(m storage.Mapping) bool {
 		return !extended.releases.own[m.Concern] && extended.conflicts[m.Concern] == nil
 	}) {
 		return nil
 	}
-	err := t.record(ctx, nil)
+	err := recordModels(ctx, t, nil)
 	t.recorded.Store(err == nil)
 	return err
 }
 
-// record records the program's models, except for those in skip and those that conflict with another release. Even a
+// recordModels records the program's models, except for those in skip and those that conflict with another release. Even a
 // model that is recorded already gets a new number, because other programs may have read it before its columns existed.
-func (t *Target) record(ctx context.Context, skip map[string][]string) error {
-	extended, err := t.refresh(ctx)
+func recordModels(ctx context.Context, t *Target, skip map[string][]string) error {
+	extended, err := refreshReleases(ctx, t)
 	if err != nil {
 		return err
 	}
@@ -227,16 +227,16 @@ func (t *Target) record(ctx context.Context, skip map[string][]string) error {
 	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
 		return err
 	}
-	_, err = t.refresh(ctx)
+	_, err = refreshReleases(ctx, t)
 	return err
 }
 
 // RecordModels tells the older programs that use the database how this one stores its Concerns. It returns the result of
 // Incompatibilities. Those Concerns are recorded only before the program's first write, because that stops the older programs.
-func (t *Target) RecordModels(ctx context.Context) ([]string, error) {
-	reasons, err := t.incompatibilities(ctx)
+func RecordModels(ctx context.Context, t *Target) ([]string, error) {
+	reasons, err := incompatibilities(ctx, t)
 	if err == nil {
-		err = t.record(ctx, reasons)
+		err = recordModels(ctx, t, reasons)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, Describe(err))
@@ -246,8 +246,8 @@ func (t *Target) RecordModels(ctx context.Context) ([]string, error) {
 
 // Incompatibilities returns the reasons why the previous release could not run next to this program, or after it. It
 // changes nothing, and needs no migration, but can check the values of a new column only once that exists.
-func (t *Target) Incompatibilities(ctx context.Context) ([]string, error) {
-	reasons, err := t.incompatibilities(ctx)
+func Incompatibilities(ctx context.Context, t *Target) ([]string, error) {
+	reasons, err := incompatibilities(ctx, t)
 	if err != nil {
 		return nil, schemaError(err)
 	}
@@ -255,8 +255,8 @@ func (t *Target) Incompatibilities(ctx context.Context) ([]string, error) {
 }
 
 // incompatibilities is like Incompatibilities, by Concern.
-func (t *Target) incompatibilities(ctx context.Context) (map[string][]string, error) {
-	r, err := t.readReleases(ctx)
+func incompatibilities(ctx context.Context, t *Target) (map[string][]string, error) {
+	r, err := readReleases(ctx, t)
 	if err != nil || r.number == 0 {
 		return nil, err
 	}
@@ -283,7 +283,7 @@ func (t *Target) incompatibilities(ctx context.Context) (map[string][]string, er
 		if previous.Columns == nil { // the Concern is new, so no older processor has cached an instance
 			continue
 		}
-		filled, err := t.filledColumns(ctx, m, e, len(previous.Columns), r.columns[nameOf(m)])
+		filled, err := filledColumns(ctx, t, m, e, len(previous.Columns), r.columns[nameOf(m)])
 		if err != nil {
 			return nil, err
 		}
@@ -296,7 +296,7 @@ func (t *Target) incompatibilities(ctx context.Context) (map[string][]string, er
 
 // filledColumns returns the columns of e, from the given position on, in which a row differs from an unset field. have
 // lists the existing columns.
-func (t *Target) filledColumns(ctx context.Context, m storage.Mapping, e *extension, from int, have []string) (names []string, err error) {
+func filledColumns(ctx context.Context, t *Target, m storage.Mapping, e *extension, from int, have []string) (names []string, err error) {
 	for _, f := range e.fields {
 		if len(f.at) != 1 || f.at[0] < from {
 			continue

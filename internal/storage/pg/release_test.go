@@ -68,7 +68,7 @@ func (d *sharedDatabase) release(mappings ...storage.Mapping) *pg.Target {
 // wantReasons records the models of a release, and checks its incompatibilities.
 func (d *sharedDatabase) wantReasons(target *pg.Target, want ...string) {
 	d.t.Helper()
-	got, err := target.RecordModels(d.t.Context())
+	got, err := pg.RecordModels(d.t.Context(), target)
 	d.must(err)
 	if len(got) != len(want) || len(want) > 0 && !strings.Contains(got[0], want[0]) {
 		d.t.Errorf("the incompatibilities are %q, want %q", got, want)

@@ -31,8 +31,8 @@ type Snapshot struct {
 // ReadSnapshot calls fn with a snapshot of a Concern, which is valid until fn returns.
 func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snapshot) error) error {
 	var failure error // of fn, which must not be called twice
-	err := t.withReleases(ctx, func(t *Target) error {
-		return t.readSnapshot(ctx, concern, func(s *Snapshot) error {
+	err := withReleases(ctx, t, func(t *Target) error {
+		return readSnapshot(ctx, t, concern, func(s *Snapshot) error {
 			failure = fn(s)
 			return nil
 		})
@@ -40,7 +40,7 @@ func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snaps
 	return cmp.Or(failure, err)
 }
 
-func (t *Target) readSnapshot(ctx context.Context, concern string, fn func(*Snapshot) error) error {
+func readSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snapshot) error) error {
 	tbl, err := t.tableOf(concern)
 	if err != nil {
 		return err
