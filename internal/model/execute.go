@@ -100,9 +100,9 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	ctx := s.Context(call.Visit, key, call.Config).WithEvents(published)
 	var after, result proto.Message
 	if p.restricted {
-		after, result, err = s.runRestricted(ctx, c, w, p)
+		after, result, err = s.runRestricted(ctx, call.Visit, c, w, p)
 	} else {
-		after, result, err = s.call(ctx, c, w.Current, w.Decoded, payload{call.Step.GetPayload(), call.Payload})
+		after, result, err = s.call(ctx, call.Visit, c, w.Current, w.Decoded, payload{call.Step.GetPayload(), call.Payload})
 	}
 	if err != nil {
 		return txn.AsError(err)
@@ -161,7 +161,7 @@ func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, 
 				"one that this program's .proto files do not define; if a newer release defines it, run that release",
 				s.Definition.Name, key)
 		}
-		if err := s.errNewer(eachPair(before.ProtoReflect(), instance.ProtoReflect(), true, filledOneof)); err != nil {
+		if err := errNewer(s, eachPair(before.ProtoReflect(), instance.ProtoReflect(), true, filledOneof)); err != nil {
 			return nil, err
 		}
 	}

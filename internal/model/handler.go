@@ -15,7 +15,7 @@ import (
 
 // call runs a command on instance, the decoded value of stored. It returns the instance to store, and the result.
 func (s *Concern) call(
-	ctx concern.Context, c *Command, stored *rkcyv1.Instance, instance proto.Message, arg payload,
+	ctx concern.Context, v *rkcyv1.Visit, c *Command, stored *rkcyv1.Instance, instance proto.Message, arg payload,
 ) (after, result proto.Message, err error) {
 	var unknown protoreflect.RawFields
 	if instance != nil {
@@ -28,12 +28,11 @@ func (s *Concern) call(
 	if result != after && !c.opaqueResult {
 		after, result, err = s.reconcile(c, stored, after, result)
 	}
-	switch {
-	case err != nil, instance == nil:
-	case after != instance:
-		err = s.keepUnknown(stored, after)
-	case len(unknown) > 0: // the handler may have reset the message
+	if after == instance && len(unknown) > 0 { // the handler may have reset the message
 		after.ProtoReflect().SetUnknown(unknown)
+	}
+	if err == nil && instance != nil {
+		err = keepUnknown(s, stored, after, after != instance && cannotKnow(v, c))
 	}
 	if err == nil && s.Definition.Fit != nil {
 		err = s.Definition.Fit(ctx.EffectiveTime(), after)

@@ -89,12 +89,14 @@ func (s *Concern) prepareUpdate(instance proto.Message, raw []byte) (_ []byte, e
 }
 
 // runRestricted is like call for a step with a restricted permit.
-func (s *Concern) runRestricted(ctx concern.Context, c *Command, w *seam.Copy, p *permit) (after, result proto.Message, err error) {
+func (s *Concern) runRestricted(
+	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *seam.Copy, p *permit,
+) (after, result proto.Message, err error) {
 	instance := w.Decoded
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields
 		instance = s.rule.Mask(instance)
 	}
-	if after, result, err = s.call(ctx, c, w.Current, instance, payload{raw: p.payload}); err != nil {
+	if after, result, err = s.call(ctx, v, c, w.Current, instance, payload{raw: p.payload}); err != nil {
 		return nil, nil, err
 	}
 	if c.Name == txn.CommandCreate || c.Name == txn.CommandUpdate {

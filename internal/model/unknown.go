@@ -92,14 +92,27 @@ func unknownFields(m proto.Message) map[unknownField]bool {
 	return fields
 }
 
-// keepUnknown copies the unknown fields of a stored instance to the message that replaces it. The caller or handler that
-// has built that message cannot have meant to clear them.
-func (s *Concern) keepUnknown(stored *rkcyv1.Instance, after proto.Message) error {
+// cannotKnow reports whether the author of a command's new instance cannot have meant to clear unknown fields. That holds
+// for this program's handlers, and for a client, which must not use a field until all processes have it. But a function
+// or a pending call may have built its update in the newer release.
+func cannotKnow(v *rkcyv1.Visit, c *Command) bool {
+	replaces := c.Name == txn.CommandUpdate || c.Name == txn.CommandUpsert
+	return !replaces || v.GetTxn().GetCall().GetFunction() == "" && !protocol.IsAccepted(v)
+}
+
+// keepUnknown looks for unknown fields of a stored instance that are missing from the same place in its successor. It
+// copies them if restore is true. Otherwise it fails, because copying them could duplicate a value that was moved or spent.
+func keepUnknown(s *Concern, stored *rkcyv1.Instance, after proto.Message, restore bool) error {
 	if !codec.Scan(after.ProtoReflect().Descriptor(), stored.GetValue()).Unknown() {
 		return nil
 	}
 	before, _ := s.decode(stored, "") // cannot fail: the command has decoded it
-	return s.errNewer(eachPair(before.ProtoReflect(), after.ProtoReflect(), false, copyUnknown))
+	size := codec.Size(after)
+	lost := eachPair(before.ProtoReflect(), after.ProtoReflect(), false, copyUnknown)
+	if lost == nil && !restore && hasUnknown(before) && codec.Size(after) != size {
+		lost = after.ProtoReflect().Descriptor()
+	}
+	return errNewer(s, lost)
 }
 
 // copyUnknown is the function for eachPair that implements keepUnknown.
@@ -193,10 +206,11 @@ func eachPair(before, after protoreflect.Message, lists bool, fn func(before, af
 }
 
 // errNewer returns the error for a change of d that could destroy an unknown field, or nil if d is nil.
-func (s *Concern) errNewer(d protoreflect.Descriptor) error {
+func errNewer(s *Concern, d protoreflect.Descriptor) error {
 	if d == nil {
 		return nil
 	}
-	return txn.Errorf(errcode.Unimplemented, "this program cannot replace %s without losing fields that a newer release has stored in this %s; run that release",
+	return txn.Errorf(errcode.Unimplemented, "this program cannot replace %s without losing fields that a newer release has stored in this %s; "+
+		"change only some of its fields, or run that release",
 		d.FullName(), s.Definition.Name)
 }

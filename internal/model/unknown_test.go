@@ -1,6 +1,7 @@
 package model
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/bufbuild/protocompile"
@@ -66,6 +67,8 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	const forged = "forged" // the command must refuse its payload
+	const byFunction, pending = " by a function", " pending"
+	ambiguous := []string{txn.CommandUpdate + byFunction, txn.CommandUpsert + byFunction, txn.CommandUpdate + pending}
 	replacing := []string{txn.CommandUpdate, txn.CommandUpsert, "Rebuild"}
 	for _, c := range []struct {
 		commands         []string
@@ -79,18 +82,25 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"}]`, ""},
 		{replacing, `,"job":{"miller":"a"}`, `,"job":{"smith":"b"}`, ""},
 		{replacing, `,"gold":5,"worn":{"worth":6}`, `,"gold":5,"bag":[{"worth":6}]`, `,"gold":5,"bag":[{"worth":6}]`},
+		{ambiguous, `,"gold":5`, `,"worn":{}`, ""}, // a newer release may have spent the gold
+		{ambiguous, `,"gold":5`, `,"gold":5,"worn":{}`, `,"gold":5,"worn":{}`},
+		{[]string{"Reset"}, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, ""},
 		{replacing, `,"gold":5`, `,"gold":6`, forged},
 		{replacing, `,"gold":5`, `,"worn":{"worth":5}`, forged},
 	} {
 		for _, name := range c.commands {
-			in := newer(c.in)
+			in, origin := newer(c.in), &rkcyv1.Transaction{Id: make([]byte, 16)}
+			name, origin.Accepted = strings.CutSuffix(name, pending)
+			if strings.HasSuffix(name, byFunction) {
+				name, origin.Call = strings.TrimSuffix(name, byFunction), &rkcyv1.Step{Function: "spend"}
+			}
 			if name == txn.CommandUpdate || name == txn.CommandUpsert {
 				in = &rkcyv1.UpdatePayload{Value: encode(in)}
 			}
 			stored := &rkcyv1.Instance{Value: encode(newer(c.stored)), Version: 1}
 			var out seam.Effect
 			if abort := s.byName[name].Execute(&seam.Call{
-				Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}}, Step: &rkcyv1.Step{Key: "h", Command: name, Payload: encode(in)},
+				Visit: &rkcyv1.Visit{Txn: origin}, Step: &rkcyv1.Step{Key: "h", Command: name, Payload: encode(in)},
 				Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: seam.Limits{Instance: 1000}, Arena: &protocol.Arena{},
 			}, &out); abort != nil {
 				t.Fatal(abort)
