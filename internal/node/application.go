@@ -292,6 +292,8 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 				c.Name, app.Name))
 		} else if of := published.GetIndexOf(); of != "" && (c.Mapping.Index == nil || c.Mapping.Index.Of.Concern != of) {
 			errs = append(errs, fmt.Errorf("the published Concern %q is an index of %s, but %s defines another Concern with that name%s", c.Name, of, app.Name, topology.IndexRemedy(published)))
+		} else if of == "" && c.Mapping.Index != nil { // it would have no phase, so older programs could write without it
+			errs = append(errs, fmt.Errorf("the Concern %q was not published as an index of %s; run %s platform update", c.Name, c.Mapping.Index.Of.Concern, app.Name))
 		} else if published.GetIndexLayout() != topology.IndexLayout(c.Mapping.Index) {
 			errs = append(errs, fmt.Errorf("the published platform has another definition of index %s; run the program that published it, or %s platform update", c.Name, app.Name))
 		} else if err := topology.CheckPartitionKey(published, c.PartitionKey); err != nil {

@@ -223,21 +223,45 @@ func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
 	w.wantError(w.publish(older), "no way back")
 }
 
-// A new log starts with active indexes, so a recovery must not keep the entries of one that was closed.
+// A new log starts with active indexes, so a recovery must not keep the entries of one that was closed, or that the old
+// log did not have.
 func TestRecoveryRebuildsClosedIndex(t *testing.T) {
 	newer, older := depotApplication("INSERT INTO shipment VALUES (1, 1, 'ann'), (1, 2, 'ann')"), depotApplication()
 	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
 	w := newDepot(t, newer)
+	replaceLog := func(app platform.Application) { w.command(app, "log", "recover", "--yes", "--reason", "test") }
 	w.start(newer, node.AllRoles()).stop()
-	p := w.start(older, node.AllRoles())
-	retry(t, func() error {
-		_, err := txn.Do(t.Context(), p, indexed.ShipmentUpdate(shipment(1, "bob"), "customer"))
-		return err
-	})
-	w.command(older, "db", "backup", t.TempDir()) // waits until the database has every transaction
-	p.stop()
-	w.command(newer, "log", "recover", "--yes", "--reason", "test")
-	p = w.start(newer, node.AllRoles())
-	wantList(t, p, "ann", 2)
-	wantList(t, p, "bob", 1)
+	for i, customer := range []string{"bob", "eve"} {
+		if i > 0 {
+			replaceLog(older)
+		}
+		p := w.start(older, node.AllRoles())
+		retry(t, func() error {
+			_, err := txn.Do(t.Context(), p, indexed.ShipmentUpdate(shipment(1, customer), "customer"))
+			return err
+		})
+		w.command(older, "db", "backup", t.TempDir()) // waits until the database has every transaction
+		p.stop()
+		replaceLog(newer)
+		p = w.start(newer, node.AllRoles())
+		wantList(t, p, "ann", 2)
+		wantList(t, p, customer, 1)
+		p.stop()
+	}
+}
+
+// An index that is published as an ordinary Concern has no phase, so nothing may rely on it until it has been declared
+// and built.
+func TestIndexMustBePublishedAsIndex(t *testing.T) {
+	older, newer := withTicketIndexes()
+	newer.Concerns[1].Indexes, newer.Concerns[1].References = nil, nil
+	w := newDepot(t, older, partitioned("shipment", 2), partitioned("ticket", 1), partitioned("ticket_type", 1))
+	_, err := w.try(newer, node.AllRoles())
+	w.wantError(err, "was not published as an index of ticket")
+	w.must(w.publish(newer))
+	s, err := registry.Read(t.Context(), w.log, w.file.Names())
+	w.must(err)
+	if x := s.Index("ticket_type"); x == nil || x.GetPhase() != rkcyv1.IndexState_PHASE_DECLARED {
+		t.Errorf("the index is %v; want it declared", x)
+	}
 }

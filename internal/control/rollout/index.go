@@ -14,7 +14,7 @@ func resolveIndex(c *rkcyv1.ConcernConfig, current *rkcyv1.PlatformConfig) {
 	if have, err := topology.ConcernOf(current, c.GetName()); err == nil {
 		// A file that was not completed by the application lacks these fields.
 		c.IndexOf, c.IndexLayout = cmp.Or(c.GetIndexOf(), have.GetIndexOf()), cmp.Or(c.GetIndexLayout(), have.GetIndexLayout())
-		c.IndexAdded = have.GetIndexAdded()
+		c.IndexAdded = have.GetIndexAdded() || have.GetIndexOf() != c.GetIndexOf()
 		return
 	}
 	_, err := topology.ConcernOf(current, c.GetIndexOf())

@@ -151,8 +151,9 @@ func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []str
 	return nil
 }
 
-// resetIndexes empties the index tables if the database's log has ever had an index that was not active. A new log starts
-// with active indexes, so they must be backfilled again.
+// resetIndexes prepares the index tables for a new log, which starts with active indexes. If the old log has ever had an
+// index that was not active, all must be backfilled again. So must one that this program lacks, because the new log will
+// not maintain it. A backfill trusts the entries that it finds, so a table that awaits one is emptied.
 func resetIndexes(ctx context.Context, tx pgx.Tx, mappings []storage.Mapping) error {
 	var raw []byte
 	var added bool
@@ -161,15 +162,21 @@ func resetIndexes(ctx context.Context, tx pgx.Tx, mappings []storage.Mapping) er
 		return err
 	}
 	f, err := frontier.Decode(raw)
-	if err != nil || !added && f.IndexRevision() == 0 {
+	if err != nil {
 		return err
 	}
+	kept := []string{} // a nil slice would be NULL
+	for _, m := range mappings {
+		if m.Index != nil && !added && f.IndexRevision() == 0 {
+			kept = append(kept, m.Concern)
+		}
+	}
 	work := &pgx.Batch{}
-	work.Queue(`SELECT set_config('` + guardSetting + `', 'on', true)`)
-	work.Queue(`DELETE FROM ` + appliedOffsetTable + ` WHERE partition = -1`)
+	work.Queue(passGuard)
+	work.Queue(`DELETE FROM `+appliedOffsetTable+` WHERE partition = -1 AND concern <> ALL ($1::text[])`, kept)
 	for _, m := range mappings {
 		if m.Index != nil {
-			work.Queue("DELETE FROM " + nameOf(m))
+			work.Queue("DELETE FROM "+nameOf(m)+" WHERE NOT EXISTS ("+selectLayout+")", m.Concern)
 		}
 	}
 	return tx.SendBatch(ctx, work).Close()
