@@ -185,6 +185,10 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 		e.Text = fmt.Sprintf("has committed offsets in partitions %v of %s", k.ReaderStart.GetPartitions(), k.ReaderStart.GetTopic())
 	case *rkcyv1.PlatformRecord_Obligation:
 		e.What, e.Key, e.Text = "obligation", k.Obligation.GetId(), k.Obligation.GetCause()
+	case *rkcyv1.PlatformRecord_Index:
+		e.What, e.Key, e.Text = "index", k.Index.GetName(), k.Index.GetPhase().String()
+	case *rkcyv1.PlatformRecord_Takeover:
+		e.What, e.Text = "takeover", fmt.Sprintf("reported at offset %d of the cut topic", k.Takeover)
 	case *rkcyv1.PlatformRecord_Run:
 		e.What, e.Key, e.Text = "run", k.Run.GetSchedule(), fmt.Sprintf("%s, attempt %d", k.Run.GetId(), k.Run.GetAttempt())
 		if k.Run.GetEndedMs() > 0 {

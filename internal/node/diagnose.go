@@ -18,14 +18,14 @@ import (
 )
 
 // diagnose tries what the requests of the edge depend on: the partitions, and the tables of the primary database.
-func (n *Node) diagnose(ctx context.Context, router *topology.Router) monitor.Diagnosis {
+func diagnose(ctx context.Context, n *Node, router *topology.Router) monitor.Diagnosis {
 	tables := make(chan monitor.Diagnosis, 1)
-	go func() { tables <- n.diagnoseTables(ctx) }()
-	partitions := n.diagnosePartitions(ctx, router)
+	go func() { tables <- diagnoseTables(ctx, n) }()
+	partitions := diagnosePartitions(ctx, n, router)
 	return cmp.Or(<-tables, partitions)
 }
 
-func (n *Node) diagnoseTables(ctx context.Context) (none monitor.Diagnosis) {
+func diagnoseTables(ctx context.Context, n *Node) (none monitor.Diagnosis) {
 	db, ok := n.targets[n.cfg.Platform.Primary().GetName()].(*pg.Target)
 	if !ok { // the edge has no address for it, or a test keeps it in memory
 		return none
@@ -59,7 +59,7 @@ const (
 )
 
 // diagnosePartitions asks every partition for its position, and describes the first one that fails.
-func (n *Node) diagnosePartitions(ctx context.Context, router *topology.Router) (found monitor.Diagnosis) {
+func diagnosePartitions(ctx context.Context, n *Node, router *topology.Router) (found monitor.Diagnosis) {
 	client, err := n.runner.Client()
 	if err != nil { // the edge is starting, and the errors of its requests say so
 		return found

@@ -25,7 +25,7 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	}
 	if n.cfg.Roles.Edge {
 		cfg.Edge = n.server.Status
-		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return n.diagnose(ctx, router) }
+		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return diagnose(ctx, n, router) }
 	}
 	return cfg
 }

@@ -44,14 +44,8 @@ type process struct {
 	oncall    *oncall.Watch          // sees the requests on conn; nil outside drills
 }
 
-// launch starts "rpg run" with the arguments, without waiting until it is ready. If the test fails,
+// launchProgram starts the "run" command of an application, without waiting until it is ready. If the test fails,
 // it prints the end of the process's log.
-func launch(t testing.TB, env []string, args ...string) *process {
-	t.Helper()
-	return launchProgram(t, program(t), env, args...)
-}
-
-// launchProgram is like launch for another application.
 func launchProgram(t testing.TB, path string, env []string, args ...string) *process {
 	t.Helper()
 	return launchCommand(t, path, env, "run", args...)
