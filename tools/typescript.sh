@@ -4,7 +4,7 @@
 #   tools/typescript.sh build      generate the TypeScript types, compile the client and bundle the examples' pages
 #   tools/typescript.sh test       run the tests of the TypeScript client
 #   tools/typescript.sh pack       write the client's npm package to build/
-#   tools/typescript.sh tour URL   run the example of docs/guide/typescript.md against an edge
+#   tools/typescript.sh tour URL   run the example of docs/guide/edge.md against an edge
 #   tools/typescript.sh signin DIR bundle the page of the sign-in test into DIR
 #
 # Every command builds first, unless the sources are unchanged.

@@ -165,7 +165,7 @@ func reservePort(t *testing.T) int {
 	return bound.Port
 }
 
-// startProxy starts nginx as a single process. Its settings for the edge are those of docs/guide/push.md.
+// startProxy starts nginx as a single process. Its settings for the edge are those of docs/reference/edge.md.
 func (s *site) startProxy() *process {
 	s.t.Helper()
 	config := s.write("nginx.conf", fmt.Sprintf(`daemon off; master_process off; pid nginx.pid; error_log stderr;
