@@ -73,7 +73,7 @@ func TestCodeBlocksMatchRepository(t *testing.T) {
 					t.Errorf("%v: not a piece of a .proto file: %v", f, err)
 				}
 				n++
-			case f.Language == "go" || f.Language == "ts" || f.Language == "proto" || f.Language == "sql" || f.Language == "yaml" ||
+			case f.Language == "go" || f.Language == "ts" || f.Language == "js" || f.Language == "proto" || f.Language == "sql" || f.Language == "yaml" ||
 				(f.Language == "text" || f.Language == "diff") && f.Path != "":
 				if f.Path == "" {
 					t.Errorf("%v: the block must name its source file after the language", f)
@@ -168,7 +168,7 @@ func hasSection(page, anchor string) bool {
 // All relative links point to existing files and sections.
 func TestLinks(t *testing.T) {
 	all := pages(t)
-	for _, folder := range []string{"docs", "docs/adr", "docs/design", "docs/runbooks"} {
+	for _, folder := range []string{"docs", "docs/adr", "docs/design", "docs/reference", "docs/runbooks"} {
 		found, err := filepath.Glob(filepath.Join(root, folder, "*.md"))
 		if err != nil || len(found) == 0 {
 			t.Fatalf("%s: %v, %v", folder, found, err)

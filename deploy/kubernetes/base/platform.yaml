@@ -8,7 +8,7 @@ min_insync_replicas: 2
 active_processors: 1
 
 # Four partitions can keep four workers busy. Each takes three on the brokers;
-# see docs/guide/managed-services.md.
+# see docs/guide/deployment.md.
 concerns:
   - name: player
     partitions: 4
