@@ -20,7 +20,7 @@ const CheckpointKey = "checkpoint"
 
 // Checkpoint is the position from which a new owner resumes a process partition. It is stored in
 // the state partition as an rkcyv1.Checkpoint, which documents the fields. The zero value means
-// that the partition has never had an owner. See docs/design/checkpoints.md.
+// that the partition has never had an owner. See docs/design/takeover.md#checkpoints.
 type Checkpoint struct {
 	Epoch, Sequence uint64
 	Next            int64

@@ -111,7 +111,7 @@ func (l *suspectList) dropDeadLettered(batch uint64) {
 // crashTracker finds the visits whose handler kills the process or never returns. After repeated
 // crashes it records each attempt in a checkpoint before the handler runs, so the next owner knows
 // which visit was running. It halts the engine until the caller has written that checkpoint; see
-// Engine.Suspects and docs/design/handler-failures.md.
+// Engine.Suspects and docs/design/takeover.md#handlers-that-hang-or-crash.
 type crashTracker struct {
 	env *environment
 	out *output

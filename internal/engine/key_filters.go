@@ -19,7 +19,7 @@ const (
 )
 
 // keyFilters decides when the partitions' filters of existing keys are built and discarded. With such a filter, a new
-// instance is created without a load. See docs/design/loads.md.
+// instance is created without a load. See docs/design/cache.md#loads.
 type keyFilters struct {
 	env *environment
 	// stamps is the last Input.Stamps.

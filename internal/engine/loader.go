@@ -55,7 +55,7 @@ func (f *fetch) isAwaited() bool {
 }
 
 // loader decides what to read from the database, and applies the results. The caller of the engine makes the queries;
-// see Load and docs/design/loads.md.
+// see Load and docs/design/cache.md#loads.
 type loader struct {
 	env     *environment
 	queues  loadQueues

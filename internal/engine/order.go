@@ -14,7 +14,7 @@ import (
 
 // This file chooses the order in which a transaction visits its instances. Any order is correct. A good one
 // visits each worker once, does not hold locks while it waits, and reaches the hot instances in the last visit,
-// which takes no lock. See docs/design/visit-order.md.
+// which takes no lock. See docs/design/transactions.md#the-order-of-visits.
 
 // maxHints is the largest number of hints of a transaction.
 const maxHints = 64

@@ -10,7 +10,7 @@ import (
 
 // A worker can relay the messages of a committed batch: it submits them to the owners of their partitions, under the
 // sequence numbers that they would have in the log. Each stream of messages is thus accepted once and in order, by
-// whichever route each record arrives first. See docs/design/relay.md.
+// whichever route each record arrives first. See docs/design/messages.md#relaying.
 
 // maxHeld is the number of relayed records that can wait for their predecessors.
 const maxHeld = 256

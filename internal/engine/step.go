@@ -55,7 +55,7 @@ type Input struct {
 	// see docs/design/platform-topic.md. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
 	// LogRouting turns off every shortcut around the process topics: the engine declines submissions, and sends messages
-	// even to its own partitions; see docs/design/routing.md. Pass it with every Step. It may change at any time.
+	// even to its own partitions; see docs/design/messages.md#routing-through-the-log. Pass it with every Step. It may change at any time.
 	LogRouting bool
 }
 

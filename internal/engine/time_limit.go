@@ -12,7 +12,7 @@ import (
 )
 
 // The engine does nothing else while it runs a function, and its own time stands still. It therefore asks the Watchdog
-// between the calls of a function, and between the units of a transaction. See docs/design/functions.md#time-limits.
+// between the calls of a function, and between the units of a transaction. See docs/design/transactions.md#time-limits.
 
 // maxStayMs is the duration of a Step after which transactions of several units continue through the log.
 const maxStayMs = 1000

@@ -9,7 +9,7 @@ import (
 )
 
 // WarmCopy is a standby's copy of a partition that another worker owns: a Restorer that keeps reading the state
-// and storage partitions. See docs/design/warm-caches.md.
+// and storage partitions. See docs/design/takeover.md#warm-copies.
 //
 // Each instance in the copy has the state of its last change among the records read, or the state of its row. The
 // copy serves nothing. A takeover reads the remaining records, which brings every instance up to date.

@@ -32,7 +32,7 @@ const (
 )
 
 // assigner is the processor's membership in the consumer group. The group assigns slots, and the
-// assigner divides their partitions among the workers. See docs/design/slots.md.
+// assigner divides their partitions among the workers. See docs/design/partitions.md#slots.
 type assigner struct {
 	p       *Processor
 	workers []*worker

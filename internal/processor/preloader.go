@@ -26,7 +26,7 @@ const (
 
 // preloader fills the caches of a processor from the primary database, for the Concerns that have Served.Preload
 // set. It preloads each partition once per cache, whether that belongs to a worker or to the standby. See
-// docs/design/warm-caches.md.
+// docs/design/cache.md#preloading.
 type preloader struct {
 	p *Processor
 	// pending is the number of partitions that are being preloaded, or whose preloading has failed. Any goroutine

@@ -21,7 +21,7 @@ const (
 )
 
 // relay submits a worker's committed messages to the workers that own their partitions. It only saves time: a
-// message whose commit is not confirmed goes through the log. See docs/design/relay.md. It is safe for concurrent use.
+// message whose commit is not confirmed goes through the log. See docs/design/messages.md#relaying. It is safe for concurrent use.
 type relay struct {
 	from *worker
 	// resume is the end of the current pause, or nil.

@@ -94,7 +94,7 @@ func (rs *restorer) start(tp record.TopicPartition) {
 // takeOver rebuilds a partition from the log. It reads the state partition, seals and replays the previous owner's
 // journal, acquires a journal for this worker, and reads the changes that the primary database lacks. The last
 // step of a takeover, appending the checkpoint with the next epoch, is left to worker.adopt; see "Taking over a
-// partition" in docs/design/checkpoints.md. takeOver returns the restored partition and the previous owner's
+// partition" in docs/design/takeover.md. takeOver returns the restored partition and the previous owner's
 // checkpoint, advanced to the end of its journal. If warm is not nil, takeOver reads only the records that this
 // copy lacks.
 func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition, warm *engine.WarmCopy) (*engine.Restorer, engine.Checkpoint, error) {

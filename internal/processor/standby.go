@@ -46,7 +46,7 @@ type Warmth struct {
 }
 
 // standby follows the state and storage topics while the processor owns no partition, and hands the resulting
-// copies to the workers that take the partitions over. See docs/design/warm-caches.md.
+// copies to the workers that take the partitions over. See docs/design/takeover.md#warm-copies.
 type standby struct {
 	p *Processor
 	// warmth is the last published summary of the copies, or nil.

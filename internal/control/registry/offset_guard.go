@@ -18,7 +18,7 @@ import (
 // OffsetGuard detects lost or reset offsets for a reader whose position is stored only in its
 // consumer group: a source, a change handler or an event publisher. The platform topic records
 // which partitions the reader has started, so that such an offset is not mistaken for a first
-// start. See docs/design/retention.md.
+// start. See docs/design/limits.md#retention.
 //
 // Before it processes the records of a partition, the reader must do the following, in order: call Check;
 // commit an offset with non-empty metadata, unless the group already has one; and call RecordStart.

@@ -1,5 +1,5 @@
 // Package repartition changes the number of partitions of a running platform; see
-// docs/design/repartitioning.md. Its tests need running nodes, and are in package node.
+// docs/design/partitions.md#repartitioning. Its tests need running nodes, and are in package node.
 package repartition
 
 import (

@@ -3,7 +3,7 @@
 // A run starts at the top of the function. A call that is already recorded returns its recorded result, and any
 // other call is passed to a Host, which may run it at once. If the function needs a result that does not exist
 // yet, the run is suspended: every later operation fails, and the function's own outcome is ignored. No goroutine
-// is kept, so the recorded calls are all the state that a transaction has. See docs/design/functions.md.
+// is kept, so the recorded calls are all the state that a transaction has. See docs/design/transactions.md.
 //
 // The package is deterministic, and must not depend on the engine.
 package function

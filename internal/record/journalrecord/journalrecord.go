@@ -1,5 +1,5 @@
 // Package journalrecord defines the records of a journal, and how a value is split into them and assembled again; see
-// "Large commits" in docs/design/batching.md. It does no I/O, so the simulation runs the same code as package journal.
+// "Large commits" in docs/design/messages.md. It does no I/O, so the simulation runs the same code as package journal.
 package journalrecord
 
 import (

@@ -7,6 +7,6 @@
 // audit log. The erasure is complete when no store has anything from before that time. Check tests only
 // this condition, so it does not need the erased keys.
 //
-// See docs/design/retention.md. The package must not depend on the processor, the edge or the admin
+// See docs/design/limits.md#erasure. The package must not depend on the processor, the edge or the admin
 // service.
 package erasure
