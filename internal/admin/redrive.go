@@ -264,7 +264,7 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveI
 // execute appends a redrive note to the dead-letter topic, sends the record, and appends a second
 // note that confirms the send. If several requests handle the same dead letter concurrently, the
 // request whose note comes first in the topic wins. The send is safe to repeat; see
-// docs/design/dead-letters.md.
+// docs/design/flows.md#dead-letters.
 func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (rejection *txn.Error, err error) {
 	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.lastSend); pause > 0 {
 		select {

@@ -19,7 +19,7 @@ import (
 // is never earlier than that of any transaction whose effects it has read or overwritten. Workers
 // guarantee this as a Lamport clock would: every message carries the highest cut number that its
 // sender has seen. The numbers are offsets of the cut topic, in which the workers report the cut
-// numbers that they have closed. See docs/design/cuts.md.
+// numbers that they have closed. See docs/design/storage.md#cuts.
 
 // CutLog is a worker's knowledge of the cut topic.
 type CutLog struct {

@@ -52,7 +52,7 @@ type Input struct {
 	// Config is passed on to each call; see seam.Call. Pass it with every Step.
 	Config any
 	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
-	// see docs/design/platform-topic.md. The engine rejects their new transactions. Pass it with every Step.
+	// see docs/design/releases.md#the-platform-topic. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
 	// LogRouting turns off every shortcut around the process topics: the engine declines submissions, and sends messages
 	// even to its own partitions; see docs/design/messages.md#routing-through-the-log. Pass it with every Step. It may change at any time.

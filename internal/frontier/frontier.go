@@ -4,7 +4,7 @@
 // one. The changes of all cut numbers before some cut number therefore form a consistent cut. A
 // [Frontier] follows the workers' reports to determine the latest such cut that is complete. A
 // [Collector] then picks its changes from the storage partitions, which are not sorted by cut
-// number. docs/design/cuts.md describes the protocol.
+// number. docs/design/storage.md#cuts describes the protocol.
 //
 // Like the engine, the package does no I/O and has no clock. Its types are not safe for concurrent
 // use.

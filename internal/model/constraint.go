@@ -50,7 +50,7 @@ func (s *Concern) noteCommitted(w *seam.Copy) {
 // committed state. For a changed
 // unique field, they reserve the new value and release the old one. For a changed reference, a step
 // reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads
-// each list of its children, and fails unless that is empty. See docs/design/relations.md.
+// each list of its children, and fails unless that is empty. See docs/design/indexes.md#relations.
 func (s *Concern) constrain(phases *seam.Indexes, key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i, u := range s.Definition.Unique {
 		old, now := before[i], ""

@@ -15,7 +15,7 @@ import (
 )
 
 // permit is the decision of a Concern's visibility rule about one step of an end user. The zero permit lets the step
-// run without restrictions. See docs/design/access.md.
+// run without restrictions. See docs/design/edge.md#visibility-rules.
 type permit struct {
 	// restricted is true if the step runs with the rights of an end user. The other fields are set only in that case.
 	restricted bool

@@ -17,7 +17,7 @@ import (
 )
 
 // checkPhases returns an error if a command would read an index that is not active, or would write without maintaining
-// an index that others may read. See docs/design/index-lifecycle.md.
+// an index that others may read. See docs/design/indexes.md#adding-and-dropping-indexes.
 func checkPhases(c *Command, phases *seam.Indexes) *txn.Error {
 	name := c.concern.Definition.Name
 	if (c.Name == txn.CommandScan || c.Name == txn.CommandLookup) && !phases.IsActive(name) {

@@ -18,7 +18,7 @@ import (
 const reportInterval = 100 * time.Millisecond
 
 // cutReporter connects a worker to the cut topic: it writes the worker's reports, and follows
-// those of the other workers. See docs/design/cuts.md.
+// those of the other workers. See docs/design/storage.md#cuts.
 type cutReporter struct {
 	member *member
 	// wake is signaled when a report is queued.

@@ -14,7 +14,7 @@ import (
 )
 
 // A scheduled call has a holder: a timer that has the call's name until a transaction replaces, cancels or claims the
-// call. See docs/design/scheduled-calls.md.
+// call. See docs/design/sagas.md#scheduled-calls.
 
 // CommandClaim is the built-in command with which a scheduled call releases its name. It fails if the call has lost it.
 const CommandClaim = "rkcy.claim"

@@ -6,5 +6,5 @@
 // and package protocol the functions that read it.
 //
 // Like the engine, the package is deterministic and does no I/O, except in Call.Run, which the worker calls. It must
-// not import package engine. See docs/design/sagas.md and docs/design/external-calls.md.
+// not import package engine. See docs/design/sagas.md.
 package saga

@@ -1,5 +1,5 @@
 // Package changefeed reads the storage topics for an edge: one reader per Concern, shared by all its subscriptions and
-// live lists, and running only while it has any. See docs/design/push.md.
+// live lists, and running only while it has any. See docs/design/reads.md#subscriptions.
 //
 //	storage topic ─► Feed ─┬─► subscriptions (package push)
 //	                       └─► follower ─► live lists (package live)

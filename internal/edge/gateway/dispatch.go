@@ -23,7 +23,7 @@ import (
 const maxTimeout = frame.MaxTimeout
 
 // calls runs the services' methods for all protocols. Each call is a RequestCtx, which passes through begin,
-// authenticate, admit, its method, and finish. See docs/design/edge-path.md.
+// authenticate, admit, its method, and finish. See docs/design/edge.md#the-path-of-a-call.
 type calls struct {
 	cfg         Config
 	methods     methodTable

@@ -6,7 +6,7 @@
 //	gRPC call, or call in a frame ─► trace, identity, role, permit ─┬─► generated method: straight.go ─┬─► metrics, log
 //	HTTP ─► identity, permit, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
 //
-// See docs/design/edge-path.md. HTTP requests are routed by the methods' google.api.http options or,
+// See docs/design/edge.md#the-path-of-a-call. HTTP requests are routed by the methods' google.api.http options or,
 // for Connect and gRPC-Web, by their names. A Gateway starts and drains these components:
 //
 //	httpHandler  HTTP routing, limits and JSON

@@ -19,7 +19,7 @@ import (
 
 // This file is the straight path: it submits the transaction of a generated method without calling the method, so
 // that a call needs no goroutine and no context. The outcome is the same as with runHandler, which gets every call
-// that is unusual or invalid. See docs/design/edge-path.md.
+// that is unusual or invalid. See docs/design/edge.md#the-path-of-a-call.
 
 // clientRunner is a runner that does nothing but pass transactions to a client with a queue. *submit.Runner is one.
 type clientRunner interface {

@@ -20,7 +20,7 @@ const maxWaiting = 64 << 20
 type cut int64
 
 // cutter groups the changes of one generation of a Concern into cuts, as a storage worker does for all Concerns. See
-// docs/design/cuts.md.
+// docs/design/storage.md#cuts.
 type cutter struct {
 	concern   *rkcyv1.ConcernConfig
 	frontier  *frontier.Frontier

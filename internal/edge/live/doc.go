@@ -1,5 +1,5 @@
 // Package live serves live lists: the first instances of a Concern that match a filter, in order, followed by each
-// change to them. See docs/design/live-lists.md.
+// change to them. See docs/design/reads.md#live-lists.
 //
 //	change feed ─┬─► tracker ─► tail ──┐
 //	  cut topic ─┘      │              ├─► window ─► state ─► update ─► subscribers

@@ -13,7 +13,7 @@ import (
 
 // Scheduled is the Driver of a scheduled call. The call is accepted work that cannot end without trying to claim its
 // name: together with its effects if it succeeds, and in one more attempt if it fails. See
-// docs/design/scheduled-calls.md.
+// docs/design/sagas.md#scheduled-calls.
 type Scheduled struct{ Isolated }
 
 // Due implements Driver.

@@ -67,7 +67,7 @@ type Call struct {
 	Arena *protocol.Arena
 }
 
-// Indexes describes the indexes and unique fields that are not active; see docs/design/index-lifecycle.md. It is
+// Indexes describes the indexes and unique fields that are not active; see docs/design/indexes.md#adding-and-dropping-indexes. It is
 // immutable, and nil means that all have always been active. The engine uses only Revision.
 type Indexes struct {
 	// Revision grows whenever an index changes its phase.

@@ -1,5 +1,5 @@
 // Package jobrun runs the jobs of package job. A Driver reads keys from the database and submits batches, and a
-// transaction function applies each batch together with the job's cursor. See docs/design/jobs.md.
+// transaction function applies each batch together with the job's cursor. See docs/design/flows.md#bulk-jobs.
 //
 // The package must not depend on Kafka or PostgreSQL, because concerntest uses it.
 package jobrun

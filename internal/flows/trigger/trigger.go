@@ -1,6 +1,6 @@
 // Package trigger calls the methods of an edge when a schedule is due or a record arrives from a
 // source. A source is a Kafka topic that another system writes. See
-// docs/design/schedules-and-sources.md.
+// docs/design/flows.md#schedules.
 package trigger
 
 import (

@@ -15,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file submits transactions for callers that do not block. See docs/design/edge-path.md.
+// This file submits transactions for callers that do not block. See docs/design/edge.md#the-path-of-a-call.
 
 // Queue is the counterpart of Sender for callers that do not block. kafka.Aggregator implements it.
 type Queue interface {

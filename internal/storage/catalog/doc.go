@@ -6,7 +6,7 @@
 // says so: an unknown kind of constraint, column or dependent object yields a Rule too.
 //
 // The importer turns the rules into options of a Concern. The schema check later derives the rules
-// again, and passes each of them to Rule.Check. docs/design/catalog.md lists the features.
+// again, and passes each of them to Rule.Check. docs/design/storage.md#existing-tables lists the features.
 //
 // This package must not depend on Kafka, and never modifies the database.
 package catalog

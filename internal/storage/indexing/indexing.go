@@ -1,5 +1,5 @@
 // Package indexing moves unique fields and secondary indexes through their phases, and builds them while the platform
-// runs. See docs/design/index-lifecycle.md.
+// runs. See docs/design/indexes.md#adding-and-dropping-indexes.
 //
 // Every processor and storage process runs it. Each change of phase is a compare-and-set in the platform topic, so they
 // need no leader. Sessions decide only when a change is made, never whether it is safe.

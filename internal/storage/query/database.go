@@ -1,5 +1,5 @@
 // Package query reads the primary database after waiting for it to apply acknowledged
-// transactions. See docs/design/lists.md.
+// transactions. See docs/design/reads.md#lists.
 package query
 
 import (
