@@ -125,7 +125,8 @@ func (s *slowShop) wantBooks(orders int) {
 
 func (s *slowShop) wantPaid() {
 	s.t.Helper()
-	if <-s.done; s.err != nil || s.order.GetStatus() != shopv1.Status_PAID || s.order.GetPaymentId() != payment {
+	<-s.done
+	if s.err != nil || s.order.GetStatus() != shopv1.Status_PAID || s.order.GetPaymentId() != payment {
 		s.t.Fatalf("got %v, %v; want a paid order", s.order, s.err)
 	}
 	s.wantBooks(1)
@@ -134,7 +135,8 @@ func (s *slowShop) wantPaid() {
 // wantCanceled checks that the checkout has failed, and that the cart has the given number of items.
 func (s *slowShop) wantCanceled(message string, items int) {
 	s.t.Helper()
-	if <-s.done; status.Code(s.err) != codes.FailedPrecondition || status.Convert(s.err).Message() != message {
+	<-s.done
+	if status.Code(s.err) != codes.FailedPrecondition || status.Convert(s.err).Message() != message {
 		s.t.Fatalf("got %v, %v; want the error %q", s.order, s.err, message)
 	}
 	s.wantBooks(0)

@@ -69,7 +69,8 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []s
 		rate += l.GetTransactionsPerSecond()
 		crossing += l.GetCrossing() * l.GetTransactionsPerSecond()
 		conflicts += l.GetLockWaitsPerSecond() + l.GetRestartsPerSecond()
-		if busy += l.GetBusy(); busiest == nil || l.GetBusy() > busiest.GetBusy() {
+		busy += l.GetBusy()
+		if busiest == nil || l.GetBusy() > busiest.GetBusy() {
 			busiest = l
 		}
 		if top := l.GetHottest(); len(top) > 0 && top[0].GetVisitsPerSecond() > hottest.GetVisitsPerSecond() {

@@ -45,7 +45,8 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 			continue
 		}
 		seen[w.GetTxnId()] = true
-		if out.More = len(out.Items) == limit; out.More {
+		out.More = len(out.Items) == limit
+		if out.More {
 			break
 		}
 		out.Items = append(out.Items, &adminv1.BulkItem{TxnId: w.GetTxnId(), State: statusState(w.GetState())})
@@ -69,7 +70,8 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 			out.Items, out.More = out.Items[:i], true
 			break
 		}
-		if item.State, err = log.bulkItem(ctx, item.GetTxnId(), do); err != nil {
+		item.State, err = log.bulkItem(ctx, item.GetTxnId(), do)
+		if err != nil {
 			failed++
 			item.Error = txn.AsError(err).ToProto()
 		}

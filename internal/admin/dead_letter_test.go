@@ -46,7 +46,8 @@ func newFixture(t *testing.T) *fixture {
 	}
 	router := topology.NewRouter(published.GetConfig())
 	l := &fixture{t: t, Service: New(Config{Log: log, Router: router, Types: types()}), names: router.Names()}
-	if l.producer, err = kafka.NewProducer(log); err != nil {
+	l.producer, err = kafka.NewProducer(log)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(l.producer.Close)

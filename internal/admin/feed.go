@@ -176,7 +176,8 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 				if !newest.Take(&r) {
 					return
 				}
-				if out.offset, out.txnID, out.instance = r.Offset, idText(c.GetTxnId()), c.GetAfter(); c.GetAfter().GetVersion() == 0 {
+				out.offset, out.txnID, out.instance = r.Offset, idText(c.GetTxnId()), c.GetAfter()
+				if c.GetAfter().GetVersion() == 0 {
 					out.instance = nil
 				}
 			})

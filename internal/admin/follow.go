@@ -49,7 +49,8 @@ func (s *Service) FollowTransactions(in *adminv1.FollowTransactionsRequest, out 
 			if err := out.Send(a); err != nil {
 				return err
 			}
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				return nil
 			}
 		}
@@ -72,7 +73,8 @@ func unseen(page *adminv1.SearchTransactionsResponse, previous map[ending]bool) 
 	all = map[ending]bool{}
 	for i, a := range slices.Backward(page.GetTransactions()) {
 		e := ending{a.GetTxnId(), a.GetEndedMs()}
-		if all[e] = true; !previous[e] {
+		all[e] = true
+		if !previous[e] {
 			// If even the oldest entry of the page is new, the next page may have new entries too.
 			a.AfterGap = i == len(page.GetTransactions())-1 && page.GetNextPageToken() != ""
 			fresh = append(fresh, a)

@@ -171,7 +171,8 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 		e.What, e.Key, e.Text = "acknowledgement", k.Acknowledgement.GetMember(), fmt.Sprintf("version %d", k.Acknowledgement.GetVersion())
 	case *rkcyv1.PlatformRecord_Operation:
 		e.What, e.Key = "operation", k.Operation.GetId()
-		if e.Text = fmt.Sprintf("%s %s, by %s: %s", k.Operation.GetAction(), k.Operation.GetSubject(), k.Operation.GetAuthor(), k.Operation.GetReason()); k.Operation.GetAction() == "" {
+		e.Text = fmt.Sprintf("%s %s, by %s: %s", k.Operation.GetAction(), k.Operation.GetSubject(), k.Operation.GetAuthor(), k.Operation.GetReason())
+		if k.Operation.GetAction() == "" {
 			e.Text = "outcome: " + k.Operation.GetOutcome()
 		}
 	case *rkcyv1.PlatformRecord_Fence:
@@ -349,7 +350,8 @@ func (d *Decoder) state(e *Record, r record.Record) {
 		}
 	case *rkcyv1.StateRecord_IdempotencyRecord:
 		e.What, e.TxnId, e.Key = "key_record", idText(k.IdempotencyRecord.GetTxnId()), k.IdempotencyRecord.GetKey()
-		if e.Text = "running"; k.IdempotencyRecord.GetOutcome() != nil {
+		e.Text = "running"
+		if k.IdempotencyRecord.GetOutcome() != nil {
 			e.Text = outcomeText(k.IdempotencyRecord.GetOutcome())
 		}
 	case *rkcyv1.StateRecord_IdempotencyBounds:

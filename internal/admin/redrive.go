@@ -98,11 +98,13 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	in = redriveDefaults(in)
 	d := &redriver{cfg: &s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newDeadLetterLog(s.Router.Config())}
 	var err error
-	if d.reader, err = kafka.NewReader(s.Log); err != nil {
+	d.reader, err = kafka.NewReader(s.Log)
+	if err != nil {
 		return nil, err
 	}
 	defer d.reader.Close()
-	if d.producer, err = kafka.NewProducer(s.Log); err != nil {
+	d.producer, err = kafka.NewProducer(s.Log)
+	if err != nil {
 		return nil, err
 	}
 	defer d.producer.Close()
@@ -114,7 +116,8 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	if err != nil {
 		return nil, err
 	}
-	if d.out.More = len(selected) > int(in.GetLimit()); d.out.More {
+	d.out.More = len(selected) > int(in.GetLimit())
+	if d.out.More {
 		selected = selected[:in.GetLimit()]
 	}
 	if in.GetDryRun() || len(selected) == 0 {

@@ -90,7 +90,8 @@ func (r *deadLetter) checkVisit() {
 // decode decodes the dead letter's value as a process record.
 func (r *deadLetter) decode() {
 	pr := &rkcyv1.ProcessRecord{}
-	if r.decodeErr = proto.Unmarshal(r.message.GetValue(), pr); r.decodeErr != nil {
+	r.decodeErr = proto.Unmarshal(r.message.GetValue(), pr)
+	if r.decodeErr != nil {
 		return
 	}
 	switch k := pr.GetKind().(type) {

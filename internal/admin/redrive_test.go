@@ -42,7 +42,8 @@ func newRedriveFixture(t *testing.T) *redriveFixture {
 		t.Fatal(err)
 	}
 	w := &redriveFixture{T: t, Service: New(Config{Log: log, Router: topology.NewRouter(v.GetConfig()), Author: authorOf}), names: cfg.Names()}
-	if w.producer, err = kafka.NewProducer(log); err != nil {
+	w.producer, err = kafka.NewProducer(log)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.producer.Close)

@@ -261,7 +261,8 @@ func (r *resolution) readStored(ctx context.Context, historyErr error) error {
 		r.stored.pending++
 		if v := c.GetPending().GetNext().GetVisit(); protocol.IsSaga(v.GetTxn()) {
 			// The timestamp of a record that was sent again after a takeover says nothing about the saga.
-			if r.decision.AddVisit(v); in.Time.After(running) && !slices.ContainsFunc(in.Headers, func(h record.Header) bool { return h.Key == record.Again }) {
+			r.decision.AddVisit(v)
+			if in.Time.After(running) && !slices.ContainsFunc(in.Headers, func(h record.Header) bool { return h.Key == record.Again }) {
 				running = in.Time
 			}
 		}
@@ -269,7 +270,8 @@ func (r *resolution) readStored(ctx context.Context, historyErr error) error {
 	if err != nil || r.recorded() {
 		return err
 	}
-	if r.stored.retained, err = r.log.reader.OutcomesRetained(ctx, running); err != nil {
+	r.stored.retained, err = r.log.reader.OutcomesRetained(ctx, running)
+	if err != nil {
 		return err
 	}
 	switch {
@@ -434,7 +436,8 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		}
 	}
 	failure := txn.Errorf(errcode.Aborted, "an operator aborted the transaction; nothing took effect")
-	switch r.chosenCommit = choice != "abort"; {
+	r.chosenCommit = choice != "abort"
+	switch {
 	case r.chosenCommit:
 		if _, err := fmt.Sscanf(choice, commitFormat, &attempt); err != nil {
 			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", choice, err)
@@ -500,7 +503,8 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 			if err != nil {
 				return nil, err
 			}
-			if done[to] = true; !slices.Contains(sent, to.tp) {
+			done[to] = true
+			if !slices.Contains(sent, to.tp) {
 				sent = append(sent, to.tp)
 			}
 		}

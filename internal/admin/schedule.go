@@ -60,7 +60,8 @@ func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatu
 		slices.Reverse(x.Runs)
 		if len(x.GetRuns()) > 0 {
 			last := x.GetRuns()[0]
-			if x.LastMs = last.GetPlannedMs(); last.GetError() != nil {
+			x.LastMs = last.GetPlannedMs()
+			if last.GetError() != nil {
 				x.State, x.Error = "failed", errcode.Name(last.GetError().GetCode())+": "+last.GetError().GetMessage()
 			}
 		}

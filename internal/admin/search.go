@@ -49,21 +49,26 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 			*t.to = time.UnixMilli(t.ms)
 		}
 	}
-	if q.After, err = parsePageToken(in.GetPageToken()); err != nil {
+	q.After, err = parsePageToken(in.GetPageToken())
+	if err != nil {
 		return nil, err
 	}
-	if q.Commands, err = s.commands(in.GetConcern(), in.GetCommand(), in.GetKey() != ""); err != nil {
+	q.Commands, err = s.commands(in.GetConcern(), in.GetCommand(), in.GetKey() != "")
+	if err != nil {
 		return nil, err
 	}
-	if q.Functions, err = s.Types.functionsNamed(in.GetFunction()); err != nil {
+	q.Functions, err = s.Types.functionsNamed(in.GetFunction())
+	if err != nil {
 		return nil, err
 	}
 	out := &adminv1.SearchTransactionsResponse{}
 	if in.GetKey() != "" {
-		if q.ID, err = txn.ParseID(in.GetKey()); err != nil {
+		q.ID, err = txn.ParseID(in.GetKey())
+		if err != nil {
 			q.ID = txn.ID{} // the key is not a transaction ID
 		}
-		if q.Instances, err = s.Named(ctx, in.GetConcern(), in.GetKey()); err != nil {
+		q.Instances, err = s.Named(ctx, in.GetConcern(), in.GetKey())
+		if err != nil {
 			return nil, err
 		}
 		for _, i := range q.Instances {
@@ -84,7 +89,8 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 				return out, nil
 			}
 		}
-		if q.After = next; next == (history.Place{}) {
+		q.After = next
+		if next == (history.Place{}) {
 			return out, nil
 		}
 	}

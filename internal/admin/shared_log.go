@@ -38,7 +38,8 @@ func (s *sharedLog) acquire(cfg *Config) (log *platformLog, release func(), err 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.users == 0 {
-		if s.log, err = cfg.openLog(); err != nil {
+		s.log, err = cfg.openLog()
+		if err != nil {
 			return nil, nil, err
 		}
 		s.log.reader.Log = limitedLog{s.log.reader.Log, &s.permits}
@@ -50,7 +51,8 @@ func (s *sharedLog) acquire(cfg *Config) (log *platformLog, release func(), err 
 func (s *sharedLog) release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.users--; s.users == 0 {
+	s.users--
+	if s.users == 0 {
 		s.log.close()
 		s.log = nil
 	}

@@ -278,7 +278,8 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 	l.positions.committed, l.positions.handlerErrors = map[string]map[record.TopicPartition]int64{}, map[string][]string{}
 	l.positions.appliedSequence, l.positions.lastSequence = map[string]map[record.TopicPartition]uint64{}, map[record.TopicPartition]uint64{}
 	var err error
-	if l.positions.groups, err = l.admin.DescribeGroups(ctx, groups); err != nil {
+	l.positions.groups, err = l.admin.DescribeGroups(ctx, groups)
+	if err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	for group, tps := range of {
@@ -292,7 +293,8 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 		}
 	}
 	if len(state) > 0 {
-		if l.positions.leases, err = l.admin.GroupPositions(ctx, names.ProcessGroup(), state); err != nil {
+		l.positions.leases, err = l.admin.GroupPositions(ctx, names.ProcessGroup(), state)
+		if err != nil {
 			return kafkalog.Unavailable(err)
 		}
 	}
@@ -300,11 +302,13 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 	if len(all) == 0 {
 		return nil
 	}
-	if l.positions.low, err = l.admin.LowWatermarks(ctx, all); err != nil {
+	l.positions.low, err = l.admin.LowWatermarks(ctx, all)
+	if err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	// Fetch the end offsets last, so that none of the offsets fetched above can exceed them.
-	if l.positions.end, err = l.admin.EndOffsets(ctx, all); err != nil {
+	l.positions.end, err = l.admin.EndOffsets(ctx, all)
+	if err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	return l.count(ctx)
@@ -340,11 +344,13 @@ func (s *Service) newStatusCollector(ctx context.Context) (*statusCollector, err
 		return nil, err
 	}
 	l := &statusCollector{service: s, admin: admin}
-	if l.topics, err = admin.Topics(ctx); err != nil {
+	l.topics, err = admin.Topics(ctx)
+	if err != nil {
 		admin.Close()
 		return nil, kafkalog.Unavailable(err)
 	}
-	if l.reader, err = kafka.NewReader(s.Log); err != nil {
+	l.reader, err = kafka.NewReader(s.Log)
+	if err != nil {
 		admin.Close()
 		return nil, err
 	}

@@ -89,7 +89,8 @@ func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings
 		if drift[topic][kafka.SettingMessageBytes] != "" {
 			low = append(low, topic)
 		}
-		if delete(drift[topic], kafka.SettingMessageBytes); len(drift[topic]) == 0 {
+		delete(drift[topic], kafka.SettingMessageBytes)
+		if len(drift[topic]) == 0 {
 			continue
 		}
 		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")

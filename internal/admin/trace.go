@@ -288,10 +288,12 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 		out.EndedMs = ms(t.outcome.Time)
 	}
 	out.Request, out.Caller = t.txn.GetRequest(), t.txn.GetCaller()
-	if t.describeCalls(out); out.GetSaga() { // each wait of a saga overwrites the start time in its transaction
+	t.describeCalls(out)
+	if out.GetSaga() { // each wait of a saga overwrites the start time in its transaction
 		out.NotBeforeMs, out.Attempts = t.startMs, 1
 	}
-	if out.Summary = Summary(out); out.GetState() == txnlog.StateCalling {
+	out.Summary = Summary(out)
+	if out.GetState() == txnlog.StateCalling {
 		out.Summary += " It calls another service: " + t.calls + "."
 	}
 	decoder := NewDecoder(t.cfg.Types)
@@ -318,7 +320,8 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 		out.Error = r.GetError()
 	case out.GetState() == txnlog.StateStuck && r.GetError() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(), len(r.GetOriginalTxnId()) > 0:
 		out.Error, undoing = r.GetError(), details[errdetail.Saga] != errdetail.SagaStuck || details[errdetail.CompensationError] != ""
-		if out.Cause = out.GetError().GetMessage(); undoing {
+		out.Cause = out.GetError().GetMessage()
+		if undoing {
 			out.Cause = details[errdetail.CompensationError]
 		}
 	default: // the stuck response has expired, or the saga has continued since
@@ -332,7 +335,8 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 		for key, w := range last {
 			writes[key] = append(writes[key], w)
 		}
-		if s.Outcome = outcome; calls[i].GetCommand()+calls[i].GetFunction() != "" && !t.outline {
+		s.Outcome = outcome
+		if calls[i].GetCommand()+calls[i].GetFunction() != "" && !t.outline {
 			s.Payload = Tree(types.Payload(calls[i]))
 			if r := calls[i].GetResult(); r != nil && r.GetError() == nil {
 				s.Result = Tree(types.Result(calls[i], r))
@@ -406,7 +410,8 @@ func (t *tracer) compare(s *adminv1.TracedStep, c *tracedChange) {
 	if c.before.GetVersion() > 0 {
 		before = types.Value(s.GetConcern(), c.before)
 	}
-	if s.Deleted = c.after.GetVersion() == 0; !s.GetDeleted() {
+	s.Deleted = c.after.GetVersion() == 0
+	if !s.GetDeleted() {
 		after = types.Value(s.GetConcern(), c.after)
 	}
 	s.Before, s.After = Tree(before), Tree(after)

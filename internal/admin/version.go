@@ -172,7 +172,8 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	if len(u.Actions) == 0 {
 		return out, nil
 	}
-	if out.Result = "dry_run"; in.GetDryRun() {
+	out.Result = "dry_run"
+	if in.GetDryRun() {
 		return out, nil
 	}
 	u.Reason = in.GetReason()

@@ -59,7 +59,8 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 		if r.Next() == r.Offset {
 			return nil // more records share this offset
 		}
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			return errEnough
 		}
 		return nil

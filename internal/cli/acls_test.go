@@ -235,7 +235,8 @@ func TestACLs(t *testing.T) {
 		roles node.Roles
 	}{{"admin", node.Roles{Admin: true}}, {"process", node.Roles{Processor: true}}, {"storage", node.Roles{Storage: true}}, {"portal", node.Roles{Portal: true}}} {
 		var err error
-		if nodes[r.user], err = g.try(r.user, r.roles); err != nil {
+		nodes[r.user], err = g.try(r.user, r.roles)
+		if err != nil {
 			t.Fatalf("%s: %v", r.user, err)
 		}
 	}

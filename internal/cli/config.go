@@ -215,7 +215,8 @@ object's "instances" array to a file, edit it, and pass that file to "config rep
 				sets := make([]configSet, len(wanted))
 				for i, d := range wanted {
 					var err error
-					if sets[i], err = configSetOf(d, latest[d.Name]); err != nil {
+					sets[i], err = configSetOf(d, latest[d.Name])
+					if err != nil {
 						return err
 					}
 				}

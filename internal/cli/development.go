@@ -70,7 +70,8 @@ your identity provider; see edge.auth.issuers in the platform file.`,
 			}
 			p := auth.Principal{Name: args[0], Tenant: tenant, Expires: time.Now().Add(lifetime)}
 			if role != "" {
-				if p.Role, err = auth.ParseRole(role); err != nil {
+				p.Role, err = auth.ParseRole(role)
+				if err != nil {
 					return usagef("--role: %w", err)
 				}
 			}

@@ -154,7 +154,8 @@ func openDataDir(app node.Application, name string) (e *embedded, dir string, er
 		}
 	}
 	e = &embedded{servers: app.Embedded, serversPath: filepath.Join(dir, serversFile)}
-	if e.lock, err = lockDir(dir); err != nil {
+	e.lock, err = lockDir(dir)
+	if err != nil {
 		return nil, "", err
 	}
 	if err := writeReady(e.serversPath, Addresses{PID: os.Getpid()}); err != nil {

@@ -27,7 +27,8 @@ func printLoad(w io.Writer, loads []*adminv1.WorkerLoad) {
 			l.GetLockWaitsPerSecond(), l.GetRestartsPerSecond(), percent(l.GetCrossing()))
 		hottest = append(hottest, l.GetHottest()...)
 	}
-	if p(""); len(hottest) == 0 {
+	p("")
+	if len(hottest) == 0 {
 		return
 	}
 	slices.SortStableFunc(hottest, func(a, b *adminv1.HotInstance) int {

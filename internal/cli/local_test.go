@@ -154,7 +154,8 @@ func TestEmbeddedRunDevelopsOnlyIfPrivateAndOpen(t *testing.T) {
 			t.Fatal(err)
 		}
 		var f runFlags
-		if f.develop(&cfg, ".game"); (f.devKey != "") != want || cfg.GetEdge().GetAdminApi() != want {
+		f.develop(&cfg, ".game")
+		if (f.devKey != "") != want || cfg.GetEdge().GetAdminApi() != want {
 			t.Errorf("with the edge %s, the key is %q, and admin_api is %v", edge, f.devKey, cfg.GetEdge().GetAdminApi())
 		}
 	}

@@ -272,7 +272,8 @@ func callAllPages(ctx context.Context, c caller, m protoreflect.MethodDescriptor
 			return out, false, nil
 		}
 		at := out.ProtoReflect().Get(next)
-		if left -= admin.MaxPage; left <= 0 || at.String() == "" {
+		left -= admin.MaxPage
+		if left <= 0 || at.String() == "" {
 			return out, at.String() != "", nil
 		}
 		request.Set(token, at)

@@ -87,7 +87,8 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 		Migrations: app.Migrations, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
 	}
 	if c.Replay && f.until != "now" {
-		if c.Until, err = time.Parse(time.RFC3339, f.until); err != nil || c.Until.IsZero() {
+		c.Until, err = time.Parse(time.RFC3339, f.until)
+		if err != nil || c.Until.IsZero() {
 			return usagef("--until: %q is not a time; write it with a zone, like 2026-03-03T14:05:00Z, or use \"now\"", f.until)
 		}
 	}
@@ -95,7 +96,8 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 		return usagef("--until cannot be combined with --clone, because a clone does not have the log of the original")
 	}
 	if cmd.Flags().Changed("backup") {
-		if c.Backup, err = backup.Open(f.backup); err != nil {
+		c.Backup, err = backup.Open(f.backup)
+		if err != nil {
 			return err
 		}
 	}

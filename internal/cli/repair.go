@@ -100,7 +100,8 @@ func (f *repairFlags) run(ctx context.Context, out io.Writer, types admin.Types,
 		if err != nil {
 			return err
 		}
-		if result.Audit = audit; plan.Writes {
+		result.Audit = audit
+		if plan.Writes {
 			result.Transaction = id.String()
 		}
 	}

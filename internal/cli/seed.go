@@ -61,7 +61,8 @@ func readSeeds(app node.Application, file string) ([]seed, error) {
 		if err := d.Decode(&raw); err != nil {
 			return nil, usagef("%s: want {\"rpc\":…,\"request\":{…}}: %w", s.at, err)
 		}
-		if s.method = service.Methods().ByName(protoreflect.Name(raw.RPC)); s.method == nil {
+		s.method = service.Methods().ByName(protoreflect.Name(raw.RPC))
+		if s.method == nil {
 			return nil, usagef("%s: %s has no rpc %q", s.at, service.FullName(), raw.RPC)
 		}
 		s.request = dynamicpb.NewMessage(s.method.Input())

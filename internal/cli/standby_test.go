@@ -27,7 +27,8 @@ func (s servers) awaitShares(t *testing.T, want ...int) {
 				return fmt.Errorf("a worker is %+v", w)
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			return fmt.Errorf("they own %v", got)
 		}
 		return nil

@@ -119,7 +119,8 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 	result, types := verifyResult{Tables: []verifiedTable{}, Differences: []difference{}}, f.types(app)
 	found := 0
 	r.Found = func(d verify.Difference) {
-		if found++; found <= limit {
+		found++
+		if found <= limit {
 			result.Differences = append(result.Differences, describeDifference(types, d))
 		}
 	}

@@ -12,7 +12,8 @@ func TestProgressBarDrawsOnlyOnTerminal(t *testing.T) {
 		for _, done := range []float64{0, 0.5, 0.501, 0.4, 1} {
 			bar.set(done)
 		}
-		if bar.clear(); out.String() != want {
+		bar.clear()
+		if out.String() != want {
 			t.Errorf("width %d: the output is %q, want %q", width, out.String(), want)
 		}
 	}

@@ -46,7 +46,8 @@ func TestExternalCall(t *testing.T) {
 		if x.paths("alpha/k0", x.edge.txns[c.TxnID()]) != 1 || x.part("beta").locks.Entries() > 0 {
 			t.Error("the previous step has not committed, or a lock is held")
 		}
-		if failures--; failures >= 0 {
+		failures--
+		if failures >= 0 {
 			return fmt.Errorf("broken line")
 		}
 		return nil
@@ -242,7 +243,8 @@ func TestExternalCallIsMisplaced(t *testing.T) {
 	} {
 		s := x.submitCall(request{}, call)
 		x.restAll()
-		if wantCode(t, s, errcode.InvalidArgument); !strings.Contains(s.errorMessage(), "saga") {
+		wantCode(t, s, errcode.InvalidArgument)
+		if !strings.Contains(s.errorMessage(), "saga") {
 			t.Errorf("%s: %v", name, s.response)
 		}
 	}

@@ -73,7 +73,8 @@ func TestUniqueValues(t *testing.T) {
 		for _, c := range cases {
 			k.run(c.code, c.steps...)
 			k.taken(c.taken)
-			if k.free(); k.t.Failed() {
+			k.free()
+			if k.t.Failed() {
 				k.t.Fatalf("after %q", c.what)
 			}
 		}

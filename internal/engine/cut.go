@@ -105,7 +105,8 @@ func (o *output) beginAfter(offset int64) {
 func (o *output) report() *rkcyv1.CutReport {
 	s := &o.reports
 	log := s.log
-	if s.log = nil; log == nil {
+	s.log = nil
+	if log == nil {
 		return nil
 	}
 	wanted := max(s.wanted, log.Wanted)
@@ -179,7 +180,8 @@ func (p *partition) needsReport() bool {
 func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 	r := partitionReport(p.concern, p.tp.Partition, p.reports.first)
 	r.IndexRevision = p.reports.settled
-	if r.Changes, r.Locked = p.changes, p.isLocked(); !r.GetLocked() {
+	r.Changes, r.Locked = p.changes, p.isLocked()
+	if !r.GetLocked() {
 		r.Barrier = p.reports.barrier
 		return r
 	}
@@ -334,7 +336,8 @@ func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 		if len(cached.GetValue()) > o.env.cfg.limits.instance() { // loaded from a row, and may not fit in any record
 			cached = nil
 		}
-		if size += len(cached.GetValue()) + 2*fieldOverhead; size > o.env.cfg.limits.instance() && len(response.Cached) > 0 {
+		size += len(cached.GetValue()) + 2*fieldOverhead
+		if size > o.env.cfg.limits.instance() && len(response.Cached) > 0 {
 			break
 		}
 		response.Cached = append(response.Cached, &rkcyv1.CachedInstance{Value: cached.GetValue(), Version: cached.GetVersion(), Missing: cached == nil})

@@ -126,7 +126,8 @@ func (e *Engine) guard(f func()) {
 	if e.violation != nil {
 		return
 	}
-	if e.violation = invariant.Catch(f); e.violation != nil {
+	e.violation = invariant.Catch(f)
+	if e.violation != nil {
 		e.env.closeViews()
 	}
 }

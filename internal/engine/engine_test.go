@@ -285,7 +285,8 @@ func (x *table) batchOf(concern string, n int) {
 	seen := 0
 	for i, r := range whole {
 		if r.Offset >= next && r.Topic != "control" {
-			if seen++; seen > n {
+			seen++
+			if seen > n {
 				x.brokers.log[tp] = whole[:i]
 				rest := slices.Clone(whole[i:])
 				x.cluster.batch(w, true)

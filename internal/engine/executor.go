@@ -82,7 +82,8 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	x.env.stats.LocalVisits++
 	next := localVisit{part: to, visit: v}
 	if len(x.local) > 0 { // reserve room in the batch; sizeLimits already allows for the first local visit
-		if next.reserved = protocol.VisitSize(v); protocol.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
+		next.reserved = protocol.VisitSize(v)
+		if protocol.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
 			next.reserved *= 2
 		}
 		x.out.reserved += next.reserved
@@ -117,7 +118,8 @@ func (x *executor) drain() {
 			l := shift(&x.local)
 			l.part.touched = true
 			x.out.origin = origin.Origin{}
-			if x.out.reserved -= l.reserved; x.out.mustPause() {
+			x.out.reserved -= l.reserved
+			if x.out.mustPause() {
 				x.sendThroughLog(l.part, l.part.tp, l.visit)
 				continue
 			}

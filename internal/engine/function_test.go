@@ -150,7 +150,8 @@ func TestFunctionIsReplayedOnEachWorker(t *testing.T) {
 				t.Fatalf("early response %v", s.response)
 			}
 			x.now = x.now.Add(time.Second)
-			if x.work(c); takeOver {
+			x.work(c)
+			if takeOver {
 				x.takeOver(c)
 			}
 			if s.responses == 0 {
@@ -195,7 +196,8 @@ func TestErrorOfACall(t *testing.T) {
 					return &list{}, c.handle(tx, callLine(tx, at+" Append"))
 				})
 				x.rest()
-				if wantCode(t, s, c.want); c.want == 0 {
+				wantCode(t, s, c.want)
+				if c.want == 0 {
 					x.wantPaths(s, 1, "alpha/k0", at)
 				} else {
 					x.wantPaths(s, 0, "alpha/k0", at)
@@ -229,7 +231,8 @@ func TestFailedCommandHasNoEffectButKeepsItsLock(t *testing.T) {
 	x.takeOver("alpha")
 	x.wantLock(s, "alpha/k0", "exclusive")
 	writer := x.send(0, "alpha/k0 Append")
-	if x.work("alpha"); writer.responses > 0 {
+	x.work("alpha")
+	if writer.responses > 0 {
 		t.Error("a writer did not wait for the lock")
 	}
 	x.rest()
@@ -254,7 +257,8 @@ func TestRestartAfterUpgradeLocksExclusively(t *testing.T) {
 	wantCode(t, older, 0)
 	x.wantLock(younger, "alpha/k0", "exclusive")
 	x.rest()
-	if wantCode(t, younger, 0); younger.response.GetAttempts() != 2 {
+	wantCode(t, younger, 0)
+	if younger.response.GetAttempts() != 2 {
 		t.Errorf("%d attempts, want 2", younger.response.GetAttempts())
 	}
 	x.wantPaths(older, 1, "alpha/k0")
@@ -273,14 +277,16 @@ func TestRunIsDiscardedOnlyAFewTimes(t *testing.T) {
 	x.database.late = true
 	s := x.submitFunc(request{}, lines(calls...))
 	for range maxReloads {
-		if x.work("alpha"); x.part("alpha").locks.Entries() > 0 || len(x.part("alpha").loads.waiters) != 1 {
+		x.work("alpha")
+		if x.part("alpha").locks.Entries() > 0 || len(x.part("alpha").loads.waiters) != 1 {
 			t.Fatal("the run has left a lock, or its visit does not wait")
 		}
 	}
 	x.work("alpha")
 	x.wantLock(s, "alpha/k0", "intent")
 	x.rest()
-	if wantCode(t, s, 0); s.response.GetAttempts() != 1 || x.stats("alpha").Hops != 0 {
+	wantCode(t, s, 0)
+	if s.response.GetAttempts() != 1 || x.stats("alpha").Hops != 0 {
 		t.Errorf("%d attempts and %d hops, want 1 and 0", s.response.GetAttempts(), x.stats("alpha").Hops)
 	}
 	x.wantPaths(s, 1, "alpha/k0", "alpha/k5", "alpha/k9")
@@ -454,7 +460,8 @@ func TestBatchFillsWithinACommit(t *testing.T) {
 	x.takeOver("alpha")
 	reader := x.send(0, "alpha/k1 Look")
 	x.rest()
-	if x.wantPaths(s, 1, "alpha/k0", "alpha/k1"); reader.response.GetVersion() != 2 {
+	x.wantPaths(s, 1, "alpha/k0", "alpha/k1")
+	if reader.response.GetVersion() != 2 {
 		t.Errorf("a later read got %v", reader.response)
 	}
 	x.wantFree()
@@ -466,7 +473,8 @@ func (x *table) deploy(concern string, call txn.Step, run body) {
 	set := maps.Clone(x.functions)
 	f := *set[call.Function]
 	f.Run = func(tx txn.Tx, _ proto.Message) (proto.Message, error) { return run(tx) }
-	if set[f.Name] = &f; run == nil {
+	set[f.Name] = &f
+	if run == nil {
 		delete(set, f.Name)
 	}
 	x.engines[concern].engine.env.cfg.Functions = set
@@ -490,7 +498,8 @@ func TestReplayThatDiffers(t *testing.T) {
 			x.work("beta")
 			x.takeOver("beta") // completes the upgrade
 			x.rest()
-			if wantCode(t, s, 0); s.response.GetAttempts() != 2 {
+			wantCode(t, s, 0)
+			if s.response.GetAttempts() != 2 {
 				t.Errorf("%d attempts, want 2", s.response.GetAttempts())
 			}
 			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
@@ -499,7 +508,8 @@ func TestReplayThatDiffers(t *testing.T) {
 		t.Run(name+" fails", func(t *testing.T) {
 			x, s := start(t, request{})
 			x.restAll()
-			if wantFunctionError(t, s, errcode.Aborted, `alpha "k0" Append`); x.stats("beta").Mismatches != maxMismatches {
+			wantFunctionError(t, s, errcode.Aborted, `alpha "k0" Append`)
+			if x.stats("beta").Mismatches != maxMismatches {
 				t.Errorf("%d mismatches", x.stats("beta").Mismatches)
 			}
 			x.wantPaths(s, 0, "alpha/k0", "beta/k0")

@@ -41,7 +41,8 @@ func (x *table) wantEntries(want ...string) {
 
 func wantFailure(t *testing.T, s *simTxn, code errcode.Code, text string) {
 	t.Helper()
-	if wantCode(t, s, code); !strings.Contains(s.response.GetError().GetMessage(), text) {
+	wantCode(t, s, code)
+	if !strings.Contains(s.response.GetError().GetMessage(), text) {
 		t.Errorf("got %v, want an error that contains %q", s.response.GetError(), text)
 	}
 }
@@ -101,7 +102,8 @@ func TestChangeOfHandlerIsStoredOrFails(t *testing.T) {
 			x := newTable(t)
 			x.withCommand(c.readOnly, c.run)
 			s := x.submitFunc(request{}, lines("alpha/k0 Do"))
-			if x.rest(); c.failure == "" {
+			x.rest()
+			if c.failure == "" {
 				wantCode(t, s, 0)
 			} else {
 				wantFailure(t, s, errcode.Internal, c.failure)
@@ -120,7 +122,8 @@ func TestReturnedCopyIsNotShared(t *testing.T) {
 		return callLine(tx, "alpha/k0 Append").Get()
 	})
 	x.rest()
-	if x.wantEntries("default", s.id.String()); len(kept.GetPaths()) != 1 {
+	x.wantEntries("default", s.id.String())
+	if len(kept.GetPaths()) != 1 {
 		t.Errorf("the handler's message has become %v", kept)
 	}
 }

@@ -32,7 +32,8 @@ func (r *inboundRig) inbound() *inbound {
 
 func (r *inboundRig) save(in *inbound) {
 	in.flush(func(key string, record *rkcyv1.StateRecord) {
-		if r.state[key] = record; record == nil {
+		r.state[key] = record
+		if record == nil {
 			delete(r.state, key)
 		}
 	})

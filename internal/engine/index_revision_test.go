@@ -27,7 +27,8 @@ func TestIndexRevisionWaitsForEarlierLocks(t *testing.T) {
 		t.Helper()
 		p.settleRevision()
 		isDue := p.needsReport()
-		if p.reports.last = p.report(maxUnresolved); p.reports.last.GetIndexRevision() != revision || isDue != due {
+		p.reports.last = p.report(maxUnresolved)
+		if p.reports.last.GetIndexRevision() != revision || isDue != due {
 			t.Fatalf("the report is %v, and due: %t; want revision %d, and %t", p.reports.last, isDue, revision, due)
 		}
 	}

@@ -78,7 +78,8 @@ func TestScanSeesOwnWrites(t *testing.T) {
 			k.run(errcode.AlreadyExists, create("child", "c3", "a", "p"))
 			k.wantKeys(k.submit(scanAfter("p", 0, false)), "c4")
 			k.run(0, remove("child", "c4"))
-			if k.persist(); k.database[childIndex+"/p"] != nil {
+			k.persist()
+			if k.database[childIndex+"/p"] != nil {
 				k.t.Error("an empty list is in the database")
 			}
 			k.free()

@@ -61,7 +61,8 @@ func TestLoadWaitersKeepTheirOrderAcrossTakeover(t *testing.T) {
 	var want []string
 	for i := range 6 {
 		want = append(want, x.send(0, "alpha/k1 Append").id.String())
-		if x.rest(); i == 2 {
+		x.rest()
+		if i == 2 {
 			x.takeOver("alpha")
 		}
 	}
@@ -145,7 +146,8 @@ func TestOldRowIsNotInstalled(t *testing.T) {
 	if got := p.instances.Peek("a"); got.GetVersion() != 1 {
 		t.Errorf("the cache has %v, want the created instance", got)
 	}
-	if s.commit(); p.instances.Len() > 0 {
+	s.commit()
+	if p.instances.Len() > 0 {
 		t.Error("the instance is still retained")
 	}
 }
@@ -231,7 +233,8 @@ func TestTableThatIsTooLargeGetsNoFilter(t *testing.T) {
 	scan := s.scanKeys("1")
 	scan.room = 100
 	scan.Failed = scan.AddKeys([]string{"a"}) != nil
-	if s.endScan(scan); !scan.Failed || !s.needsDatabase("create", "new") || s.loader.filters.dueMs["alpha"] < stepTime().UnixMilli()+largeScanRetryMs {
+	s.endScan(scan)
+	if !scan.Failed || !s.needsDatabase("create", "new") || s.loader.filters.dueMs["alpha"] < stepTime().UnixMilli()+largeScanRetryMs {
 		t.Error("the filter has exceeded its limit, or the table is scanned again soon")
 	}
 }

@@ -206,7 +206,8 @@ func (lw *loadWaiters) afterFetch(f *fetch) {
 	}
 	failed := !f.lookup && lw.loader.errOf(p, f.key) != nil
 	for _, w := range f.waiters {
-		if w.pending--; w.pending == 0 || w.pending > 0 && failed {
+		w.pending--
+		if w.pending == 0 || w.pending > 0 && failed {
 			lw.scheduleResume(w)
 		}
 	}

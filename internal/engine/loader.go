@@ -83,7 +83,8 @@ func (l *loader) request(p *partition, key string) *fetch {
 		return f
 	}
 	f := &fetch{instanceRef: instanceRef{p, key}}
-	if f.refresh = p.instances.Has(key); f.refresh {
+	f.refresh = p.instances.Has(key)
+	if f.refresh {
 		f.change, f.unflushed = p.instances.LastChange(key)
 	} else {
 		l.env.stats.Cache.Misses++
@@ -111,7 +112,8 @@ func (l *loader) requestLookup(p *partition, key string) *fetch {
 
 // end removes a fetch.
 func (l *loader) end(f *fetch) {
-	if l.fetches--; f.lookup {
+	l.fetches--
+	if f.lookup {
 		delete(f.part.loads.lookups, f.key)
 		return
 	}
@@ -214,7 +216,8 @@ func (l *loader) apply(f *fetch, load *Load) {
 		return
 	}
 	if err := load.rows.ErrOf(f.key); err != nil {
-		if l.failed[f.instanceRef] = err; f.refresh {
+		l.failed[f.instanceRef] = err
+		if f.refresh {
 			p.instances.MarkStale(f.key)
 			l.refreshMs = l.env.nowMs + refreshPause.Milliseconds()
 		}

@@ -124,7 +124,8 @@ func (m *Mover) Process(r record.Record) error {
 }
 
 func (m *Mover) grow(n int64) error {
-	if m.bytes += n; m.bytes > m.move.MaxBytes {
+	m.bytes += n
+	if m.bytes > m.move.MaxBytes {
 		return txn.Errorf(errcode.FailedPrecondition,
 			"more than %d MiB of Concern %s are waiting for the primary storage target or for a processor, which is too much to move at once; try again once they have caught up",
 			m.move.MaxBytes>>20, m.move.Concern)

@@ -87,7 +87,8 @@ func TestFirstRunSetsHints(t *testing.T) {
 		many = append(many, "beta/"+strings.Repeat("k", i+1)+" Look")
 	}
 	x.submitAs(request{key: "other"}, many...)
-	if x.work("alpha"); len(x.lastVisit("beta").GetHints()) != maxHints {
+	x.work("alpha")
+	if len(x.lastVisit("beta").GetHints()) != maxHints {
 		t.Errorf("got %d hints, want %d", len(x.lastVisit("beta").GetHints()), maxHints)
 	}
 }

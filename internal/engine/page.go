@@ -45,7 +45,8 @@ func (p *pager) Open(key string) *seam.Copy {
 		}
 		return nil
 	}
-	if e.write = e.write || of.write; e.Committed == nil {
+	e.write = e.write || of.write
+	if e.Committed == nil {
 		r.open(e)
 	}
 	return &e.Copy

@@ -23,7 +23,8 @@ type simCut struct {
 }
 
 func (db *simDatabase) storePending(p *rkcyv1.Pending) {
-	if db.pending[txn.ID(p.GetTxnId())] = p.GetNext(); p.GetNext() == nil {
+	db.pending[txn.ID(p.GetTxnId())] = p.GetNext()
+	if p.GetNext() == nil {
 		delete(db.pending, txn.ID(p.GetTxnId()))
 	}
 }

@@ -12,7 +12,8 @@ func (e *Engine) Preload(offers []Offer) (full bool) {
 // preload passes rows to install until they exceed room bytes, and reports whether they did.
 func preload(offers []Offer, room int64, install func(Offer)) (full bool) {
 	for _, o := range offers {
-		if room -= cache.SizeOf(o.Key, o.Instance); room < 0 {
+		room -= cache.SizeOf(o.Key, o.Instance)
+		if room < 0 {
 			return true
 		}
 		install(o)

@@ -296,7 +296,8 @@ func (k *relationRig) persist() {
 			c := &rkcyv1.Change{}
 			k.must(proto.Unmarshal(r.Value, c))
 			at := s.Model.Traits().Name + "/" + c.GetKey()
-			if delete(k.database, at); c.GetAfter().GetVersion() > 0 {
+			delete(k.database, at)
+			if c.GetAfter().GetVersion() > 0 {
 				k.database[at] = c.GetAfter()
 			}
 			k.applied[storage] = r.Offset + 1

@@ -76,7 +76,8 @@ func TestRelayedRecordWaitsForPredecessorInLog(t *testing.T) {
 	if r.engine.Pending() || len(r.part("alpha").inbound.gaps()) > 0 {
 		t.Error("an early record counts as pending work or as a gap")
 	}
-	if r.fromLog(r.marker(1, 2)); !r.engine.Pending() {
+	r.fromLog(r.marker(1, 2))
+	if !r.engine.Pending() {
 		t.Error("the held records are not pending although their predecessor has arrived")
 	}
 	r.relay([]uint64{3, 4}, nil)

@@ -48,7 +48,8 @@ func TestRepairUpdatesUniqueValuesFromLoggedState(t *testing.T) {
 
 		k.database["parent/p3"] = personAt(1, "p3", "bert", "")
 		k.repair(0, "parent", "p3", 1, nil, &rkcyv1.Instance{})
-		if k.taken("bert=p2 carl=p1"); k.database["parent/p3"] != nil {
+		k.taken("bert=p2 carl=p1")
+		if k.database["parent/p3"] != nil {
 			k.t.Error("the inserted row was not deleted")
 		}
 		k.free()

@@ -47,7 +47,8 @@ func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, payload bool
 	if !payload {
 		d.txn.Call = d.withoutValues(t.GetCall())
 	}
-	if d.key.Key = t.GetIdempotency().GetKey(); d.key.Key != "" {
+	d.key.Key = t.GetIdempotency().GetKey()
+	if d.key.Key != "" {
 		d.txn.Idempotency = &d.key
 	}
 	w := codec.Writer{Bytes: response}

@@ -31,7 +31,8 @@ func TestIdlePartitionsTakeSnapshots(t *testing.T) {
 			}
 			k.now = k.now.Add(time.Second)
 			e := k.engines["parent"]
-			if e.begin(k.now, nil); !e.CheckpointDue() {
+			e.begin(k.now, nil)
+			if !e.CheckpointDue() {
 				k.t.Fatal("no checkpoint is due after the interval")
 			}
 			k.rest()
@@ -48,7 +49,8 @@ func TestTakeoverDoesNotPostponeSnapshot(t *testing.T) {
 	k.takeOver("parent")
 	k.rest()
 	k.now = k.now.Add(time.Second)
-	if k.rest(); k.snapshots("parent") != 1 {
+	k.rest()
+	if k.snapshots("parent") != 1 {
 		t.Errorf("%d snapshots, want 1", k.snapshots("parent"))
 	}
 }
@@ -68,13 +70,15 @@ func TestIdleCheckpointReleasesJournal(t *testing.T) {
 	if got := checkpoint(2); len(got) != 0 || e.CheckpointDue() {
 		t.Fatalf("checkpoints %v, due %v; want them postponed", got, e.CheckpointDue())
 	}
-	if e.begin(k.now.Add(idleCheckpointMs*time.Millisecond), nil); !e.CheckpointDue() {
+	e.begin(k.now.Add(idleCheckpointMs*time.Millisecond), nil)
+	if !e.CheckpointDue() {
 		t.Fatal("the postponed checkpoint is not due")
 	}
 	if got := checkpoint(2)[tpOfTopic("process.parent")]; got.From != 2 {
 		t.Errorf("the checkpoint needs the journal from %d, want 2", got.From)
 	}
-	if e.begin(k.now.Add(time.Hour), nil); e.CheckpointDue() {
+	e.begin(k.now.Add(time.Hour), nil)
+	if e.CheckpointDue() {
 		t.Error("a checkpoint is still due")
 	}
 	// While the journal grows quickly, the checkpoint keeps up with it, so that a takeover has little to replay.

@@ -189,7 +189,8 @@ func (r *run) run() function.Outcome {
 				out = function.Outcome{State: function.Suspended}
 			}
 		}
-		if r.failed = false; out.State == function.Invalid {
+		r.failed = false
+		if out.State == function.Invalid {
 			return r.abort(out.Err)
 		}
 		if out.State != function.Suspended || !r.x.env.cfg.StrictReplay {
@@ -216,7 +217,8 @@ func (r *run) runUnit() function.Outcome {
 		s, unit := r.Arena().Step(), r.unit
 		s.Concern, s.Key, s.Command, s.Access = unit.GetConcern(), unit.GetKey(), unit.GetCommand(), unit.GetAccess()
 		s.NewKey, s.AsCaller = unit.GetNewKey(), unit.GetAsCaller()
-		if s.Payload = r.unit.GetPayload(); r.unit.GetResult() == nil { // only the first read of a wait checks the precondition
+		s.Payload = r.unit.GetPayload()
+		if r.unit.GetResult() == nil { // only the first read of a wait checks the precondition
 			s.Precondition = r.unit.GetPrecondition()
 		}
 		if err := r.add(s, true); err != nil {
@@ -241,7 +243,8 @@ func (r *run) runFunction() function.Outcome {
 	runner.started(r.v)
 	r.watch = runner.beginFunction(r.v, r.unit)
 	out := r.x.env.cfg.Functions.Run(r.v, r)
-	if r.unwatch(); r.diverged {
+	r.unwatch()
+	if r.diverged {
 		out.State = function.Diverged
 	}
 	runner.functionFinished(r.p, r.v, r.unit, out)
@@ -264,7 +267,8 @@ func (r *run) Call(s *rkcyv1.Step, payload proto.Message) error {
 	r.unwatch()
 	r.x.runner.typed, r.x.runner.payload = s, payload
 	var err error
-	if r.diverged = r.returned; r.diverged {
+	r.diverged = r.returned
+	if r.diverged {
 		err = txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: it makes an additional call, %s; if it was not being upgraded, make it deterministic",
 			r.unit.GetFunction(), protocol.Describe(s))
 	} else if r.mustWaitForIndex(s) {
@@ -366,10 +370,12 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		return protocol.StepError(err, s)
 	}
 	write := e.write || !c.ReadOnly() || e.Committed == nil && r.unit.GetFunction() != "" && protocol.ExpectsWrite(r.v, s)
-	if e.blocked = !r.canRun(e, s, write); e.blocked {
+	e.blocked = !r.canRun(e, s, write)
+	if e.blocked {
 		return nil
 	}
-	if e.write = write; e.Committed == nil {
+	e.write = write
+	if e.Committed == nil {
 		r.open(e)
 	}
 	before, size := protocol.StepSize(s), r.sizeOfChange(e)

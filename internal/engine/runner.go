@@ -171,7 +171,8 @@ func (r *runner) functionFinished(p *partition, v *rkcyv1.Visit, call *rkcyv1.St
 		return
 	}
 	e := Execution{Partition: p.tp, Visit: v, Step: call, Suspended: out.State == function.Suspended || out.State == function.Waiting}
-	if e.Diverged = out.State == function.Diverged; out.Err != nil {
+	e.Diverged = out.State == function.Diverged
+	if out.Err != nil {
 		e.Err = out.Err
 	}
 	r.report(e)

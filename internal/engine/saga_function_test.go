@@ -73,7 +73,8 @@ func TestSagaHandlesError(t *testing.T) {
 			return lines(last)(tx)
 		})
 		x.restAll()
-		if wantSaga(t, s, want, ""); s.response.GetError().GetDetails()[errdetail.Kept] != "" {
+		wantSaga(t, s, want, "")
+		if s.response.GetError().GetDetails()[errdetail.Kept] != "" {
 			t.Errorf("the error reports effects: %v", s.response)
 		}
 		x.wantPaths(s, 0, "alpha/k0")
@@ -99,8 +100,11 @@ func TestSagaWithFunctionSteps(t *testing.T) {
 				x.restAll()
 				if want == 1 {
 					wantSaga(t, s, 0, "")
-				} else if wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated); len(x.undos) != len(all) {
-					t.Errorf("%d commands were undone, want %d", len(x.undos), len(all))
+				} else {
+					wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
+					if len(x.undos) != len(all) {
+						t.Errorf("%d commands were undone, want %d", len(x.undos), len(all))
+					}
 				}
 				x.wantPaths(s, want, all...)
 				x.wantPending(0)
@@ -208,7 +212,8 @@ func TestSagaSleeps(t *testing.T) {
 			wantRunning(t, s)
 			x.wantPaths(s, 0, "beta/k0")
 			x.advance(time.Millisecond)
-			if wantSaga(t, s, 0, ""); !strings.Contains(string(s.response.GetValue()), "24h0m0s") {
+			wantSaga(t, s, 0, "")
+			if !strings.Contains(string(s.response.GetValue()), "24h0m0s") {
 				t.Errorf("the saga has slept for %q", s.response.GetValue())
 			}
 			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
@@ -430,7 +435,8 @@ func TestSagaWaitsForNewCommand(t *testing.T) {
 		x := newTable(t)
 		saga := register(x.functions, true, tied(parseLine(txn.ID{}, "alpha/k0 Append"), parseLine(txn.ID{}, "beta/k0 Append"))).Step
 		x.redefine("beta", func(def *concern.Definition) { def.Commands = nil })
-		if x.engines["beta"].engine.env.cfg.Functions = maps.Clone(x.functions); upgraded {
+		x.engines["beta"].engine.env.cfg.Functions = maps.Clone(x.functions)
+		if upgraded {
 			x.upgrade(saga)
 		}
 		s := x.submitCall(request{timeout: time.Second}, saga)

@@ -253,7 +253,8 @@ func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	x := newTable(t)
 	unavailable := 3 * saga.MaxTries
 	x.rejectUndo = func(txn.ID) error {
-		if unavailable--; unavailable >= 0 {
+		unavailable--
+		if unavailable >= 0 {
 			return txn.Errorf(errcode.Unavailable, "unavailable")
 		}
 		return nil
@@ -485,7 +486,8 @@ func TestLargeSagaIsUndone(t *testing.T) {
 			}
 		}
 	}
-	if x.served[processTopic("beta")].Model, err = model.New(def); err != nil {
+	x.served[processTopic("beta")].Model, err = model.New(def)
+	if err != nil {
 		t.Fatal(err)
 	}
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Large noundo", "alpha/k1 Append", "alpha/k1 Large noundo", "beta/k0 Refuse <0")

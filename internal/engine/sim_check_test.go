@@ -158,7 +158,8 @@ func (ch *simChecker) serialize(cutNumbers bool) ([]*simTxn, error) {
 		for b := range before[x] {
 			after[b] = append(after[b], x)
 		}
-		if waits[x] = len(before[x]); waits[x] == 0 {
+		waits[x] = len(before[x])
+		if waits[x] == 0 {
 			free = append(free, x)
 		}
 	}
@@ -168,7 +169,8 @@ func (ch *simChecker) serialize(cutNumbers bool) ([]*simTxn, error) {
 		order = append(order, x)
 		slices.SortFunc(after[x], func(a, b *simTxn) int { return cmp.Compare(a.submitted, b.submitted) })
 		for _, y := range after[x] {
-			if waits[y]--; waits[y] == 0 {
+			waits[y]--
+			if waits[y] == 0 {
 				free = append(free, y)
 			}
 		}
@@ -260,7 +262,8 @@ func (ch *simChecker) replay(order []*simTxn) error {
 				}
 				world[at] = &list{Value: l.GetValue(), Paths: append(slices.Clone(l.GetPaths()), x.id.String())}
 				var err error
-				if results[i], err = enginetest.Appended(world[at], payload); err != nil {
+				results[i], err = enginetest.Appended(world[at], payload)
+				if err != nil {
 					return err
 				}
 			default:

@@ -53,7 +53,8 @@ func TestSimulationColocation(t *testing.T) {
 	for seed := first; seed <= last; seed++ {
 		s, err := runSeed(t, seed, func(s *sim) {
 			s.verbose = *simSeed != 0
-			switch s.colocate(); seed % 3 { // only the workload of lists retries requests
+			s.colocate()
+			switch seed % 3 { // only the workload of lists retries requests
 			case 0:
 				s.runPrograms()
 				programScenarios[seed/3%uint64(len(programScenarios))](s)
@@ -108,7 +109,8 @@ func TestRecoveryPlacesByPartitionKey(t *testing.T) {
 		state := &rkcyv1.StateRecord{}
 		s.unmarshal(rec.Value, state)
 		if key := state.GetSuspendedVisit().GetKey() + state.GetIdempotencyRecord().GetKey(); key != "" {
-			if found++; !strings.HasPrefix(strings.TrimPrefix(key, "{"), fmt.Sprint(rec.Partition)) {
+			found++
+			if !strings.HasPrefix(strings.TrimPrefix(key, "{"), fmt.Sprint(rec.Partition)) {
 				t.Errorf("%s is in partition %d", key, rec.Partition)
 			}
 		}

@@ -44,7 +44,8 @@ func TestSimulationWithFragments(t *testing.T) {
 	for seed := uint64(1); seed <= uint64(*simSeeds/4) || !covered() && seed <= 200; seed++ {
 		s, err := runSeed(t, cmp.Or(*simSeed, seed), func(s *sim) {
 			s.fragment()
-			if s.verbose = *simSeed != 0; cmp.Or(*simSeed, seed)%3 == 0 {
+			s.verbose = *simSeed != 0
+			if cmp.Or(*simSeed, seed)%3 == 0 {
 				s.runPrograms()
 			}
 		})

@@ -43,7 +43,8 @@ func advanceReads[T any](reads []*simRead[T], calm bool, read, end func(T)) []*s
 		if r.readIn == 0 || calm && r.readIn > 0 {
 			read(r.value)
 		}
-		if r.readIn, r.endIn = r.readIn-1, r.endIn-1; r.endIn >= 0 && !calm {
+		r.readIn, r.endIn = r.readIn-1, r.endIn-1
+		if r.endIn >= 0 && !calm {
 			return false
 		}
 		end(r.value)
@@ -187,7 +188,8 @@ func (cl *simCluster) stamp(e *Engine) {
 // scan reads the keys for a scan from the database as it is now.
 func (cl *simCluster) scan(scan *KeyScan, calm bool) {
 	s := cl.sim
-	switch scan.Failed = s.idempotency.down || !calm && s.rng.IntN(10) == 0; {
+	scan.Failed = s.idempotency.down || !calm && s.rng.IntN(10) == 0
+	switch {
 	case scan.Failed:
 	case scan.Concern == "" && !s.idempotency.scansOff:
 		s.idempotency.table.Scan(scan.Generation, scan.Partition.Partition, scan.AddTerms)

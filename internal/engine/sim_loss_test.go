@@ -142,7 +142,8 @@ func (l *simLoss) checkTear(s *sim, tear *frontier.Tear) {
 		s.fail("nothing was lost, but %v", tear)
 		return
 	}
-	if l.tears++; s.edge.txns[tear.Txn].saga {
+	l.tears++
+	if s.edge.txns[tear.Txn].saga {
 		l.sagaTears++
 	}
 }

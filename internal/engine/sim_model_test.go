@@ -176,7 +176,8 @@ func (m *serialModel) command(s *rkcyv1.Step, _ func([]byte) bool) ([]byte, erro
 	case command == "Set":
 		i.group, i.name = arg.group, arg.name
 	}
-	if m.items[at], m.touched[at] = i, true; command == txn.CommandDelete {
+	m.items[at], m.touched[at] = i, true
+	if command == txn.CommandDelete {
 		delete(m.items, at)
 	}
 	return marshal(i.list()), nil
@@ -223,11 +224,15 @@ func (m *serialModel) run(x *execution) *modelUnit {
 	m.units[x.unitID], m.touched = u, map[string]bool{}
 	if name := x.call.GetFunction(); name != "" {
 		u.value, u.err = (&modelTx{id: x.txn, run: m.command}).invoke(m.programs.versions[x.version][name], x.call.GetPayload())
-	} else if u.value, u.err = m.command(x.call, nil); m.writers[x.call.GetConcern()+"/"+x.call.GetKey()] != nil {
-		u.changedMs = m.writers[x.call.GetConcern()+"/"+x.call.GetKey()].timeMs
+	} else {
+		u.value, u.err = m.command(x.call, nil)
+		if m.writers[x.call.GetConcern()+"/"+x.call.GetKey()] != nil {
+			u.changedMs = m.writers[x.call.GetConcern()+"/"+x.call.GetKey()].timeMs
+		}
 	}
 	if u.err == nil {
-		if u.err = m.checkConstraints(before); u.err != nil {
+		u.err = m.checkConstraints(before)
+		if u.err != nil {
 			m.programs.seen["constraint"]++
 		}
 	}
@@ -484,7 +489,8 @@ func (m *serialModel) checkSaga(x *simTxn, steps []*rkcyv1.Step) error {
 	for i, call := range slices.Backward(s.calls[:min(len(s.calls), len(steps))]) {
 		s.checkUndo(i, call, r.GetError() != nil)
 	}
-	if p.seen["saga"]++; r.GetError() != nil {
+	p.seen["saga"]++
+	if r.GetError() != nil {
 		p.seen["saga failed"]++
 	}
 	return errors.Join(s.errs...)

@@ -71,7 +71,8 @@ func (s *sim) itemDefinitions() []concern.Definition {
 	alpha := enginetest.ListDefinition("alpha")
 	alpha.Commands = append(s.payments(),
 		command("Add", func(_ concern.Context, i *item, arg item) error {
-			if i.count += arg.count; arg.count < 0 && i.count < 0 {
+			i.count += arg.count
+			if arg.count < 0 && i.count < 0 {
 				return txn.Errorf(errcode.FailedPrecondition, "the count would be negative")
 			}
 			return nil

@@ -31,7 +31,8 @@ func (rs *simRelays) send(r record.Record) *simRelay {
 		return nil
 	}
 	relay := &simRelay{record: r}
-	if rs.sent = append(rs.sent, relay); rs.sim.rng.IntN(20) > 0 {
+	rs.sent = append(rs.sent, relay)
+	if rs.sim.rng.IntN(20) > 0 {
 		rs.transit = append(rs.transit, relay)
 	}
 	return relay

@@ -37,7 +37,8 @@ func (ch *simChecker) checkVisited() (changes int, err error) {
 		visited := map[txn.ID]bool{}
 		for _, r := range ch.sim.brokers.read(process, 0) {
 			m := &rkcyv1.ProcessRecord{}
-			if ch.sim.unmarshal(r.Value, m); m.GetVisit() != nil && !m.GetVisit().GetCheckIdempotency() {
+			ch.sim.unmarshal(r.Value, m)
+			if m.GetVisit() != nil && !m.GetVisit().GetCheckIdempotency() {
 				visited[txn.ID(m.GetVisit().GetTxn().GetId())] = true
 			}
 		}
@@ -45,7 +46,8 @@ func (ch *simChecker) checkVisited() (changes int, err error) {
 			if c.GetTxnId() == nil {
 				continue
 			}
-			if changes++; !visited[txn.ID(c.GetTxnId())] {
+			changes++
+			if !visited[txn.ID(c.GetTxnId())] {
 				return changes, fmt.Errorf("%v has changed %s, but has no visit in %v", txn.ID(c.GetTxnId()), c.GetKey(), process)
 			}
 		}
@@ -59,7 +61,8 @@ func TestSimulationLogRouting(t *testing.T) {
 	changes := 0
 	forRoutingSeeds(t, func(seed uint64) error {
 		s, err := runSeed(t, seed, func(s *sim) {
-			if s.verbose, s.routing = *simSeed != 0, routeThroughLog; seed%3 == 0 {
+			s.verbose, s.routing = *simSeed != 0, routeThroughLog
+			if seed%3 == 0 {
 				s.runPrograms()
 			}
 		})
@@ -83,7 +86,8 @@ func TestSimulationMixedRouting(t *testing.T) {
 	t.Parallel()
 	forRoutingSeeds(t, func(seed uint64) error {
 		_, err := runSeed(t, seed, func(s *sim) {
-			switch s.verbose, s.routing = *simSeed != 0, routeEitherWay; seed % 3 {
+			s.verbose, s.routing = *simSeed != 0, routeEitherWay
+			switch seed % 3 {
 			case 0:
 				s.runPrograms()
 				programScenarios[seed/3%uint64(len(programScenarios))](s)

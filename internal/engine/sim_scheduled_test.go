@@ -162,7 +162,8 @@ func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
 	case w.current[c.GetKey()] != "":
 		w.seen["cancelled or replaced"]++
 	}
-	if w.current[c.GetKey()] = next; next != "" {
+	w.current[c.GetKey()] = next
+	if next != "" {
 		w.planned[next] = c.GetCutNumber()
 	}
 	if x := w.sim.edge.txns[txn.ID(c.GetTxnId())]; x != nil {
@@ -229,7 +230,8 @@ func (w *simScheduled) check() error {
 		seen := map[string]bool{} // a dead letter is sent again after a takeover
 		for _, r := range w.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q, sent := &rkcyv1.DeadLetter{}, string(r.Value)
-			if w.sim.unmarshal(r.Value, q); seen[sent] {
+			w.sim.unmarshal(r.Value, q)
+			if seen[sent] {
 				continue
 			}
 			_, token, _ := w.callOf(q.GetTxn())

@@ -136,7 +136,8 @@ func TestSimulationWithSmallLimits(t *testing.T) {
 	for seed := first; seed < first+n; seed++ {
 		s, err := runSeed(t, seed, func(s *sim) {
 			s.verbose = *simSeed != 0
-			if s.shrink(); seed%4 == 0 {
+			s.shrink()
+			if seed%4 == 0 {
 				s.move()
 			}
 		})

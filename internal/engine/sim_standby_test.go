@@ -78,7 +78,8 @@ func (br *simBrokers) reader(tp record.TopicPartition) ReadRange {
 // takeCopy returns a worker's copy of a partition that it takes over, or nil.
 func (cl *simCluster) takeCopy(w *simWorker, tp record.TopicPartition) *WarmCopy {
 	c := w.copies[tp]
-	if delete(w.copies, tp); c == nil || cl.sim.served[tp.Topic].Retired != nil {
+	delete(w.copies, tp)
+	if c == nil || cl.sim.served[tp.Topic].Retired != nil {
 		return nil
 	}
 	instances, _, _ := c.Size()

@@ -70,7 +70,8 @@ func (cl *simCluster) report(r *rkcyv1.CutReport) int64 {
 	if bugs := cl.sim.bugs; bugs.reportsIgnoreLocks || bugs.earlyBarriers {
 		r = proto.CloneOf(r)
 		for _, p := range r.GetPartitions() {
-			if p.Barrier = math.MaxInt64; bugs.reportsIgnoreLocks {
+			p.Barrier = math.MaxInt64
+			if bugs.reportsIgnoreLocks {
 				p.Locked = false
 			}
 		}
@@ -89,7 +90,8 @@ func (cl *simCluster) landReports(n int) {
 		if n > 0 && cl.sim.rng.IntN(4) == 0 {
 			i = cl.sim.rng.IntN(len(cl.lateReports))
 		}
-		if cl.report(cl.lateReports[i]); n < 0 || cl.sim.rng.IntN(10) > 0 { // otherwise it arrives again
+		cl.report(cl.lateReports[i])
+		if n < 0 || cl.sim.rng.IntN(10) > 0 { // otherwise it arrives again
 			cl.lateReports = slices.Delete(cl.lateReports, i, i+1)
 		}
 	}
@@ -146,7 +148,8 @@ func (db *simDatabase) persist(all bool) {
 		}
 		if tear := w.collector.Tear(); tear != nil && !s.bugs.tearsOff {
 			s.brokers.loss.checkTear(s, tear)
-			if w.collecting = false; w.collector.Overflowed() {
+			w.collecting = false
+			if w.collector.Overflowed() {
 				db.restartWriter()
 			}
 			return

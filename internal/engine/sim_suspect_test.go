@@ -60,7 +60,8 @@ func (s *sim) kill(id txn.ID) error {
 		return txn.Errorf(errcode.Internal, "the process was dead already")
 	}
 	s.lethal.dead = true
-	if s.lethal.kills[id]++; s.lethal.kills[id] > maxSimKills {
+	s.lethal.kills[id]++
+	if s.lethal.kills[id] > maxSimKills {
 		s.lethal.tooMany = &id // don't call s.fail here: the engine would recover its panic
 	}
 	return txn.Errorf(errcode.Internal, "the process is dead")
@@ -108,7 +109,8 @@ func (ch *simChecker) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
 	for _, c := range ch.sim.concerns {
 		for _, r := range ch.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
-			if ch.sim.unmarshal(r.Value, q); strings.Contains(q.GetReason(), "crashed its process") {
+			ch.sim.unmarshal(r.Value, q)
+			if strings.Contains(q.GetReason(), "crashed its process") {
 				out = append(out, q)
 			}
 		}

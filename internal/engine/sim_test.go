@@ -38,7 +38,8 @@ var (
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if *simSeeds == 0 {
-		if *simSeeds = 150; testing.Short() {
+		*simSeeds = 150
+		if testing.Short() {
 			*simSeeds = 40
 		}
 	}
@@ -644,7 +645,8 @@ func (ed *simEdge) respond(value []byte) {
 	case r.GetError() == nil && r.GetOriginalTxnId() == nil && ed.sim.now.Add(ed.sim.env.maxSkew).Before(x.notBefore):
 		ed.sim.fail("%v ran before its start time", x.id)
 	}
-	if x.responses++; x.responses > 1 {
+	x.responses++
+	if x.responses > 1 {
 		return
 	}
 	x.responseClock, x.response = ed.sim.clock, r
@@ -717,7 +719,8 @@ func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 	for len(queues) > 0 {
 		i := cl.sim.rng.IntN(len(queues))
 		inputs = append(inputs, e.decoder.decode(queues[i][0]))
-		if queues[i] = queues[i][1:]; len(queues[i]) == 0 {
+		queues[i] = queues[i][1:]
+		if len(queues[i]) == 0 {
 			queues = slices.Delete(queues, i, i+1)
 		}
 	}
@@ -772,7 +775,8 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		}
 	}
 	e.dispatcher.processQueue()
-	if cl.recordAttempts(e); cl.died(w) {
+	cl.recordAttempts(e)
+	if cl.died(w) {
 		return true
 	}
 	if w.flight != nil {
@@ -786,7 +790,8 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	cl.forgetCalls(e)
 	cl.sim.programs.forgetWakes(e)
 	e.tick()
-	if cl.recordAttempts(e); cl.died(w) {
+	cl.recordAttempts(e)
+	if cl.died(w) {
 		return true
 	}
 	cl.permitReport(w, calm)
@@ -928,7 +933,8 @@ func (ed *simEdge) retryStuck() bool {
 	}
 	slices.SortFunc(stuck, func(a, b txn.ID) int { return bytes.Compare(a[:], b[:]) })
 	for _, id := range stuck {
-		if ed.retried[id]++; ed.retried[id] > 5 {
+		ed.retried[id]++
+		if ed.retried[id] > 5 {
 			ed.sim.fail("saga %v stays stuck: %v", id, ed.txns[id].last)
 		}
 		ed.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:], AbandonAttempt: hopeless[id]}}})

@@ -126,7 +126,8 @@ func (p *simPrograms) stable(r *programRun, kind string, n int, value string) st
 	if other, used := p.generated[value]; used && other != label {
 		p.errs = append(p.errs, fmt.Errorf("%s equals %s", label, other))
 	}
-	if p.generated[label] = value; kind == "key" {
+	p.generated[label] = value
+	if kind == "key" {
 		p.generated[value] = label
 	}
 	return value
@@ -140,7 +141,8 @@ func (p *simPrograms) invent(x *simTxn) txn.Step {
 	}
 	switch n := rng.IntN(10); {
 	case n < 3:
-		if x.saga = true; rng.IntN(10) == 0 {
+		x.saga = true
+		if rng.IntN(10) == 0 {
 			ed.reluctant[x.id] = errcode.FailedPrecondition
 		}
 		return invokeProgram(sagaName, rng.Uint64(), 0).Step
@@ -277,7 +279,8 @@ func (p *simPrograms) rollBack(cut uint64) {
 	maps.DeleteFunc(p.responses, func(_ txn.ID, r *rkcyv1.Response) bool { return r.GetCutNumber() >= cut })
 	for _, x := range ed.order {
 		x.wrote, x.parts, x.last, x.stuck, x.responses = false, nil, nil, nil, 0
-		if x.response = p.responses[x.id]; x.response != nil {
+		x.response = p.responses[x.id]
+		if x.response != nil {
 			x.responses, x.responseClock = 1, p.sim.clock
 		}
 	}

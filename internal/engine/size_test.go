@@ -71,7 +71,8 @@ func (x *table) restWithTakeovers() {
 
 func wantTooLarge(t *testing.T, s *simTxn) {
 	t.Helper()
-	if wantCode(t, s, errcode.ResourceExhausted); s.response.GetError().GetDetails()[errdetail.LimitBytes] == "" {
+	wantCode(t, s, errcode.ResourceExhausted)
+	if s.response.GetError().GetDetails()[errdetail.LimitBytes] == "" {
 		t.Errorf("the error names no limit: %v", s.response.GetError())
 	}
 }

@@ -188,7 +188,8 @@ func (e *Engine) tick() {
 	e.out.origin = origin.Origin{}
 	for _, p := range e.env.sorted {
 		x.fireTimers(p)
-		if e.ticking = e.env.halted; e.ticking {
+		e.ticking = e.env.halted
+		if e.ticking {
 			return
 		}
 		e.crashes.review(p)
@@ -299,7 +300,8 @@ func (e *Engine) Delivered(b *Batch, last map[record.TopicPartition]int64, j Jou
 // shift removes and returns the first element of a queue. An empty queue keeps its last element for reuse.
 func shift[T any](queue *[]T) (first T) {
 	q := *queue
-	if first, q[0] = q[0], first; len(q) == 1 {
+	first, q[0] = q[0], first
+	if len(q) == 1 {
 		*queue = q[:0]
 	} else {
 		*queue = q[1:]

@@ -154,7 +154,8 @@ func TestRoomIsLimitedByRecordsAndBytes(t *testing.T) {
 	s := newStepper(t, 2)
 	first := s.request("Look", "a")
 	for _, want := range []int{1, 0} {
-		if s.step(first); s.Room() != want { // duplicates also use room
+		s.step(first)
+		if s.Room() != want { // duplicates also use room
 			t.Errorf("room for %d records, want %d", s.Room(), want)
 		}
 	}
@@ -163,7 +164,8 @@ func TestRoomIsLimitedByRecordsAndBytes(t *testing.T) {
 		t.Errorf("room for %d records in a new batch, want 2", s.Room())
 	}
 	first.Value = make([]byte, maxInputBytes)
-	if s.step(first); s.Room() != 0 {
+	s.step(first)
+	if s.Room() != 0 {
 		t.Errorf("room for %d records after %d bytes", s.Room(), maxInputBytes)
 	}
 }

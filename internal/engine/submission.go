@@ -23,7 +23,8 @@ const directOffset = -2
 func isDirect(r *record.Record) bool { return r.Offset == directOffset }
 
 func (d *dispatcher) enqueueSubmission(s *Submission) {
-	switch s.Record.Offset = directOffset; {
+	s.Record.Offset = directOffset
+	switch {
 	case d.env.logRouting, d.env.partition(s.Record.Topic, s.Record.Partition) == nil:
 		d.declined = append(d.declined, s)
 	case isRelayed(&s.Record):

@@ -57,7 +57,8 @@ func TestRunEndsAtItsDeadline(t *testing.T) {
 	x, calls := newTimedTable(t)
 	s := x.submitFunc(request{timeout: 2 * time.Second}, slowCalls(2000))
 	x.rest()
-	if wantFailure(t, s, errcode.DeadlineExceeded, `alpha "k0" Do`); *calls > 21 {
+	wantFailure(t, s, errcode.DeadlineExceeded, `alpha "k0" Do`)
+	if *calls > 21 {
 		t.Errorf("%d calls have run", *calls)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
@@ -70,7 +71,8 @@ func TestAcceptedRunThatMissesItsDeadlineIsRetried(t *testing.T) {
 	s := x.submitFunc(request{timeout: 2 * time.Second, accepted: true}, slowCalls(50))
 	x.rest()
 	x.advance(time.Minute)
-	if wantCode(t, s, 0); *calls <= 50 {
+	wantCode(t, s, 0)
+	if *calls <= 50 {
 		t.Errorf("%d calls have run, so the first attempt was not stopped", *calls)
 	}
 }
@@ -79,7 +81,8 @@ func TestRunEndsAtTheTimeLimit(t *testing.T) {
 	x, calls := newTimedTable(t)
 	s := x.submitFunc(request{}, slowCalls(2000))
 	x.rest()
-	if wantFunctionError(t, s, errcode.Internal, "handler_timeout"); *calls != 300 {
+	wantFunctionError(t, s, errcode.Internal, "handler_timeout")
+	if *calls != 300 {
 		t.Errorf("%d calls have run", *calls)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
@@ -90,11 +93,13 @@ func TestRunEndsAtTheTimeLimit(t *testing.T) {
 func TestLongSagaLetsOtherWorkRun(t *testing.T) {
 	x, calls := newTimedTable(t)
 	s := x.submitFunc(request{saga: true}, slowCalls(50))
-	if x.work("alpha"); *calls > 11 {
+	x.work("alpha")
+	if *calls > 11 {
 		t.Errorf("%d steps have run in one batch", *calls)
 	}
 	x.rest()
-	if wantCode(t, s, 0); *calls != 50 {
+	wantCode(t, s, 0)
+	if *calls != 50 {
 		t.Errorf("%d steps have run", *calls)
 	}
 }

@@ -42,7 +42,8 @@ func (c *logCursor) advance(rec *record.Record) error {
 	if rec.Offset < c.next {
 		return fmt.Errorf("%s[%d] has gone back from offset %d to %d", rec.Topic, rec.Partition, c.next, rec.Offset)
 	}
-	if c.next = rec.Next(); c.next > rec.Offset {
+	c.next = rec.Next()
+	if c.next > rec.Offset {
 		c.started, c.checksum = true, checksumOf(rec)
 	}
 	return nil

@@ -270,7 +270,8 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		// The record is a duplicate, or has overtaken a missing change and will be resent. In the
 		// second case, do not advance the offset until the gap is filled, so that the log retains
 		// the record.
-		if f.gap = f.gap || r.Sequence > f.read.Number; !f.gap {
+		f.gap = f.gap || r.Sequence > f.read.Number
+		if !f.gap {
 			f.read.Next = r.Next()
 		}
 		return false, nil

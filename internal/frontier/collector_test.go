@@ -179,7 +179,8 @@ func TestExtendedCutIncludesTheUnfinishedOne(t *testing.T) {
 		cutNumber, reported uint64
 		changes             int
 	}{{2, 4, 2}, {3, 5, 5}} {
-		if c.Begin(frontierAt(t, step.cutNumber, limits{older: step.reported})); c.CutBytes() != step.changes*size {
+		c.Begin(frontierAt(t, step.cutNumber, limits{older: step.reported}))
+		if c.CutBytes() != step.changes*size {
 			t.Errorf("the cut at cut number %d has %d bytes, want %d", step.cutNumber, c.CutBytes(), step.changes*size)
 		}
 	}

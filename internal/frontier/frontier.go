@@ -183,7 +183,8 @@ func (f *Frontier) current() iter.Seq[*rkcyv1.FrontierPartition] {
 func (f *Frontier) advanceReleased(end uint64) {
 	for p := range f.current() {
 		if r := p.GetReport(); r.GetReleased() {
-			if p.Closed = end; !r.GetLocked() {
+			p.Closed = end
+			if !r.GetLocked() {
 				p.Resolved = end
 			}
 		}

@@ -90,7 +90,8 @@ type readAheadConn struct {
 
 func (c *readAheadConn) Read(p []byte) (int, error) {
 	if len(c.unread) == 0 {
-		if c.unread = <-c.chunks; c.unread == nil {
+		c.unread = <-c.chunks
+		if c.unread == nil {
 			return 0, io.EOF
 		}
 	}

@@ -51,7 +51,8 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 			if r.Offset != next {
 				t.Errorf("got offset %d, want %d", r.Offset, next)
 			}
-			if number++; !writerid.IsEdge(r.Writer) || r.Sequence != number {
+			number++
+			if !writerid.IsEdge(r.Writer) || r.Sequence != number {
 				t.Errorf("request %d has writer %x and number %d", number, r.Writer, r.Sequence)
 			}
 			next = r.Next()

@@ -41,7 +41,8 @@ func newConsumer(settings *kafka.ConfigMap) (*consumer, error) {
 		return nil, err
 	}
 	c := &consumer{wakeups: wakeups, signal: signal}
-	if c.Consumer, err = kafka.NewConsumer(settings); err != nil {
+	c.Consumer, err = kafka.NewConsumer(settings)
+	if err != nil {
 		return nil, errors.Join(err, wakeups.Close(), signal.Close())
 	}
 	if err := c.signalEvents(); err != nil {

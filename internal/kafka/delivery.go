@@ -104,7 +104,8 @@ func (d *Delivery) report(tp record.TopicPartition, offset int64, err error) {
 	} else if d.err == nil { // keep only the first error
 		d.err = fmt.Errorf("kafka: write to %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
-	if d.left--; d.left == 0 {
+	d.left--
+	if d.left == 0 {
 		close(d.done)
 	}
 }
@@ -116,7 +117,8 @@ func (d *Delivery) finish(n int, err error) {
 	if err != nil {
 		d.err = errors.Join(d.err, err)
 	}
-	if d.left -= n; d.left == 0 {
+	d.left -= n
+	if d.left == 0 {
 		close(d.done)
 	}
 }

@@ -142,7 +142,8 @@ func TestGroupIgnoresAddedPartitions(t *testing.T) {
 						all = append(all, tp.Partition)
 					}
 				}
-				if slices.Sort(all); len(all) > 0 && all[len(all)-1] >= 4 {
+				slices.Sort(all)
+				if len(all) > 0 && all[len(all)-1] >= 4 {
 					t.Fatalf("the members own the partitions %v", all)
 				}
 				if slices.Equal(all, []int32{0, 1, 2, 3}) && len(members[len(members)-1].owns()) > 0 {

@@ -39,7 +39,8 @@ func SharedAdmin(cfg Config) (_ *Admin, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.admins == 0 {
-		if p.admin, err = newQuietAdmin(cfg); err != nil {
+		p.admin, err = newQuietAdmin(cfg)
+		if err != nil {
 			return nil, err
 		}
 		p.admin.pool = p
@@ -200,7 +201,8 @@ func (f *feed) drop(tp record.TopicPartition, s *subscriber) {
 		return
 	}
 	close(s.messages)
-	if delete(p.subscribers, s); len(p.subscribers) == 0 {
+	delete(p.subscribers, s)
+	if len(p.subscribers) == 0 {
 		delete(f.partitions, tp)
 		_ = f.c.IncrementalUnassign(toKafkaPartitions([]record.TopicPartition{tp})) // fails only if the partition was not assigned
 	}

@@ -47,7 +47,8 @@ func NewProducer(cfg Config) (*Producer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.cur, err = newIdempotent(p.cfg, nil); err != nil {
+	p.cur, err = newIdempotent(p.cfg, nil)
+	if err != nil {
 		return nil, err
 	}
 	return p, nil

@@ -41,7 +41,8 @@ func TestReadToEnds(t *testing.T) {
 		done <- err
 	}()
 	b.write(ctx, t, b.record(0, "d"))
-	if noError(t, <-done); !slices.Equal(got, []string{"c", "d"}) {
+	noError(t, <-done)
+	if !slices.Equal(got, []string{"c", "d"}) {
 		t.Errorf("past 4: %q", got)
 	}
 	// Delete all records.

@@ -173,7 +173,8 @@ func (s *SharedReader) startWaiting() {
 		}
 	}
 	clear(s.waiting[len(left):])
-	if s.waiting = left; len(at) == 0 {
+	s.waiting = left
+	if len(at) == 0 {
 		return
 	}
 	if err := s.c.IncrementalAssign(at); err != nil {

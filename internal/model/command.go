@@ -130,7 +130,8 @@ func New(def concern.Definition) (*Concern, error) {
 		s.byName[c.Name] = c
 	}
 	if def.IndexOf != nil {
-		if s.indexedRule, err = access.NewRule(*def.IndexOf); err != nil {
+		s.indexedRule, err = access.NewRule(*def.IndexOf)
+		if err != nil {
 			return nil, err
 		}
 		maps.DeleteFunc(s.byName, func(name string, _ *Command) bool { return name != txn.CommandRead && name != protocol.CommandRepair })

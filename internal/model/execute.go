@@ -113,7 +113,8 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	}
 	out.Returned = !c.readOnly && after != nil && result == after && s.Definition.Keep == nil
 	if !out.Returned {
-		if out.Result, _, err = call.Arena.Encode(result); err != nil {
+		out.Result, _, err = call.Arena.Encode(result)
+		if err != nil {
 			return txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
 		}
 	}
@@ -131,10 +132,12 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if out.Returned {
 		out.Result = value
 	}
-	if out.Deferred, err = s.constrain(call.Indexes, key, w.Notes, after); err != nil {
+	out.Deferred, err = s.constrain(call.Indexes, key, w.Notes, after)
+	if err != nil {
 		return err
 	}
-	if out.Steps, err = s.updateIndexes(call.Indexes, key, listed, after); err != nil {
+	out.Steps, err = s.updateIndexes(call.Indexes, key, listed, after)
+	if err != nil {
 		return err
 	}
 	return s.write(call, value, events, nil, out)

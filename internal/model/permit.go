@@ -82,7 +82,8 @@ func (s *Concern) prepareUpdate(instance proto.Message, raw []byte) (_ []byte, e
 	if err = decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, err
 	}
-	if change.Paths, err = s.rule.PrepareUpdate(instance, change.GetPaths()); err != nil {
+	change.Paths, err = s.rule.PrepareUpdate(instance, change.GetPaths())
+	if err != nil {
 		return nil, err
 	}
 	return codec.Marshal(change)

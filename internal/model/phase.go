@@ -74,7 +74,8 @@ func reindex(s *Concern, call *seam.Call, out *seam.Effect) error {
 			})
 		}
 	}
-	if out.Result = []byte{}; len(out.Steps) == 0 || !call.Indexes.Maintains(in.GetIndex()) {
+	out.Result = []byte{}
+	if len(out.Steps) == 0 || !call.Indexes.Maintains(in.GetIndex()) {
 		return txn.Errorf(errcode.Unavailable, "this processor does not maintain an index %q of %s", in.GetIndex(), s.Definition.Name)
 	}
 	return nil

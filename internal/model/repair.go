@@ -66,10 +66,12 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 	if err != nil {
 		return err
 	}
-	if out.Deferred, err = s.constrain(call.Indexes, key, s.constrained(nil, before), after); err != nil {
+	out.Deferred, err = s.constrain(call.Indexes, key, s.constrained(nil, before), after)
+	if err != nil {
 		return err
 	}
-	if out.Steps, err = s.updateIndexes(call.Indexes, key, s.positions(nil, before), after); err != nil {
+	out.Steps, err = s.updateIndexes(call.Indexes, key, s.positions(nil, before), after)
+	if err != nil {
 		return err
 	}
 	// The previous state may not be known, so a list may lack the instance although its value seems unchanged. Without

@@ -81,7 +81,8 @@ func New(cfg Config) (*Node, error) {
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
 	}
 	var err error
-	if n.targets, err = openTargets(&n.cfg); err != nil {
+	n.targets, err = openTargets(&n.cfg)
+	if err != nil {
 		return nil, err
 	}
 	n.guard = &writer.Guard{Log: cfg.log(), Published: n.published, Target: n.targets[cfg.Platform.Primary().GetName()]}

@@ -18,7 +18,8 @@ import (
 func (n *Node) newReads() *reads.Service {
 	types := map[string]string{}
 	for _, c := range n.cfg.Application.AllConcerns() {
-		if types[c.Name] = ""; !c.Mapping.InsertOnly {
+		types[c.Name] = ""
+		if !c.Mapping.InsertOnly {
 			types[c.Name] = string(c.New().ProtoReflect().Descriptor().FullName())
 		}
 	}

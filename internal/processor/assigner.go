@@ -68,7 +68,8 @@ type assigner struct {
 // open connects to Kafka and starts to join the group.
 func (a *assigner) open() (err error) {
 	cfg := &a.p.cfg
-	if a.admin, err = kafka.SharedAdmin(cfg.Stream); err != nil {
+	a.admin, err = kafka.SharedAdmin(cfg.Stream)
+	if err != nil {
 		return err
 	}
 	a.topics, a.slots = a.subscription(), map[record.TopicPartition]bool{}
@@ -197,7 +198,8 @@ func (a *assigner) Revoked(slots []record.TopicPartition, lost bool) {
 
 // settle verifies any new slots, and distributes the partitions of all usable slots.
 func (a *assigner) settle() {
-	if a.listed = a.existing.Load(); a.listed == nil && a.hasRetired() {
+	a.listed = a.existing.Load()
+	if a.listed == nil && a.hasRetired() {
 		return
 	}
 	verified := a.verify()
@@ -360,7 +362,8 @@ func place(previous map[int32]int, tps []record.TopicPartition, workers int) map
 			continue
 		}
 		i, kept := previous[tp.Partition]
-		if next[tp.Partition] = i; kept {
+		next[tp.Partition] = i
+		if kept {
 			numbers[i] = append(numbers[i], tp.Partition)
 		} else {
 			added = append(added, tp.Partition)

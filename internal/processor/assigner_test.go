@@ -47,7 +47,8 @@ func TestSlotsFollowMembersAndTheirNumber(t *testing.T) {
 			t.Fatal(err)
 		}
 		lists, err := listsOf(res)
-		if appends++; err != nil || slices.ContainsFunc(lists, func(l *list) bool { return len(l.GetPaths()) != appends }) {
+		appends++
+		if err != nil || slices.ContainsFunc(lists, func(l *list) bool { return len(l.GetPaths()) != appends }) {
 			t.Fatalf("after %d appends: %v, %v", appends, lists, err)
 		}
 	}

@@ -29,7 +29,8 @@ func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids
 	g.SetLimit(8)
 	for _, b := range bids {
 		var acknowledged bool
-		if b.Offset, acknowledged = offsets[b.State]; !acknowledged {
+		b.Offset, acknowledged = offsets[b.State]
+		if !acknowledged {
 			b.Err = fmt.Errorf("write checkpoint: %w", sendErr)
 			continue
 		}

@@ -43,7 +43,8 @@ func newCrashRig(t *testing.T) *crashRig {
 	}
 	t.Cleanup(broker.Close)
 	r := &crashRig{rig: newRigOn(t, kafka.Config{Bootstrap: broker.Bootstrap()}, 2)}
-	if r.admin, err = kafka.NewAdmin(r.cfg); err != nil {
+	r.admin, err = kafka.NewAdmin(r.cfg)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(r.admin.Close)
@@ -251,7 +252,8 @@ func TestTakeoverFailsOnDeletedRecords(t *testing.T) {
 func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	var err error
-	if w.member.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
+	w.member.admin, err = kafka.NewAdmin(w.cfg.Stream)
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.member.admin.Close()

@@ -87,7 +87,8 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	pl.inFlight = done
 	steps, began := pl.recorder.take(), time.Now()
 	pl.member.wg.Go(func() {
-		if r.err = c.commit(b); r.err != nil {
+		r.err = c.commit(b)
+		if r.err != nil {
 			failSubmissions(b, r.err)
 		}
 		ended := time.Now()

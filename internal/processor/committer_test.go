@@ -38,10 +38,12 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	}
 	w := newWorker(p)
 	w.member.base = t.Context()
-	if w.member.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, noListener{}); err != nil {
+	w.member.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, noListener{})
+	if err != nil {
 		t.Fatal(err)
 	}
-	if w.member.input, err = kafka.NewFetcher(r.cfg); err != nil {
+	w.member.input, err = kafka.NewFetcher(r.cfg)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -105,11 +107,13 @@ func TestNoRestartWhileCommitIsInFlight(t *testing.T) {
 	if ctx.Err() == nil {
 		t.Fatal("the committer did not fail during takeDelivered")
 	}
-	if w.takeDelivered(); w.pipeline.committer.Load() != c {
+	w.takeDelivered()
+	if w.pipeline.committer.Load() != c {
 		t.Fatal("the worker restarted while a commit was in flight")
 	}
 	w.pipeline.inFlight = nil
-	if w.takeDelivered(); w.pipeline.committer.Load() != nil {
+	w.takeDelivered()
+	if w.pipeline.committer.Load() != nil {
 		t.Error("the worker did not restart after the commit had ended")
 	}
 }
@@ -169,7 +173,8 @@ func TestReportStartsFlushLateInPause(t *testing.T) {
 			c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 1)}
 			c.flushQueue <- &committedBatch{batch: &engine.Batch{Report: &rkcyv1.CutReport{}}}
 			began := time.Now()
-			if c.gather(began.Add(pause), minFlushBytes); time.Since(began) != want {
+			c.gather(began.Add(pause), minFlushBytes)
+			if time.Since(began) != want {
 				t.Errorf("with %v of the pause left, the flush began after %v, want %v", pause, time.Since(began), want)
 			}
 		}

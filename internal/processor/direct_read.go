@@ -255,7 +255,8 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 		if value == nil {
 			value = &rkcyv1.Instance{}
 		}
-		if found[m.index] = m.source.result(concern, m.key, value); found[m.index].Err == nil && value.GetVersion() > 0 {
+		found[m.index] = m.source.result(concern, m.key, value)
+		if found[m.index].Err == nil && value.GetVersion() > 0 {
 			m.source.worker.database.offer(engine.Offer{View: m.source.view, Key: m.key, Instance: value, Version: m.version})
 		}
 	}

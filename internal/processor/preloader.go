@@ -91,7 +91,8 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 
 // preload scans the keys of a Concern, and loads the missing instances of the partitions that need it.
 func (pl *preloader) preload(ctx context.Context, c Served) error {
-	if pl.open, pl.rows = pl.needed(c), 8; len(pl.open) == 0 {
+	pl.open, pl.rows = pl.needed(c), 8
+	if len(pl.open) == 0 {
 		return nil
 	}
 	defer clear(pl.open)

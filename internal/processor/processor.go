@@ -322,7 +322,8 @@ func New(cfg Config) (*Processor, error) {
 	p.standby = &standby{p: p, copies: map[record.TopicPartition]*engine.WarmCopy{}}
 	p.preloader = &preloader{p: p}
 	var err error
-	if p.telemetry, err = newProcessorTelemetry(cfg, p.served); err != nil {
+	p.telemetry, err = newProcessorTelemetry(cfg, p.served)
+	if err != nil {
 		return nil, fmt.Errorf("processor: %w", err)
 	}
 	return p, nil
@@ -338,7 +339,8 @@ func (p *Processor) Run(ctx context.Context) error {
 	}
 	for i := range p.cfg.Workers {
 		w := newWorker(p)
-		if w.status.meter.worker = p.cfg.Stream.WithDefaults().ClientID; p.cfg.Workers > 1 {
+		w.status.meter.worker = p.cfg.Stream.WithDefaults().ClientID
+		if p.cfg.Workers > 1 {
 			w.status.meter.worker += fmt.Sprintf("#%d", i+1)
 		}
 		w.member.group, w.first = a.group, i == 0

@@ -47,7 +47,8 @@ func Recover(
 			recovered := tails[c.TailStart()]
 			if recovered == nil {
 				recovered = &recoveredTail{tail: engine.NewTail(c.From)}
-				if recovered.last, err = replayJournal(ctx, recovered.tail, stream, producer, c); err != nil {
+				recovered.last, err = replayJournal(ctx, recovered.tail, stream, producer, c)
+				if err != nil {
 					return nil, err
 				}
 				tails[c.TailStart()] = recovered

@@ -204,7 +204,8 @@ func (s *standby) appliedOffsets(ctx context.Context, m *member) map[record.Topi
 // start creates the missing copies of the partitions whose applied offsets are given.
 func (s *standby) start(applied map[record.TopicPartition]record.AppliedOffset) (err error) {
 	if s.follower == nil {
-		if s.follower, err = kafka.NewBulkFollower(s.p.cfg.Stream, standbyFetchWait); err != nil {
+		s.follower, err = kafka.NewBulkFollower(s.p.cfg.Stream, standbyFetchWait)
+		if err != nil {
 			return err
 		}
 		s.logs = map[record.TopicPartition]followedLog{}

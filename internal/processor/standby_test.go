@@ -91,7 +91,8 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 		for _, tp := range r.partitionsOf("storage") {
 			var at storage.AppliedOffset
 			r.read(tp, func(rec record.Record) error {
-				if at.Next = rec.Offset + 1; rec.Sequence != at.Number+1 {
+				at.Next = rec.Offset + 1
+				if rec.Sequence != at.Number+1 {
 					return nil
 				}
 				c := &rkcyv1.Change{}
@@ -143,7 +144,8 @@ func (r *standbyRig) join(name string, change func(*Config)) (p *Processor, stop
 	r.t.Helper()
 	cfg := r.config(30 * time.Second)
 	cfg.Stream.ClientID, cfg.Loader, cfg.Position, cfg.AppliedOffsetInterval = name, r.db, r.db.position.Load, 50*time.Millisecond
-	if cfg.Tables = r.db; change != nil {
+	cfg.Tables = r.db
+	if change != nil {
 		change(&cfg)
 	}
 	p, stop = r.startConfig(cfg)
@@ -214,7 +216,8 @@ func TestStandbyTakesOverWithoutDatabase(t *testing.T) {
 			// The last changes are usually only in the journal when the active processor crashes.
 			r.must("Append", slices.Concat(busy, busy)...)
 			r.must(txn.CommandDelete, "deleted late")
-			if r.db.down.Store(true); crash {
+			r.db.down.Store(true)
+			if crash {
 				r.links.Hold("active")
 			} else {
 				stop()

@@ -79,7 +79,8 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 		if byQueue[all[i].queue] != nil {
 			out = all[i].wait(ctx)
 		}
-		if declined[i] = errors.Is(out.err, kafka.ErrNotTaken); out.err != nil && !declined[i] {
+		declined[i] = errors.Is(out.err, kafka.ErrNotTaken)
+		if out.err != nil && !declined[i] {
 			return nil, nil, out.err
 		}
 		responses = append(responses, out.responses...)
@@ -206,7 +207,8 @@ const maxSubmissionBytes = 128 << 10
 // maxSubmissionBytes. It does not block.
 func gatherSubmissions(all []*engine.Submission, queue chan []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
-		if size += len(all[i].Record.Value); i == len(all)-1 && size < maxSubmissionBytes && len(queue) > 0 {
+		size += len(all[i].Record.Value)
+		if i == len(all)-1 && size < maxSubmissionBytes && len(queue) > 0 {
 			all = append(all, <-queue...)
 		}
 	}

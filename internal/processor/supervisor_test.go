@@ -38,7 +38,8 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 		Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			n := runs.Add(1)
 			<-hang
-			if instance.(*list).Paths = []string{"late"}; n == 1 {
+			instance.(*list).Paths = []string{"late"}
+			if n == 1 {
 				panic("late")
 			}
 			return &list{}, nil

@@ -51,7 +51,8 @@ func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint)
 		t.byStart[at] = l
 		rs.member.wg.Go(func() {
 			defer close(l.done)
-			if l.last, l.err = rs.recoverJournal(l.tail, c); l.err != nil {
+			l.last, l.err = rs.recoverJournal(l.tail, c)
+			if l.err != nil {
 				t.mu.Lock()
 				delete(t.byStart, at) // the next caller retries
 				t.mu.Unlock()

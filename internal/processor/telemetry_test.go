@@ -74,7 +74,8 @@ func BenchmarkStepRecorder(b *testing.B) {
 	for b.Loop() {
 		r.Started(nil)
 		r.Finished(s)
-		if n++; n%100 == 0 {
+		n++
+		if n%100 == 0 {
 			r.finish(r.take(), s.Time, s.Time, nil)
 		}
 	}
@@ -93,7 +94,8 @@ func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 	var commit tracetest.SpanStub
 	traces := map[trace.TraceID]int{}
 	for _, span := range spans.GetSpans() {
-		if traces[span.SpanContext.TraceID()]++; span.Name == "commit" {
+		traces[span.SpanContext.TraceID()]++
+		if span.Name == "commit" {
 			commit = span
 		}
 		if span.Status.Code != codes.Error {
@@ -261,14 +263,16 @@ func TestLargeBatchesAreSampled(t *testing.T) {
 	batch(1000)
 	for range 100 {
 		n := batch(1000)
-		if total += n / 2; n%2 != 0 {
+		total += n / 2
+		if n%2 != 0 {
 			t.Fatal("a function was measured without its command, or the reverse")
 		}
 	}
 	if want := 100 * measuredPerBatch; total < want/2 || total > 2*want {
 		t.Errorf("%d runs of 100 large batches were measured, want about %d", total, want)
 	}
-	if batch(3); batch(3) != 6 {
+	batch(3)
+	if batch(3) != 6 {
 		t.Error("a small batch was sampled")
 	}
 }

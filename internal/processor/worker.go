@@ -152,7 +152,8 @@ func (w *worker) run(ctx context.Context) (err error) {
 		}
 	})()
 
-	if w.member.admin, err = kafka.SharedAdmin(w.cfg.Stream); err != nil {
+	w.member.admin, err = kafka.SharedAdmin(w.cfg.Stream)
+	if err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.admin.Close()
@@ -165,15 +166,18 @@ func (w *worker) run(ctx context.Context) (err error) {
 	stream := w.cfg.Stream
 	stream = stream.WithDefaults()
 	stream.SendTimeout = min(stream.SendTimeout, sendTimeout)
-	if w.member.fast, err = kafka.NewProducer(stream); err != nil {
+	w.member.fast, err = kafka.NewProducer(stream)
+	if err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.fast.Close()
-	if w.member.bulk, err = kafka.NewProducer(stream); err != nil {
+	w.member.bulk, err = kafka.NewProducer(stream)
+	if err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.bulk.Close()
-	if w.member.input, err = kafka.NewFetcher(w.cfg.Stream); err != nil {
+	w.member.input, err = kafka.NewFetcher(w.cfg.Stream)
+	if err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer func() { err = errors.Join(err, w.member.input.Close()) }()

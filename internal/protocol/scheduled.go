@@ -42,7 +42,8 @@ func Claim(s *rkcyv1.Scheduled) *rkcyv1.Step {
 func Unscheduled(v *rkcyv1.Visit) *rkcyv1.Visit {
 	t := codec.Clone(v.GetTxn())
 	s := t.GetScheduled()
-	if t.Scheduled = nil; s.GetSaga() {
+	t.Scheduled = nil
+	if s.GetSaga() {
 		t.Mode = rkcyv1.Mode_MODE_SAGA
 	}
 	return &rkcyv1.Visit{Txn: t, Attempt: 1, Target: Place(s.GetConcern(), s.GetKey())}

@@ -25,7 +25,8 @@ func Restart(v *rkcyv1.Visit) *rkcyv1.Visit {
 		return &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt() + 1, Target: Placement(v)}
 	}
 	next := Resumable(v)
-	if next.Attempt++; next.GetSaga() != nil {
+	next.Attempt++
+	if next.GetSaga() != nil {
 		next.Visit++
 	} else {
 		next.Visit = 0
@@ -79,7 +80,8 @@ func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {
 	call := v.GetTxn().GetCall()
 	r.Function, r.Concern, r.Command = call.GetFunction(), call.GetConcern(), call.GetCommand()
 	r.AsCaller = call.GetAsCaller() && v.GetTxn().GetEndUser()
-	if r.Attempts = v.GetAttempt(); IsSaga(v.GetTxn()) && v.GetAttempt() > 1 { // its attempt number counts steps too
+	r.Attempts = v.GetAttempt()
+	if IsSaga(v.GetTxn()) && v.GetAttempt() > 1 { // its attempt number counts steps too
 		r.Attempts, r.SagaAttempt = 1, v.GetAttempt()
 	}
 	for _, c := range v.GetSaga().GetCommits() {

@@ -129,7 +129,8 @@ func TestCheckVisit(t *testing.T) {
 		"bad participant":           func(v *rkcyv1.Visit) { v.Participants[0].Partition = -1 },
 	} {
 		v := goodVisit()
-		if spoil(v); CheckVisit(v) == nil {
+		spoil(v)
+		if CheckVisit(v) == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}

@@ -63,7 +63,8 @@ func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *driver.Call
 	call := c.Context
 	call.Context = ctx
 	var err error
-	if out.Value, err = c.call.Run(call); err == nil {
+	out.Value, err = c.call.Run(call)
+	if err == nil {
 		return out
 	}
 	if s, ok := status.FromError(err); ok && rejections[s.Code()] != 0 {

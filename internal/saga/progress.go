@@ -79,7 +79,8 @@ func interrupt(v *rkcyv1.Visit) {
 	if protocol.SagaStep(v) == nil {
 		return
 	}
-	if keepCalls(v); protocol.IsWaiting(v) { // drop the last read of an instance that was not ready
+	keepCalls(v)
+	if protocol.IsWaiting(v) { // drop the last read of an instance that was not ready
 		setResult(v, nil)
 	}
 }

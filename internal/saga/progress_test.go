@@ -91,7 +91,8 @@ func TestCheckVisitOfSagas(t *testing.T) {
 		},
 	} {
 		v := sagaAfter(t, 3)
-		if spoil(v); protocol.CheckVisit(v) == nil {
+		spoil(v)
+		if protocol.CheckVisit(v) == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}

@@ -39,7 +39,8 @@ type Lookup struct {
 func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
 	l := &Lookup{reader: r, id: id, layout: r.Log.Layout()}
 	var err error
-	if l.next, err = r.Log.Applied(ctx); err != nil { // first, because the database may advance meanwhile
+	l.next, err = r.Log.Applied(ctx) // first, because the database may advance meanwhile
+	if err != nil {
 		return nil, err
 	}
 	recorded := r.History != nil && r.addHistory(ctx, l.outcomes()) == nil && !r.HistoryOff

@@ -80,7 +80,8 @@ func TestDecisionFromVisit(t *testing.T) {
 	for mode, want := range map[rkcyv1.Mode]string{rkcyv1.Mode_MODE_SAGA: "ac?", rkcyv1.Mode_MODE_ISOLATED: "???"} {
 		var d txnlog.Decision
 		v.Txn.Mode = mode
-		if d.AddVisit(v); markers(d) != want {
+		d.AddVisit(v)
+		if markers(d) != want {
 			t.Errorf("%v: markers %q, want %q", mode, markers(d), want)
 		}
 	}

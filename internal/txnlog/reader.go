@@ -47,8 +47,11 @@ func (r Reader) Since(ctx context.Context, tps []record.TopicPartition, at time.
 		for _, tp := range tps {
 			s.From[tp] = 0
 		}
-	} else if s.From, err = r.Log.Since(ctx, tps, at); err != nil {
-		return s, err
+	} else {
+		s.From, err = r.Log.Since(ctx, tps, at)
+		if err != nil {
+			return s, err
+		}
 	}
 	s.Until, err = r.Log.End(ctx, tps)
 	return s, err

@@ -103,7 +103,8 @@ func TestAwaitReturnsWhenOutcomeChanges(t *testing.T) {
 		go func() { done <- lookup.Await(t.Context()) }()
 		l.respond(txn.NewID(), committed)
 		l.respond(id, rejected)
-		if synctest.Wait(); len(done) > 0 {
+		synctest.Wait()
+		if len(done) > 0 {
 			t.Fatal("Await returned before the outcome changed")
 		}
 		l.respond(id, compensated)

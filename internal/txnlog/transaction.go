@@ -63,7 +63,8 @@ type Transaction struct {
 // Apply applies an entry of the transaction.
 func (t *Transaction) Apply(e *Entry) {
 	t.started = true
-	if t.Attempt = max(t.Attempt, e.Visit.GetAttempt()); protocol.IsSaga(e.Visit.GetTxn()) {
+	t.Attempt = max(t.Attempt, e.Visit.GetAttempt())
+	if protocol.IsSaga(e.Visit.GetTxn()) {
 		t.Attempt = 1
 	}
 	switch {

@@ -127,7 +127,8 @@ func TestDecoderReleasesWaits(t *testing.T) {
 			for _, w := range live {
 				keys = append(keys, w.Key.Key)
 			}
-			if slices.Sort(keys); fmt.Sprint(keys) != c.want {
+			slices.Sort(keys)
+			if fmt.Sprint(keys) != c.want {
 				t.Errorf("%s: live waits %v, want %s", name, keys, c.want)
 			}
 		}

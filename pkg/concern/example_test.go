@@ -22,7 +22,8 @@ func (teller) Credit(_ concern.Context, a *account.Account, in *account.Amount) 
 
 // Debit rejects an overdraft. Changes made before an error are discarded.
 func (teller) Debit(ctx concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
-	if a.Balance -= in.GetValue(); a.Balance < 0 {
+	a.Balance -= in.GetValue()
+	if a.Balance < 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has not enough on %s", ctx.Key(), ctx.EffectiveTime().Format(time.DateOnly))
 	}
 	return a, nil

@@ -213,7 +213,8 @@ func (r Range[K, M, B]) Keys() ScanFuture[[]K] {
 		}
 		keys := make([]K, len(found.GetKeys()))
 		for i, key := range found.GetKeys() {
-			if keys[i], err = parse(key); err != nil {
+			keys[i], err = parse(key)
+			if err != nil {
 				return nil, txn.Errorf(errcode.DataLoss, "index %s lists the invalid key %q: %w", index, key, err)
 			}
 		}
@@ -270,7 +271,8 @@ func (r Range[K, M, B]) Rank(key K) (int, error) {
 	}
 	// Scan backward from the instance, which must be the first entry found.
 	at, back := r.positionOf(instance), r.pastCursor().Reverse()
-	if back.skip, back.limit = 0, 1; r.reverse {
+	back.skip, back.limit = 0, 1
+	if r.reverse {
 		back = back.within(at, nil)
 	} else {
 		back = back.within(nil, successor(at))

@@ -103,7 +103,8 @@ func (d dialect) ask(ctx context.Context, s *running, a ask) (told, error) {
 		return out, err
 	}
 	out.take(func(name string) string { return strings.Join(response.Header().Values(name), "; ") })
-	if out.pending = out.location != ""; out.pending {
+	out.pending = out.location != ""
+	if out.pending {
 		return out, nil
 	}
 	out.player, err = playerOf(d.codec, *response.Msg)

@@ -135,7 +135,8 @@ func (a ask) proto() []byte {
 func (a ask) envelope(codec frame.Codec) *edgev1.Envelope {
 	e := &edgev1.Envelope{Method: a.method, RequestId: "the-id", IdempotencyKey: a.key, Body: a.proto()}
 	if codec == frame.JSON {
-		if e.Body = []byte(a.bodyFor); a.bodyFor == "" {
+		e.Body = []byte(a.bodyFor)
+		if a.bodyFor == "" {
 			raw, err := protojson.Marshal(a.message())
 			if err != nil {
 				panic(err)
@@ -205,7 +206,8 @@ func askGRPC(ctx context.Context, s *running, a ask) (told, error) {
 		out.status = status.Convert(err)
 		return out, nil
 	}
-	if out.pending = out.location != ""; out.pending && len(back) > 0 {
+	out.pending = out.location != ""
+	if out.pending && len(back) > 0 {
 		return out, fmt.Errorf("a pending response has a body of %d bytes", len(back))
 	}
 	out.player, err = playerOf(frame.Proto, back)

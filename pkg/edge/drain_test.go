@@ -162,7 +162,8 @@ func TestImmediateStopDrainsCleanly(t *testing.T) {
 	for range 100 {
 		s := start(t, edge.Config{}, &fake{})
 		s.stop()
-		if <-s.done; s.result != nil {
+		<-s.done
+		if s.result != nil {
 			t.Fatalf("Run: %v", s.result)
 		}
 	}

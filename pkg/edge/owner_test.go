@@ -40,7 +40,8 @@ func newOwner(t testing.TB) *owner {
 	t.Helper()
 	o := &owner{t: t, versions: map[string]uint64{}, players: map[string]*rpgv1.Player{}, view: map[string]*rpgv1.CharacterSummary{}, done: map[string]*rkcyv1.Response{}}
 	var err error
-	if o.Client, err = txnclient.New(txnclient.Config{Router: o, Sender: o}); err != nil {
+	o.Client, err = txnclient.New(txnclient.Config{Router: o, Sender: o})
+	if err != nil {
 		t.Fatal(err)
 	}
 	return o

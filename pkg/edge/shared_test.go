@@ -257,7 +257,8 @@ func TestStreamDrain(t *testing.T) {
 	if got := busy.responses(1); got["0"] == nil || got["0"].GetError() != nil {
 		t.Errorf("the running call: %v", got)
 	}
-	if <-s.done; s.result != nil {
+	<-s.done
+	if s.result != nil {
 		t.Errorf("Run: %v", s.result)
 	}
 }

@@ -84,10 +84,12 @@ func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) 
 		change := Change[M]{
 			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(), TxnID: id, ID: changehandler.ID(c),
 		}
-		if change.Before, err = decode(c.GetBefore(), c.Before != nil); err != nil {
+		change.Before, err = decode(c.GetBefore(), c.Before != nil)
+		if err != nil {
 			return fmt.Errorf("decoding the previous state: %w", err)
 		}
-		if change.After, err = decode(c.GetAfter().GetValue(), change.Version > 0); err != nil {
+		change.After, err = decode(c.GetAfter().GetValue(), change.Version > 0)
+		if err != nil {
 			return fmt.Errorf("decoding the new state: %w", err)
 		}
 		return do(ctx, change)

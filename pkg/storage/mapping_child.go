@@ -93,7 +93,8 @@ type Rows struct {
 // Rows encodes an instance. It returns an error if the rows do not fit the columns or do not have
 // the given key.
 func (m Mapping) Rows(key string, instance proto.Message) (rows Rows, err error) {
-	if rows.Values, err = m.Encode(instance); err != nil {
+	rows.Values, err = m.Encode(instance)
+	if err != nil {
 		return Rows{}, err
 	}
 	if len(rows.Values) != len(m.Columns) {

@@ -117,7 +117,8 @@ func All[R proto.Message](futures []Future[R]) ([]R, error) {
 	results := make([]R, len(futures))
 	for i, f := range futures {
 		var err error
-		if results[i], err = f.Get(); err != nil {
+		results[i], err = f.Get()
+		if err != nil {
 			return nil, err
 		}
 	}

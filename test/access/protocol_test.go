@@ -131,7 +131,8 @@ func (c *call) exchange(stream grpc.ClientStream) error {
 		}
 		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(m) // includes unknown fields
 		c.messages = append(c.messages, protojson.Format(m))
-		if c.received.Write(raw); err != nil || c.done(m) {
+		c.received.Write(raw)
+		if err != nil || c.done(m) {
 			return err
 		}
 	}
@@ -188,7 +189,8 @@ type recordedBody struct {
 
 func (b recordedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
-	if b.call.received.Write(p[:n]); errors.Is(err, io.EOF) {
+	b.call.received.Write(p[:n])
+	if errors.Is(err, io.EOF) {
 		fmt.Fprintln(&b.call.received, b.response.Trailer)
 	}
 	return n, err
@@ -268,7 +270,8 @@ func sendShared(ctx context.Context, w *world, c *call) error {
 	if c.token != "" {
 		e.Headers = map[string]string{"authorization": "Bearer " + c.token}
 	}
-	if e.Body, err = proto.Marshal(c.request); err != nil {
+	e.Body, err = proto.Marshal(c.request)
+	if err != nil {
 		return err
 	}
 	_ = stream.Send(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{decoy, e}}) // Recv returns the cause of a failure
@@ -299,7 +302,8 @@ func sendSocket(ctx context.Context, w *world, c *call) error {
 	defer ws.CloseNow() //nolint:errcheck // the call has ended
 	ws.SetReadLimit(-1)
 	e := &edgev1.Envelope{RequestId: "1", Method: c.path(), Accepted: c.accepted}
-	if e.Body, err = proto.Marshal(c.request); err != nil {
+	e.Body, err = proto.Marshal(c.request)
+	if err != nil {
 		return err
 	}
 	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{e}})

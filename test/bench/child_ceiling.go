@@ -182,7 +182,8 @@ func ceilingExecute(cache map[string][]byte, inbox *mailbox[*ceilingCall], outbo
 		b := ceilingBatch{calls: inbox.drain(), changes: map[string][]byte{}}
 		for _, c := range b.calls {
 			key := must(uuid.ParseBytes(c.key))
-			if c.response = recent[key]; c.response == nil {
+			c.response = recent[key]
+			if c.response == nil {
 				c.response = older[key]
 			}
 			if c.response != nil {
@@ -200,7 +201,8 @@ func ceilingExecute(cache map[string][]byte, inbox *mailbox[*ceilingCall], outbo
 				cache[character.Id], b.changes[character.Id] = value, value
 			}
 			c.response = must(proto.Marshal(out))
-			if recent[key] = c.response; len(recent) > 1<<20 {
+			recent[key] = c.response
+			if len(recent) > 1<<20 {
 				recent, older = map[[16]byte][]byte{}, recent
 			}
 		}

@@ -97,7 +97,8 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	if cfg.Tunnel != "" {
 		c.nodes = []string{cfg.Tunnel}
 		find := func(addr string) (string, bool) { return addr, true }
-		if c.tunnel, err = tunnel.NewClient(tunnel.Config{Name: platformName}, find); err != nil {
+		c.tunnel, err = tunnel.NewClient(tunnel.Config{Name: platformName}, find)
+		if err != nil {
 			return nil, err
 		}
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
@@ -113,10 +114,12 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			}
 		}
 	}
-	if c.producer, err = kafka.NewAggregator(log, owner); err != nil {
+	c.producer, err = kafka.NewAggregator(log, owner)
+	if err != nil {
 		return nil, err
 	}
-	if c.reader, err = kafka.NewReader(log); err != nil {
+	c.reader, err = kafka.NewReader(log)
+	if err != nil {
 		return nil, err
 	}
 	c.client, err = txnclient.New(txnclient.Config{
@@ -128,7 +131,8 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	catcher := &serviceCatcher{}
 	edge.Services()[0].Register(catcher, c)
 	var ok bool
-	if c.game, ok = catcher.service.(rpgv1.RpgServiceServer); !ok {
+	c.game, ok = catcher.service.(rpgv1.RpgServiceServer)
+	if !ok {
 		return nil, fmt.Errorf("the example's first service has type %T, want an rpgv1.RpgServiceServer", catcher.service)
 	}
 	follow, stop := context.WithCancel(ctx)

@@ -160,7 +160,8 @@ func startChild(kind string, cfg, ready any) (*child, error) {
 	}
 	c := &child{name: kind, cmd: exec.Command(exe, kind, string(raw))} //nolint:gosec // runs this same executable
 	c.cmd.Stderr = os.Stderr
-	if c.in, err = c.cmd.StdinPipe(); err != nil {
+	c.in, err = c.cmd.StdinPipe()
+	if err != nil {
 		return nil, err
 	}
 	out, err := c.cmd.StdoutPipe()

@@ -220,7 +220,8 @@ func poll(ctx context.Context, condition string, holds func() (bool, error)) err
 		if done, err := holds(); done || err != nil {
 			return err
 		}
-		if sleep(ctx, 100*time.Millisecond); ctx.Err() != nil {
+		sleep(ctx, 100*time.Millisecond)
+		if ctx.Err() != nil {
 			return fmt.Errorf("wait until %s: %w", condition, ctx.Err())
 		}
 	}
@@ -239,7 +240,8 @@ func (d *deployment) usages() ([]usage, error) {
 	all := make([]usage, len(d.servers))
 	for i, s := range d.servers {
 		var err error
-		if all[i], err = s.usage(); err != nil {
+		all[i], err = s.usage()
+		if err != nil {
 			return nil, err
 		}
 	}

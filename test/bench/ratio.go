@@ -93,7 +93,8 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 				all = append(all, c.Rate/theirs.Rate)
 			}
 		}
-		if slices.Sort(all); len(all) > 0 {
+		slices.Sort(all)
+		if len(all) > 0 {
 			add(ratio{
 				Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", t.name, t.inFlight, t.rival),
 				Value: median(all), Target: t.target, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),

@@ -89,7 +89,8 @@ func run(ctx context.Context, o options) (err error) {
 	r := &runner{o: o, dir: o.paths.dataDir, result: newResult(o), logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	r.result.Load[0] = loadAverage()
 	if r.dir == "" {
-		if r.dir, err = os.MkdirTemp("", "rkcy-bench-"); err != nil {
+		r.dir, err = os.MkdirTemp("", "rkcy-bench-")
+		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(r.dir)) }()
@@ -100,22 +101,27 @@ func run(ctx context.Context, o options) (err error) {
 	if err := os.Chmod(r.dir, 0o755); err != nil { //nolint:gosec // the database's user must be able to traverse the directory
 		return err
 	}
-	if r.result.Sync, err = syncTime(r.dir); err != nil {
+	r.result.Sync, err = syncTime(r.dir)
+	if err != nil {
 		return err
 	}
-	if r.pg, err = startPostgres(ctx, r.dir, r.logger); err != nil {
+	r.pg, err = startPostgres(ctx, r.dir, r.logger)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.pg.Stop()) }()
-	if r.pgPID, err = postgresPID(r.dir); err != nil {
+	r.pgPID, err = postgresPID(r.dir)
+	if err != nil {
 		return err
 	}
 	if o.has(wlPgx) {
-		if r.pgx, err = r.newBaseline(ctx, "baseline", 0); err != nil {
+		r.pgx, err = r.newBaseline(ctx, "baseline", 0)
+		if err != nil {
 			return err
 		}
 		defer r.pgx.pool.Close()
-		if r.slowPgx, err = r.newBaseline(ctx, "slow", max(slowSync-r.result.Sync, 0)); err != nil {
+		r.slowPgx, err = r.newBaseline(ctx, "slow", max(slowSync-r.result.Sync, 0))
+		if err != nil {
 			return err
 		}
 		defer r.slowPgx.pool.Close()
@@ -253,7 +259,8 @@ func (r *runner) baselines(ctx context.Context) error {
 
 // broker runs all selected workloads on the given kind of broker.
 func (r *runner) broker(ctx context.Context, kind string) (err error) {
-	if r.at, err = startBroker(ctx, kind, r.dir, r.logger); err != nil {
+	r.at, err = startBroker(ctx, kind, r.dir, r.logger)
+	if err != nil {
 		return err
 	}
 	bootstrap := r.at.bootstrap
@@ -329,19 +336,23 @@ func (r *runner) nodeConfigOf(ctx context.Context, environment, kind, bootstrap 
 func (r *runner) with(ctx context.Context, cfg nodeConfig, kind string, f func(g *gameRun) error) (err error) {
 	g := &gameRun{runner: r, kind: kind}
 	if !r.o.LogOnly {
-		if cfg.Tunnel, err = freeAddr(); err != nil {
+		cfg.Tunnel, err = freeAddr()
+		if err != nil {
 			return err
 		}
 	}
-	if g.node, err = startChild("node", cfg, &g.ready); err != nil {
+	g.node, err = startChild("node", cfg, &g.ready)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.node.stop()) }()
-	if g.client, err = newClient(ctx, cfg, r.logger); err != nil {
+	g.client, err = newClient(ctx, cfg, r.logger)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.client.close()) }()
-	if g.lag, err = newStorageLag(cfg); err != nil {
+	g.lag, err = newStorageLag(cfg)
+	if err != nil {
 		return err
 	}
 	defer g.lag.admin.Close()
@@ -478,7 +489,8 @@ func (g *gameRun) versus(ctx context.Context, workload string, inFlight int, op 
 		syscall.Sync() // flush the broker's dirty pages now, or they would delay PostgreSQL's fsync calls
 		theirs := map[string]measured{}
 		for system, op := range rivals {
-			if theirs[system], err = load(ctx, inFlight, g.o.Seed, g.o.Warm, g.o.Duration, nil, op); err != nil {
+			theirs[system], err = load(ctx, inFlight, g.o.Seed, g.o.Warm, g.o.Duration, nil, op)
+			if err != nil {
 				return fmt.Errorf("%s %s: %w", system, workload, err)
 			}
 		}

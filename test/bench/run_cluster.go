@@ -91,7 +91,8 @@ func pay(hashes int32) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		from, to := pair(rnd, walletsPerRealm)
 		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1, Hashes: hashes} //nolint:gosec // the values are small
-		if in.ToRealm = in.GetRealm(); rnd.Float64() < remoteShare {
+		in.ToRealm = in.GetRealm()
+		if rnd.Float64() < remoteShare {
 			in.ToRealm = (in.GetRealm() + 1) % realms
 		}
 		_, err := bankv1.NewBankClient(conn).Pay(edgeclient.WithPartitionKey(ctx, strconv.Itoa(int(in.GetRealm()))), in)
@@ -154,10 +155,12 @@ func (r deployer) colocation(ctx context.Context) (err error) {
 			if err := d.arrange(ctx, i+1, i+1, cheap); err != nil {
 				return err
 			}
-			if fast[i], err = d.cell(ctx, "pay, "+name, scaleInFlight, cheap); err != nil {
+			fast[i], err = d.cell(ctx, "pay, "+name, scaleInFlight, cheap)
+			if err != nil {
 				return err
 			}
-			if slow[i], err = d.cell(ctx, "pay, slow handler, "+name, scaleInFlight, expensive); err != nil {
+			slow[i], err = d.cell(ctx, "pay, slow handler, "+name, scaleInFlight, expensive)
+			if err != nil {
 				return err
 			}
 		}

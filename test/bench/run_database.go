@@ -164,7 +164,8 @@ func (r *runner) phaseCells(kind, system string, samples []timed, bounds []time.
 			}
 		}
 		slices.Sort(took)
-		if c.Ops = len(took); c.Ops > 0 {
+		c.Ops = len(took)
+		if c.Ops > 0 {
 			c.P50, c.P99 = took[len(took)/2], took[len(took)*99/100]
 		}
 		r.result.Database = append(r.result.Database, c)

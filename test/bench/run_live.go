@@ -142,7 +142,8 @@ func (r *liveRun) measureLists(ctx context.Context, c *liveCell) error {
 	if err := r.write(ctx, c); err != nil {
 		return err
 	}
-	if c.Latency, err = r.awaitEvents(ctx, c.Writes*choose(c.Shared, c.Lists, 1)); err != nil {
+	c.Latency, err = r.awaitEvents(ctx, c.Writes*choose(c.Shared, c.Lists, 1))
+	if err != nil {
 		return err
 	}
 	after, err := r.edge.usage()

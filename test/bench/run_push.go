@@ -142,7 +142,8 @@ func (g *gameRun) subscribed(ctx context.Context, p *pushCell, addr string) erro
 		return err
 	}
 	got, began := sockets.messages.Load(), time.Now()
-	if p.Subscribed, err = change(); err != nil {
+	p.Subscribed, err = change()
+	if err != nil {
 		return err
 	}
 	p.Messages = float64(sockets.messages.Load()-got) / time.Since(began).Seconds()

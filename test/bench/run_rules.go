@@ -68,7 +68,8 @@ func (r deployer) rules(ctx context.Context) (err error) {
 		for round := range r.o.Rounds {
 			cells := map[bool]cell{}
 			for _, staff := range []bool{round%2 == 0, round%2 == 1} { // neither side is always first
-				if cells[staff], err = d.cell(ctx, w.name+choose(staff, ", staff", ", end user"), hotInFlight, as(staff, w.call)); err != nil {
+				cells[staff], err = d.cell(ctx, w.name+choose(staff, ", staff", ", end user"), hotInFlight, as(staff, w.call))
+				if err != nil {
 					return err
 				}
 			}

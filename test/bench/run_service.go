@@ -144,7 +144,8 @@ func (r deployer) replicated(ctx context.Context) (err error) {
 	if err := os.Mkdir(own.dir, 0o755); err != nil { //nolint:gosec // the database's user must be able to traverse the directory
 		return err
 	}
-	if own.pg, err = startPostgres(ctx, own.dir, r.logger); err != nil {
+	own.pg, err = startPostgres(ctx, own.dir, r.logger)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, own.pg.Stop()) }()
@@ -153,10 +154,12 @@ func (r deployer) replicated(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, standby.Stop()) }()
-	if own.pgPID, err = postgresPID(own.dir); err != nil {
+	own.pgPID, err = postgresPID(own.dir)
+	if err != nil {
 		return err
 	}
-	if own.at, err = startKafka(ctx, 3, own.dir, r.logger); err != nil {
+	own.at, err = startKafka(ctx, 3, own.dir, r.logger)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, own.at.stop()) }()

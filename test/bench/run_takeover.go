@@ -94,7 +94,8 @@ func startOthers(ctx context.Context, c *client) *others {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
 		defer close(o.done)
-		if o.err = all(ctx, players, players, read); o.err != nil {
+		o.err = all(ctx, players, players, read)
+		if o.err != nil {
 			return
 		}
 		o.m, o.err = loadUntil(ctx, callers, o.stop, func(ctx context.Context, _ int, rnd *rand.Rand) error {

@@ -21,7 +21,8 @@ func TestKeysAreRoutedByPartitioners(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if files++; bytes.Contains(text, []byte("record.PartitionFor")) {
+			files++
+			if bytes.Contains(text, []byte("record.PartitionFor")) {
 				t.Errorf("%s/%s uses record.PartitionFor; use the Concern's record.Partitioner, or a topology.Router", p.name(), name)
 			}
 		}

@@ -82,7 +82,8 @@ func TestRandomSchemas(t *testing.T) {
 			}
 			imported += len(trials)
 			for _, tr := range w.run(trials) {
-				if accepted += tr.accepted; tr.difference != nil {
+				accepted += tr.accepted
+				if tr.difference != nil {
 					t.Errorf("%v\n%s", tr.difference, strings.Join(tr.ddl, ";\n"))
 				}
 			}
@@ -145,7 +146,8 @@ func newWorld(t *testing.T) *world {
 	t.Helper()
 	w := &world{t: t, dsn: platformtest.Database(t)}
 	var err error
-	if w.db, err = pgxpool.New(t.Context(), w.dsn); err != nil {
+	w.db, err = pgxpool.New(t.Context(), w.dsn)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.db.Close)

@@ -74,7 +74,8 @@ func entries(m *instance) (list []entry, sum int64, err error) {
 	for _, text := range m.GetPaths() {
 		op, amount, _ := strings.Cut(text, ":")
 		var e entry
-		if e.op, err = strconv.ParseInt(op, 10, 64); err == nil {
+		e.op, err = strconv.ParseInt(op, 10, 64)
+		if err == nil {
 			e.amount, err = strconv.ParseInt(amount, 10, 64)
 		}
 		if err != nil {

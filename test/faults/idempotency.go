@@ -63,7 +63,8 @@ func (l *load) send(c grpc.ClientConnInterface, o *operation) (result [][]string
 	stored = r.code == codes.OK || r.code == codes.FailedPrecondition
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if o.attempts++; stored {
+	o.attempts++
+	if stored {
 		o.responses = append(o.responses, r)
 	}
 	return result, stored, err

@@ -157,7 +157,8 @@ WHERE transaction = (SELECT transaction FROM rkcy_inbox WHERE command = 'Enter' 
 		for _, concern := range []string{left, right} {
 			_, have := ask(concern, key, commandLook, "{}")
 			have = have[1:]
-			if slices.Sort(have); !slices.Equal(slices.Sorted(slices.Values(want)), have) {
+			slices.Sort(have)
+			if !slices.Equal(slices.Sorted(slices.Values(want)), have) {
 				t.Errorf("%s %s has %s, want %s", concern, key, strings.Join(have, " "), strings.Join(want, " "))
 			}
 		}

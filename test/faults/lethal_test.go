@@ -76,7 +76,8 @@ func fatalRequest(t *testing.T) {
 	var err error
 	deaths := -1
 	for status.Code(err) != codes.Internal {
-		if deaths++; deaths > 10 || ctx.Err() != nil {
+		deaths++
+		if deaths > 10 || ctx.Err() != nil {
 			t.Fatalf("got %v after %d deaths, want INTERNAL after at most 10", err, deaths)
 		}
 		victim = a.launch(fmt.Sprint("node-", deaths), node.Roles{Edge: true, Processor: true, Storage: true})

@@ -48,7 +48,8 @@ func broker(t testing.TB) string {
 	t.Helper()
 	if common.at == "" {
 		var err error
-		if common.at, common.stop, err = startBroker(context.Background()); err != nil {
+		common.at, common.stop, err = startBroker(context.Background())
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

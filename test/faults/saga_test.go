@@ -108,7 +108,8 @@ func openMarket(t *testing.T) *market {
 		t.Fatal(err)
 	}
 	m := &market{admin: a.admin(), provider: &cardProvider{}, database: database.link}
-	if m.token, err = issuer.Token(auth.Principal{Name: "mallory"}); err != nil {
+	m.token, err = issuer.Token(auth.Principal{Name: "mallory"})
+	if err != nil {
 		t.Fatal(err)
 	}
 	server := httptest.NewServer(m.provider)

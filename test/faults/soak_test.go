@@ -251,7 +251,8 @@ func (s *soakRun) episode() {
 		s.injected[f.name]++
 	}
 	s.sleep(2 * soakSession) // some faults outlast the session timeout, and some do not
-	if s.episodes++; len(ends) > 1 {
+	s.episodes++
+	if len(ends) > 1 {
 		s.overlapping++
 	} else if !stalls {
 		s.load().succeed(10)

@@ -328,7 +328,8 @@ func TestDrillBadRelease(t *testing.T) {
 	if want := d.ledger.total() - good + int64(len(d.ledger.pairs)); int64(len(got.Transactions)) != want {
 		t.Errorf("%d transactions are listed as lost, want %d", len(got.Transactions), want)
 	}
-	if d.ledger.rewind(d.system); d.ledger.total() != good {
+	d.ledger.rewind(d.system)
+	if d.ledger.total() != good {
 		t.Errorf("the database has %d trades, want the %d from before the release", d.ledger.total(), good)
 	}
 	secondary = d.setTargets(devpostgres.Test(t).NewDatabase(t))

@@ -127,7 +127,8 @@ func (d *drill) tablesWithPersonal() (found []string) {
 				}
 			}
 		}
-		if done(); rows.Err() != nil {
+		done()
+		if rows.Err() != nil {
 			d.t.Fatal(rows.Err())
 		}
 		if has {

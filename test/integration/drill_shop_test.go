@@ -258,7 +258,8 @@ func (s *shopDrill) wantBooks(charges, orders int, unmatched []string) {
 		s.t.Fatal(err)
 	}
 	found, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	if slices.Sort(found); err != nil || !slices.Equal(found, slices.Sorted(slices.Values(unmatched))) {
+	slices.Sort(found)
+	if err != nil || !slices.Equal(found, slices.Sorted(slices.Values(unmatched))) {
 		s.t.Errorf("the charges and orders without a match are %q, want %q (%v)", found, unmatched, err)
 	}
 }

@@ -60,7 +60,8 @@ func (s *system) wantDifferences(want ...string) (v verification) {
 		got = append(got, d.Kind+" "+d.Key)
 	}
 	slices.Sort(got)
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		s.t.Fatalf("the differences are %q, want %q:\n%s", got, want, r.stdout)
 	}
 	return v

@@ -167,7 +167,8 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 		for _, p := range processes {
 			p.kill()
 		}
-		if t.Logf("killed after %d accounts and %v", at, time.Since(began)); at >= accounts {
+		t.Logf("killed after %d accounts and %v", at, time.Since(began))
+		if at >= accounts {
 			t.Fatal("the job had already ended")
 		}
 	}

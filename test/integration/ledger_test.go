@@ -216,7 +216,8 @@ func (l *ledger) rewind(s *system) {
 		}
 		p.times, lost = p.times[:paid], append(lost, p.times[paid:]...)
 	}
-	if l.lost += len(lost); len(lost) > 0 {
+	l.lost += len(lost)
+	if len(lost) > 0 {
 		l.lostSpan = slices.MaxFunc(lost, time.Time.Compare).Sub(slices.MinFunc(lost, time.Time.Compare))
 	}
 }

@@ -182,7 +182,8 @@ func (s *system) launchProgram(path string, env []string, args ...string) *proce
 func (s *system) start(args ...string) *process {
 	s.t.Helper()
 	p := s.launch(args...).awaitReady()
-	if s.kafka = p.at.Kafka; s.pooledDSN == "" {
+	s.kafka = p.at.Kafka
+	if s.pooledDSN == "" {
 		s.dsn = p.at.Postgres
 	}
 	return p

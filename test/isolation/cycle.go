@@ -64,7 +64,8 @@ func (c *checker) shortest(f *finder, l level, also edgeType, set, in []int32, c
 			if e.kind != l.with || in[e.to] != comp {
 				continue
 			}
-			if left--; left < 0 {
+			left--
+			if left < 0 {
 				return best
 			}
 			path := f.path(e.to, n, l.rest|also, in, comp)

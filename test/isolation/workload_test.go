@@ -82,7 +82,8 @@ func checkWorkload(t *testing.T, logRouting bool) {
 		t.Fatal(err)
 	}
 	if *duration == 0 {
-		if *duration = 12 * time.Second; testing.Short() {
+		*duration = 12 * time.Second
+		if testing.Short() {
 			*duration = 4 * time.Second
 		}
 	}

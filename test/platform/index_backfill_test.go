@@ -185,7 +185,8 @@ func TestIndexIsAddedWithStandby(t *testing.T) {
 	defer func() { _ = conn.Close(t.Context()) }()
 	retry(t, func() error {
 		var rows int
-		if w.must(conn.QueryRow(t.Context(), "SELECT count(*) FROM "+newer.Concerns[0].Mapping.Table).Scan(&rows)); rows != 1 {
+		w.must(conn.QueryRow(t.Context(), "SELECT count(*) FROM "+newer.Concerns[0].Mapping.Table).Scan(&rows))
+		if rows != 1 {
 			return txn.Errorf(errcode.Unavailable, "the table has %d rows", rows)
 		}
 		return nil

@@ -31,7 +31,8 @@ func concurrently(t *testing.T, n int64, do func(i int64) (int64, error)) []int6
 		g.Go(func() {
 			for i := client; i < n; i += clients {
 				var err error
-				if results[i], err = do(i); err != nil {
+				results[i], err = do(i)
+				if err != nil {
 					t.Errorf("call %d: %v", i, err)
 				}
 			}

@@ -281,7 +281,8 @@ func testListInstances(t *testing.T, _ *scene, p *peer) {
 		`did you mean "character"`: {Concern: "charakter"},
 	} {
 		_, err := o.ListInstances(ctx, in)
-		if wantCode(t, err, codes.InvalidArgument); err == nil || !strings.Contains(err.Error(), text) {
+		wantCode(t, err, codes.InvalidArgument)
+		if err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("%v: %v", in, err)
 		}
 	}

@@ -144,7 +144,8 @@ func openSocket(t *testing.T, n *node.Node) wsClient {
 func (ws wsClient) send(t *testing.T, e *edgev1.Envelope, m proto.Message) {
 	t.Helper()
 	var err error
-	if e.Body, err = proto.Marshal(m); err != nil {
+	e.Body, err = proto.Marshal(m)
+	if err != nil {
 		t.Fatal(err)
 	}
 	raw, err := frame.Proto.Marshal(&edgev1.ClientFrame{Requests: []*edgev1.Envelope{e}})

@@ -310,7 +310,8 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 		}
 		return ends[first[0]] - lows[first[0]]
 	}
-	if exist(week+2*time.Hour, "main", "other"); kept() == 0 {
+	exist(week+2*time.Hour, "main", "other")
+	if kept() == 0 {
 		t.Error("a retired storage topic was trimmed, but a target has not passed it")
 	}
 	if have := exist(week+2*time.Hour, "main"); !maps.Equal(have, old) || kept() > 0 {

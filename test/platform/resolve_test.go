@@ -53,7 +53,8 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 		t.Fatal(err)
 	}
 	w.operator = w.admin(version.GetConfig())
-	if w.kafka, err = kafka.NewAdmin(w.stream); err != nil {
+	w.kafka, err = kafka.NewAdmin(w.stream)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.kafka.Close)

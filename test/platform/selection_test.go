@@ -45,7 +45,8 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 		served = append(served, s.Concern)
 	}
 	// A database applies whole transactions, so the selection does not apply to storage workers.
-	if slices.Sort(served); !slices.Equal(served, []string{"character", "character_by_player_id", "player", "player_username"}) {
+	slices.Sort(served)
+	if !slices.Equal(served, []string{"character", "character_by_player_id", "player", "player_username"}) {
 		t.Errorf("the storage workers serve %q", served)
 	}
 	admin, err := kafka.NewAdmin(w.stream)

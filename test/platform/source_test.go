@@ -271,11 +271,13 @@ func newFilledSourceWorld(t *testing.T, fill func(*sourceWorld)) *sourceWorld {
 	t.Helper()
 	w := &sourceWorld{scene: newScene(t)}
 	var err error
-	if w.admin, err = kafka.NewAdmin(w.stream); err != nil {
+	w.admin, err = kafka.NewAdmin(w.stream)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.admin.Close)
-	if w.producer, err = kafka.NewProducer(w.stream); err != nil {
+	w.producer, err = kafka.NewProducer(w.stream)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.producer.Close)

@@ -132,7 +132,8 @@ func (r *runner) startPostgres(ctx context.Context, s *servers, version string) 
 func (r *runner) startKafka(ctx context.Context, s *servers, version string) (err error) {
 	// Tests delete their topics, but those that run at the same time can still fill the default heap.
 	cfg := devbroker.KafkaConfig{Version: version, HeapMB: 1536}
-	if s.kafka, err = devbroker.StartKafka(ctx, cfg); err != nil || version == "" {
+	s.kafka, err = devbroker.StartKafka(ctx, cfg)
+	if err != nil || version == "" {
 		return err
 	}
 	got, err := s.kafka.Version(ctx)

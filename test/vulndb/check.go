@@ -129,7 +129,8 @@ func called(raw []byte) ([]fault, error) {
 	var out []fault
 	for _, id := range slices.Sorted(maps.Keys(faults)) {
 		f := faults[id]
-		if f.summary = summaries[id]; f.fixed == "" {
+		f.summary = summaries[id]
+		if f.fixed == "" {
 			f.fixed = "-"
 		}
 		out = append(out, f)

@@ -122,7 +122,8 @@ func TestModelBoundsResponses(t *testing.T) {
 	m := people(2)
 	wrong := answer(m, 0)
 	wrong.Fullname = "Somebody Else"
-	if m.check(0, m.now(0), wrong); len(m.faults) != 1 {
+	m.check(0, m.now(0), wrong)
+	if len(m.faults) != 1 {
 		t.Error(m.faults)
 	}
 }
@@ -206,7 +207,8 @@ func TestResolveIsBounded(t *testing.T) {
 	}
 	have := seen(m)
 	give(m, have, 0, money{4001}) // odd
-	if m.resolve(have); len(m.faults) != 1 || !strings.Contains(m.faults[0], "too many") {
+	m.resolve(have)
+	if len(m.faults) != 1 || !strings.Contains(m.faults[0], "too many") {
 		t.Error(m.faults)
 	}
 }

@@ -122,7 +122,8 @@ func (m *model) choose(ops []*operation, seen map[string]*rpgv1.Character) ([]*o
 	tried := 0
 	var try func(int) bool
 	try = func(i int) bool {
-		if tried++; tried > maxChoices {
+		tried++
+		if tried > maxChoices {
 			return false
 		}
 		if i == len(ops) {

@@ -119,7 +119,8 @@ func (r *runner) trade(ctx context.Context, number int, p plan) outcome {
 	lhs := &rpgv1.TradeSide{CharacterId: r.model.accounts[p.lhs].character.GetId(), Currency: p.lhsGives.currency()}
 	rhs := &rpgv1.TradeSide{CharacterId: r.model.accounts[p.rhs].character.GetId(), Currency: p.rhsGives.currency()}
 	if p.item {
-		if o.item = r.model.take(p.lhs); o.item != nil {
+		o.item = r.model.take(p.lhs)
+		if o.item != nil {
 			lhs.Items = []*rpgv1.Item{{Id: o.item.thing.GetId()}}
 		}
 	}

@@ -127,7 +127,8 @@ func (f *Fake) Decide(approve bool) (ids []string) {
 		if d.Charge == nil || d.State != shopv1.PaymentState_PENDING || d.Refunded {
 			continue
 		}
-		if d.State = shopv1.PaymentState_DECLINED; approve {
+		d.State = shopv1.PaymentState_DECLINED
+		if approve {
 			d.State = shopv1.PaymentState_SUCCEEDED
 		}
 		f.record(at, d)
@@ -203,7 +204,8 @@ func (f *Fake) answer(w http.ResponseWriter, r *http.Request, execute func(key s
 		return
 	}
 	text, err := json.Marshal(execute(r.Header.Get("Idempotency-Key")))
-	switch luck -= faults.Fail; {
+	luck -= faults.Fail
+	switch {
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	case luck < faults.Hang+faults.Twice:

@@ -61,7 +61,8 @@ func Run(ctx context.Context, client pb.TpccClient, terminals int, stop <-chan s
 					return fmt.Errorf("%s: %w", name, err)
 				}
 				mu.Lock()
-				if result.Latencies[name] = append(result.Latencies[name], time.Since(sent)); err != nil {
+				result.Latencies[name] = append(result.Latencies[name], time.Since(sent))
+				if err != nil {
 					result.Rollbacks++
 				}
 				mu.Unlock()

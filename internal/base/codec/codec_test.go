@@ -246,7 +246,8 @@ func TestWriterMatchesRuntime(t *testing.T) {
 			if w.Err != nil || !bytes.Equal(w.Bytes, deterministic(t, m)) {
 				t.Errorf("%d bytes: got %.40x, %v", size, w.Bytes, w.Err)
 			}
-			if w.Message(16, &sample{Text: "\xff"}); w.Err == nil {
+			w.Message(16, &sample{Text: "\xff"})
+			if w.Err == nil {
 				t.Error("invalid text was written")
 			}
 		}

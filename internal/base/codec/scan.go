@@ -67,7 +67,8 @@ func (r *Report) message(t *table, b []byte, depth int) {
 			if f, n = r.tag(t, b[i:]); n < 0 {
 				return
 			}
-			if i += n; f == nil {
+			i += n
+			if f == nil {
 				continue
 			}
 		}

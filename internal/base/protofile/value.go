@@ -28,7 +28,8 @@ const (
 // resolve follows anchors, aliases and tags to the node that holds a value. It returns nil on
 // error.
 func (f *File) resolve(n ast.Node, path string) ast.Node {
-	if f.looks++; f.looks >= maxLooks {
+	f.looks++
+	if f.looks >= maxLooks {
 		if f.looks == maxLooks {
 			f.fault(n, path, "the file is too large after expanding aliases")
 		}
@@ -60,7 +61,8 @@ func (f *File) resolve(n ast.Node, path string) ast.Node {
 
 // object reads a mapping into a message.
 func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
-	if f.depth++; f.depth > maxNesting {
+	f.depth++
+	if f.depth > maxNesting {
 		f.fault(n, path, "nested too deeply")
 		return
 	}
@@ -248,7 +250,8 @@ func (f *File) plain(n ast.Node, depth int) (any, error) {
 		list := make([]any, len(node.Values))
 		for i, item := range node.Values {
 			var err error
-			if list[i], err = f.plain(item, depth+1); err != nil {
+			list[i], err = f.plain(item, depth+1)
+			if err != nil {
 				return nil, err
 			}
 		}

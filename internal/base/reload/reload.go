@@ -43,7 +43,8 @@ func Open[T any](paths []string, now func() time.Time, logger *slog.Logger, pars
 	if err != nil {
 		return nil, err
 	}
-	if f.value, err = f.read(); err != nil {
+	f.value, err = f.read()
+	if err != nil {
 		return nil, err
 	}
 	f.seen = seen

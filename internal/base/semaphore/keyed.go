@@ -57,7 +57,8 @@ func (s *Keyed[K]) join(key K) *entry {
 func (s *Keyed[K]) leave(key K, e *entry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e.callers--; e.callers == 0 {
+	e.callers--
+	if e.callers == 0 {
 		delete(s.byKey, key)
 	}
 }

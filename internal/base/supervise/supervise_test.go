@@ -12,7 +12,8 @@ func TestRunRestartsUntilCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	runs := 0
 	Run(ctx, slog.New(slog.DiscardHandler), "part", func(context.Context) error {
-		if runs++; runs == 3 {
+		runs++
+		if runs == 3 {
 			cancel()
 		}
 		return errors.New("broken")

@@ -205,7 +205,8 @@ func (b *batch) add(line []byte) error {
 		}
 		httprule.MaskOf(m).Fill(request, e.GetBody())
 	}
-	if e.Body, err = proto.Marshal(request); err != nil {
+	e.Body, err = proto.Marshal(request)
+	if err != nil {
 		return fmt.Errorf("body: %w", err)
 	}
 	e.Method = "/" + service + "/" + name

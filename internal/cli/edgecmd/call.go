@@ -121,16 +121,21 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 	opts := &options{}
 	flags := cmd.Flags()
 	var err error
-	if opts.addr, err = flags.GetString("edge"); err != nil {
+	opts.addr, err = flags.GetString("edge")
+	if err != nil {
 		return err
 	}
-	if opts.json, err = flags.GetBool("json"); err != nil {
+	opts.json, err = flags.GetBool("json")
+	if err != nil {
 		return err
 	}
 	if flags.Lookup("timeout") == nil {
 		opts.timeout = protocol.DefaultTimeout // streaming commands have no --timeout flag
-	} else if opts.timeout, err = flags.GetDuration("timeout"); err != nil {
-		return err
+	} else {
+		opts.timeout, err = flags.GetDuration("timeout")
+		if err != nil {
+			return err
+		}
 	}
 	if opts.timeout <= 0 {
 		return usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)

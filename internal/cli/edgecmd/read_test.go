@@ -48,7 +48,8 @@ func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRe
 		a.Error = txn.Errorf(errcode.DeadlineExceeded, "not applied in time").ToProto()
 	case "c1":
 		var err error
-		if a.Instance, err = anypb.New(&rpgv1.Character{Id: "c1", Fullname: "Brock"}); err != nil {
+		a.Instance, err = anypb.New(&rpgv1.Character{Id: "c1", Fullname: "Brock"})
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -162,7 +162,8 @@ func TestConcurrentReplaceHasOneWinner(t *testing.T) {
 		for i := range replacements {
 			instances := parse(t, d, fmt.Sprintf("- {id: of-%d, max_characters: %d}\n", i, round))
 			var err error
-			if replacements[i], err = configset.PrepareReplace(t.Context(), log, names, d, instances); err != nil {
+			replacements[i], err = configset.PrepareReplace(t.Context(), log, names, d, instances)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -69,14 +69,16 @@ func TestTrackerRestartsProcessorWithNewMessageLimit(t *testing.T) {
 		for i, want := range []int64{1 << 20, 2 << 20} {
 			v := version(uint64(i+1), 1) //nolint:gosec // an index is not negative
 			v.Config.MaxMessageBytes = want
-			if tracker.Update(v); i == 0 {
+			tracker.Update(v)
+			if i == 0 {
 				go tracker.Run(t.Context(), slog.New(slog.DiscardHandler), func(ctx context.Context, v *rkcyv1.PlatformVersion) error {
 					limit.Store(v.GetConfig().GetMaxMessageBytes())
 					<-ctx.Done()
 					return nil
 				})
 			}
-			if synctest.Wait(); limit.Load() != want {
+			synctest.Wait()
+			if limit.Load() != want {
 				t.Errorf("the processor has the limit %d, want %d", limit.Load(), want)
 			}
 		}

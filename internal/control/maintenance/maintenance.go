@@ -228,7 +228,8 @@ func (w *Worker) RestoreSettings(ctx context.Context) error {
 	// the published size, they would reject the whole request in every round, and the other settings would
 	// never be restored.
 	for topic, config := range drift {
-		if delete(config, kafka.SettingMessageBytes); len(config) == 0 {
+		delete(config, kafka.SettingMessageBytes)
+		if len(config) == 0 {
 			delete(drift, topic)
 		}
 	}

@@ -81,7 +81,8 @@ func (w *Worker) TrimJournals(ctx context.Context) error {
 	// Never trim beyond the end offsets of the previous round. This protects checkpoints that were
 	// written since then or are still in flight, because they cannot refer to an earlier offset.
 	ends := w.journalEnds
-	if w.journalEnds, err = w.admin.EndOffsets(ctx, journals); err != nil {
+	w.journalEnds, err = w.admin.EndOffsets(ctx, journals)
+	if err != nil {
 		return err
 	}
 	if err := w.cfg.Checkpoints.Update(ctx, w.cfg.Log, w.admin, states); err != nil {

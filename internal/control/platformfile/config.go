@@ -102,7 +102,8 @@ func (c Config) WithIndex(name, of, layout string) Config {
 	c = c.WithConcernLike(name, of).Clone()
 	for _, k := range c.GetConcerns() {
 		if k.GetName() == name {
-			if k.IndexOf, k.IndexLayout = &of, nil; layout != "" {
+			k.IndexOf, k.IndexLayout = &of, nil
+			if layout != "" {
 				k.IndexLayout = &layout
 			}
 		}

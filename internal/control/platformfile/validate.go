@@ -282,7 +282,8 @@ func (k *checker) concerns(concerns []*platformv1.Concern) {
 	}
 	names := make([]string, len(concerns))
 	for i, c := range concerns {
-		if names[i] = c.GetName(); names[i] == topology.ReservedConcern {
+		names[i] = c.GetName()
+		if names[i] == topology.ReservedConcern {
 			k.errorf(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for platform-wide topics", names[i])
 		}
 	}
@@ -330,7 +331,8 @@ func (k *checker) targets(targets []*platformv1.Target) {
 		names[i] = t.GetName()
 		k.dsn(fmt.Sprintf("storage.targets[%d].dsn", i), t.GetDsn())
 		if t.GetRole() == RolePrimary {
-			if primaries++; primaries == 2 {
+			primaries++
+			if primaries == 2 {
 				k.errorf(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; exactly one target is the primary, so set role: secondary on the others")
 			}
 		}
@@ -410,7 +412,8 @@ func (k *checker) edge(e *platformv1.Edge) {
 	callers := make([]string, len(e.GetCallers()))
 	for i, l := range e.GetCallers() {
 		path := fmt.Sprintf("edge.callers[%d]", i)
-		if callers[i] = l.GetCaller(); slices.Index(callers, callers[i]) < i {
+		callers[i] = l.GetCaller()
+		if slices.Index(callers, callers[i]) < i {
 			k.errorf(path+".caller", "%q already has an entry", callers[i])
 		}
 		k.issuedName(path+".caller", callers[i], e.GetAuth().GetIssuers())

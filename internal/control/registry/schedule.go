@@ -163,10 +163,12 @@ func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 			return
 		default:
 			next := proto.CloneOf(open)
-			if next.Member, next.Attempt = r.GetMember(), r.GetAttempt(); next.GetBegunMs() == 0 {
+			next.Member, next.Attempt = r.GetMember(), r.GetAttempt()
+			if next.GetBegunMs() == 0 {
 				next.BegunMs = r.GetBegunMs()
 			}
-			if next.EndedMs, next.TxnId, next.Error = r.GetEndedMs(), r.GetTxnId(), r.GetError(); next.GetEndedMs() > 0 {
+			next.EndedMs, next.TxnId, next.Error = r.GetEndedMs(), r.GetTxnId(), r.GetError()
+			if next.GetEndedMs() > 0 {
 				next.Call, next.CutNumber = nil, r.GetCutNumber()
 			}
 			if next.GetError() != nil && next.GetPlannedMs() <= x.GetAttemptedMs() { // the next run would hide the failure

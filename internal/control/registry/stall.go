@@ -73,7 +73,8 @@ func (m *Membership) publishStalls(ctx context.Context) {
 	}
 	m.member.Stalls, m.stallsWritten = stalls, time.Now()
 	err := m.append(ctx, keyMember, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: m.member}})
-	if m.stallsUnsure = err != nil; err != nil {
+	m.stallsUnsure = err != nil
+	if err != nil {
 		m.log.Logger.LogAttrs(ctx, slog.LevelDebug, "stalls could not be published", slog.Any("error", err))
 	}
 }

@@ -142,7 +142,8 @@ const readBackTimeout = 10 * time.Second
 // in the log wins, and the other calls fail with code Aborted. Publish sets version.TopicIds, so the
 // topics must already exist.
 func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) (err error) {
-	if version.TopicIds, err = topicIDs(ctx, log, version.GetConfig()); err != nil {
+	version.TopicIds, err = topicIDs(ctx, log, version.GetConfig())
+	if err != nil {
 		return err
 	}
 	value, err := proto.Marshal(version)

@@ -109,7 +109,8 @@ func (r *Change) Run(ctx context.Context) (*Result, error) {
 // Open connects to the brokers, creates the new topics and checks the plan. If it succeeds, the
 // caller must call Close.
 func (r *Change) Open(ctx context.Context) (err error) {
-	if r.admin, err = kafka.NewAdmin(r.log); err != nil {
+	r.admin, err = kafka.NewAdmin(r.log)
+	if err != nil {
 		return err
 	}
 	if err = r.prepare(ctx); err != nil {
@@ -243,7 +244,8 @@ func (r *Change) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if r.state, err = registry.Read(ctx, r.log, r.old); err == nil {
+	r.state, err = registry.Read(ctx, r.log, r.old)
+	if err == nil {
 		if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
 			err = txn.Errorf(errcode.Aborted, "%s published version %d in the meantime; review the changes and try again", current.GetAuthor(), current.GetVersion())
 		}

@@ -105,7 +105,8 @@ func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin, se
 		return recheck, u.checkLowerLimit(ctx, admin)
 	}
 	for topic, config := range settings {
-		if delete(config, kafka.SettingMessageBytes); len(config) == 0 {
+		delete(config, kafka.SettingMessageBytes)
+		if len(config) == 0 {
 			delete(settings, topic)
 		}
 	}
@@ -152,11 +153,13 @@ func (u *Update) checkLowerLimit(ctx context.Context, admin *kafka.Admin) error 
 		return registry.Unavailable(err)
 	}
 	s := &sizeScan{log: u.log, names: names, messageBytes: topology.MessageBytes(u.Wanted), tails: map[engine.JournalPosition]*engine.Tail{}}
-	if s.reader, err = kafka.NewReader(u.log); err != nil {
+	s.reader, err = kafka.NewReader(u.log)
+	if err != nil {
 		return err
 	}
 	defer s.reader.Close()
-	if s.producer, err = kafka.NewProducer(u.log); err != nil {
+	s.producer, err = kafka.NewProducer(u.log)
+	if err != nil {
 		return err
 	}
 	defer s.producer.Close()

@@ -343,12 +343,14 @@ func addition(c *rkcyv1.ConcernConfig) string {
 func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int) (*rkcyv1.PlatformConfig, error) {
 	p := proto.CloneOf(wanted)
 	if p.ReplicationFactor == 0 {
-		if p.ReplicationFactor = current.GetReplicationFactor(); p.ReplicationFactor == 0 {
+		p.ReplicationFactor = current.GetReplicationFactor()
+		if p.ReplicationFactor == 0 {
 			p.ReplicationFactor = int32(min(3, brokers)) //nolint:gosec // the value is at most 3
 		}
 	}
 	if p.MinInsyncReplicas == 0 {
-		if p.MinInsyncReplicas = current.GetMinInsyncReplicas(); p.MinInsyncReplicas == 0 {
+		p.MinInsyncReplicas = current.GetMinInsyncReplicas()
+		if p.MinInsyncReplicas == 0 {
 			p.MinInsyncReplicas = 1
 			if p.ReplicationFactor >= 3 {
 				p.MinInsyncReplicas = 2
@@ -356,7 +358,8 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 		}
 	}
 	p.LogId, p.Recovered = cmp.Or(current.GetLogId(), uuid.NewString()), current.GetRecovered()
-	if p.IdempotencyCoordinator = current.GetIdempotencyCoordinator(); p.IdempotencyCoordinator == "" {
+	p.IdempotencyCoordinator = current.GetIdempotencyCoordinator()
+	if p.IdempotencyCoordinator == "" {
 		p.IdempotencyCoordinator = wanted.GetConcerns()[0].GetName()
 	}
 	keepConcerns(p, current)

@@ -115,7 +115,8 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Sync {
 		opts = append(opts, kfake.SyncWrites())
 	}
-	if e.cluster, err = kfake.NewCluster(opts...); err != nil {
+	e.cluster, err = kfake.NewCluster(opts...)
+	if err != nil {
 		_ = e.lock.Close() // Close is safe on a nil file
 		return nil, fmt.Errorf("embedded broker at %s: %w", cfg.Addr, err)
 	}
@@ -125,7 +126,8 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Sync {
 		declareFlushing(e.cluster)
 	}
-	if e.sessions, err = watchSessions(e.cluster); err != nil {
+	e.sessions, err = watchSessions(e.cluster)
+	if err != nil {
 		e.Close()
 		return nil, fmt.Errorf("embedded broker: %w", err)
 	}
@@ -136,7 +138,8 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 // openDir locks the data directory, and repairs it if the previous broker was killed.
 func (e *Embedded) openDir(ctx context.Context) error {
 	var err error
-	if e.lock, err = lockDir(ctx, e.dir); err != nil {
+	e.lock, err = lockDir(ctx, e.dir)
+	if err != nil {
 		return err
 	}
 	mark := filepath.Join(e.dir, openMark)

@@ -134,14 +134,19 @@ func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 	}
 	k := &Kafka{cfg: cfg}
 	if cfg.DataDir == "" {
-		if k.cfg.DataDir, err = os.MkdirTemp("", "rkcy-kafka-"); err != nil {
+		k.cfg.DataDir, err = os.MkdirTemp("", "rkcy-kafka-")
+		if err != nil {
 			return nil, fmt.Errorf("kafka: %w", err)
 		}
 		k.temporary = true
-	} else if k.cfg.DataDir, err = filepath.Abs(cfg.DataDir); err != nil {
-		return nil, fmt.Errorf("kafka: %w", err)
+	} else {
+		k.cfg.DataDir, err = filepath.Abs(cfg.DataDir)
+		if err != nil {
+			return nil, fmt.Errorf("kafka: %w", err)
+		}
 	}
-	if k.lock, err = lockDir(ctx, k.cfg.DataDir); err != nil {
+	k.lock, err = lockDir(ctx, k.cfg.DataDir)
+	if err != nil {
 		return nil, fmt.Errorf("kafka: %w", err)
 	}
 	// Retry, because another process can take a free port before the broker binds it.

@@ -39,10 +39,12 @@ func StartPooler(t testing.TB, dsn string, size int, settings ...string) *Pooler
 		t.Fatal(err)
 	}
 	runner := &Server{binaries: binaries{dir: filepath.Dir(path)}}
-	if runner.owner, err = unprivileged(); err != nil {
+	runner.owner, err = unprivileged()
+	if err != nil {
 		t.Fatal(err)
 	}
-	if runner.dir, err = temporaryDir(runner.owner); err != nil {
+	runner.dir, err = temporaryDir(runner.owner)
+	if err != nil {
 		t.Fatal(err)
 	}
 	p := &Pooler{

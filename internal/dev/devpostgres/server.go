@@ -113,16 +113,19 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 }
 
 func (s *Server) start(ctx context.Context) (err error) {
-	if s.owner, err = unprivileged(); err != nil {
+	s.owner, err = unprivileged()
+	if err != nil {
 		return err
 	}
-	if s.binaries, err = findBinaries(ctx, s.cfg.Version, s.owner, s.cfg.Progress); err != nil {
+	s.binaries, err = findBinaries(ctx, s.cfg.Version, s.owner, s.cfg.Progress)
+	if err != nil {
 		return err
 	}
 	if err := s.prepare(); err != nil {
 		return err
 	}
-	if s.lock, err = lockFile(filepath.Join(s.dir, "lock")); err != nil {
+	s.lock, err = lockFile(filepath.Join(s.dir, "lock"))
+	if err != nil {
 		return fmt.Errorf("data directory %s is in use by another process: %w", s.dir, err)
 	}
 	if err := s.initialize(ctx); err != nil {

@@ -37,13 +37,15 @@ func (s *Server) follow(ctx context.Context) (*Server, error) {
 	to := &Server{cfg: s.cfg, binaries: s.binaries, owner: s.owner, temporary: true, password: s.password, addr: "127.0.0.1:0"}
 	to.cfg.Addr, to.cfg.DataDir = to.addr, ""
 	var err error
-	if to.dir, err = temporaryDir(s.owner); err != nil {
+	to.dir, err = temporaryDir(s.owner)
+	if err != nil {
 		return nil, err
 	}
 	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil { //nolint:gosec // this package manages both directories
 		return nil, fmt.Errorf("copy: %w\n%s", err, out)
 	}
-	if to.lock, err = lockFile(filepath.Join(to.dir, "lock")); err != nil {
+	to.lock, err = lockFile(filepath.Join(to.dir, "lock"))
+	if err != nil {
 		return nil, err
 	}
 	if err := s.Restart(ctx); err != nil {

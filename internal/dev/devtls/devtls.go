@@ -90,7 +90,8 @@ func (a *Authority) sign(name string, template *x509.Certificate) (Files, error)
 		return files, err
 	}
 	if a.cert == nil {
-		if a.cert, err = x509.ParseCertificate(raw); err != nil {
+		a.cert, err = x509.ParseCertificate(raw)
+		if err != nil {
 			return files, err
 		}
 		a.key = key

@@ -85,7 +85,8 @@ func (f *Feed) offsets() txnlog.Offsets {
 func (f *Feed) run() (err error) {
 	ctx, cancel := context.WithTimeout(f.ctx, startTimeout)
 	defer cancel()
-	if f.next, err = f.End(ctx); err != nil {
+	f.next, err = f.End(ctx)
+	if err != nil {
 		return err
 	}
 	close(f.started)

@@ -111,7 +111,8 @@ func (f *Feed) Release() {
 	s := f.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f.users--; f.users > 0 {
+	f.users--
+	if f.users > 0 {
 		return
 	}
 	f.end(nil)

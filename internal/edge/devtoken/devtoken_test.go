@@ -67,12 +67,14 @@ func TestConcurrentProcessesCreateOneKey(t *testing.T) {
 	for n := range issuers {
 		all.Go(func() {
 			var err error
-			if issuers[n], err = devtoken.LoadOrCreate(file); err != nil {
+			issuers[n], err = devtoken.LoadOrCreate(file)
+			if err != nil {
 				t.Error(err)
 			}
 		})
 	}
-	if all.Wait(); t.Failed() {
+	all.Wait()
+	if t.Failed() {
 		return
 	}
 	alice := bearer(t, issuers[0], auth.Principal{Name: "alice"})

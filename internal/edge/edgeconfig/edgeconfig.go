@@ -105,7 +105,8 @@ func issuersOf(f *platformv1.File) (issuers []auth.Issuer, err error) {
 	for _, i := range f.GetEdge().GetAuth().GetIssuers() {
 		roles := map[string]auth.Role{}
 		for value, role := range i.GetRoles() {
-			if roles[value], err = auth.ParseRole(role); err != nil {
+			roles[value], err = auth.ParseRole(role)
+			if err != nil {
 				return nil, err
 			}
 		}

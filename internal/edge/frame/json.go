@@ -179,7 +179,8 @@ func requestFromJSON(data []byte) (Request, error) {
 	}
 	r := Request{ID: e.GetRequestId(), Method: e.GetMethod(), Key: e.GetIdempotencyKey(), Body: e.GetBody(), Accepted: e.GetAccepted()}
 	if d := e.GetTimeout(); d != nil {
-		if r.Timeout = d.AsDuration(); r.Timeout <= 0 {
+		r.Timeout = d.AsDuration()
+		if r.Timeout <= 0 {
 			return r, errTimeout
 		}
 	}
@@ -217,7 +218,8 @@ func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
 	if err := lenient(rest, out); err != nil {
 		return err
 	}
-	if out.Parts, err = listFromJSON(taken["parts"], partFromJSON); err != nil {
+	out.Parts, err = listFromJSON(taken["parts"], partFromJSON)
+	if err != nil {
 		return err
 	}
 	out.Responses, err = listFromJSON(taken["responses"], responseFromJSON)

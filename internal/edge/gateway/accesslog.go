@@ -32,7 +32,8 @@ type accessLog struct {
 func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
 	l := &accessLog{logger: logger, level: slog.LevelInfo}
 	var err error
-	if l.mode, err = accesslog.Parse(mode); err != nil {
+	l.mode, err = accesslog.Parse(mode)
+	if err != nil {
 		return nil, fmt.Errorf("AccessLog: %w", err)
 	}
 	if l.mode.Default {

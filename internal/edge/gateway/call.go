@@ -37,7 +37,8 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 		r.Header = append(r.Header, Field{Name: name, Value: value})
 	}
 	var st *status.Status
-	if r.Timeout, st = timeoutOf(e.GetTimeout(), 0); st == nil {
+	r.Timeout, st = timeoutOf(e.GetTimeout(), 0)
+	if st == nil {
 		st = c.resolve(r)
 	}
 	if _, n := r.credential(); st == nil && n > 0 {

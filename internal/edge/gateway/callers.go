@@ -229,7 +229,8 @@ func (c *callers) leave(p *pool, own *caller) {
 	defer c.mu.Unlock()
 	p.taken--
 	for o := own; o != nil; o = o.tenant {
-		if o.permits[p]--; o.permits[p] == 0 {
+		o.permits[p]--
+		if o.permits[p] == 0 {
 			delete(o.permits, p)
 		}
 	}

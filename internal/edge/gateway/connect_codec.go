@@ -83,7 +83,8 @@ func (z *boundedGzip) Reset(r io.Reader) error {
 // Read implements connect.Decompressor.
 func (z *boundedGzip) Read(p []byte) (int, error) {
 	n, err := z.Reader.Read(p)
-	if z.read += n; z.read > z.limit {
+	z.read += n
+	if z.read > z.limit {
 		return 0, connectError(tooLarge(int64(z.limit)))
 	}
 	return n, err

@@ -53,7 +53,8 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 			continue
 		}
 		c.observer.begin(r)
-		if r.client = c.identity.recognize(r, previous); r.client != nil {
+		r.client = c.identity.recognize(r, previous)
+		if r.client != nil {
 			previous = r.client
 			queued = c.launch(r, queued)
 			continue
@@ -114,8 +115,10 @@ func flush(client *txnclient.Client) {
 
 // resolve validates the request of a call in a frame, finds its method and sets its deadline.
 func (c *calls) resolve(r *RequestCtx) (st *status.Status) {
-	if r.method = c.methods[r.Method]; r.method == nil || r.method.unary == nil {
-		if r.method, st = c.methods.find(r.Method, false); st != nil {
+	r.method = c.methods[r.Method]
+	if r.method == nil || r.method.unary == nil {
+		r.method, st = c.methods.find(r.Method, false)
+		if st != nil {
 			return st
 		}
 	}
@@ -146,7 +149,8 @@ func checkHeader(r *RequestCtx) *status.Status {
 	}
 	size := 0
 	for _, f := range r.Header {
-		switch size += len(f.Name) + len(f.Value); {
+		size += len(f.Name) + len(f.Value)
+		switch {
 		case size > maxHeaderBytes:
 			return newStatus(codes.InvalidArgument, "", nil, "the headers have more than %d bytes, the limit of a request", maxHeaderBytes)
 		case f.Name == IdempotencyKey:
@@ -181,7 +185,8 @@ func (c *calls) enter(r *RequestCtx) bool {
 func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 	defer c.guard(r, &st)
 	var err error
-	if r.client, err = c.identity.identifyCall(r.conn.ctx, r); err != nil {
+	r.client, err = c.identity.identifyCall(r.conn.ctx, r)
+	if err != nil {
 		return c.errorMapper.clientStatus(r.conn.ctx, r.method.name, err)
 	}
 	return nil
@@ -220,7 +225,8 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 	r.ended = true
 	r.mu.Unlock()
 	r.Body = nil // a send queue may keep r, but must not keep its whole frame
-	if r.Status = st; st != nil {
+	r.Status = st
+	if st != nil {
 		r.Response = nil
 	}
 	if r.permit != nil {

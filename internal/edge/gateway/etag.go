@@ -142,7 +142,8 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	case o.ifMatch.any:
 		p.Exists = true
 	default:
-		if p.Versions = o.ifMatch.versions(); len(p.Versions) == 0 {
+		p.Versions = o.ifMatch.versions()
+		if len(p.Versions) == 0 {
 			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge's tags look like \"3\" and are never weak; nothing was done",
 				strings.Join(o.ifMatch.list, ", ")).With(errdetail.Precondition, IfMatchKey)
 		}

@@ -52,13 +52,16 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	}
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
 	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
-	if c.proxies, err = parseProxies(cfg.TrustedProxies); err != nil {
+	c.proxies, err = parseProxies(cfg.TrustedProxies)
+	if err != nil {
 		return nil, err
 	}
-	if c.access, err = newAccessLog(cfg.AccessLog, cfg.Logger); err != nil {
+	c.access, err = newAccessLog(cfg.AccessLog, cfg.Logger)
+	if err != nil {
 		return nil, err
 	}
-	if c.observer, err = newObserver(cfg); err != nil {
+	c.observer, err = newObserver(cfg)
+	if err != nil {
 		return nil, err
 	}
 	c.cutOff = make(chan struct{})
@@ -85,7 +88,8 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	if err = s.register(services); err != nil {
 		return nil, err
 	}
-	if s.web, err = newHTTPHandler(c, s.sockets, services, document, s.Serving); err != nil {
+	s.web, err = newHTTPHandler(c, s.sockets, services, document, s.Serving)
+	if err != nil {
 		return nil, err
 	}
 	s.SetServing(true)

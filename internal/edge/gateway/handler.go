@@ -93,7 +93,8 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	ctx, cancel := r.newContext()
 	defer cancel()
 	r.mu.Lock()
-	if r.cancel = cancel; r.canceled != nil {
+	r.cancel = cancel
+	if r.canceled != nil {
 		cancel()
 	}
 	r.mu.Unlock()

@@ -48,7 +48,8 @@ func (l *limiter) begin() {
 func (l *limiter) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.running--; l.running == 0 && l.idle != nil {
+	l.running--
+	if l.running == 0 && l.idle != nil {
 		close(l.idle)
 		l.idle = nil
 	}

@@ -164,10 +164,12 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 
 func readRequestOptions(ctx context.Context) (o *requestOptions, err error) {
 	o = &requestOptions{}
-	if o.ifMatch, err = parseTags("If-Match", metadata.ValueFromIncomingContext(ctx, IfMatchKey)); err != nil {
+	o.ifMatch, err = parseTags("If-Match", metadata.ValueFromIncomingContext(ctx, IfMatchKey))
+	if err != nil {
 		return nil, err
 	}
-	if o.ifNoneMatch, err = parseTags("If-None-Match", metadata.ValueFromIncomingContext(ctx, IfNoneMatchKey)); err != nil {
+	o.ifNoneMatch, err = parseTags("If-None-Match", metadata.ValueFromIncomingContext(ctx, IfNoneMatchKey))
+	if err != nil {
 		return nil, err
 	}
 	if prefer := metadata.ValueFromIncomingContext(ctx, PreferKey); len(prefer) > 0 {

@@ -69,10 +69,12 @@ type httpHandler struct {
 func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []byte, serving func() bool) (*httpHandler, error) {
 	g := &httpHandler{calls: c, sockets: s, serving: serving, openapi: document}
 	var err error
-	if g.mux, err = g.newMux(); err != nil {
+	g.mux, err = g.newMux()
+	if err != nil {
 		return nil, err
 	}
-	if g.api, err = withPages(services, pagesPolicy(s.origins.pages), s.origins.crossOrigin(c.identity.authenticating(http.HandlerFunc(g.serveAPI)))); err != nil {
+	g.api, err = withPages(services, pagesPolicy(s.origins.pages), s.origins.crossOrigin(c.identity.authenticating(http.HandlerFunc(g.serveAPI))))
+	if err != nil {
 		return nil, err
 	}
 	g.connect = newConnectServer(g)

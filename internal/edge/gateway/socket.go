@@ -56,7 +56,8 @@ func (c *sockets) leave(p *pool, own *caller) {
 	c.limit.callers.leave(p, own)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.open--; c.open == 0 && c.none != nil {
+	c.open--
+	if c.open == 0 && c.none != nil {
 		close(c.none)
 		c.none = nil
 	}

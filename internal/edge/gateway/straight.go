@@ -44,7 +44,8 @@ func (c *calls) straightOf(m *method) *straight {
 	runner, methods := generated.RkcyMethods()
 	own, _ := runner.(Runner)
 	s := &straight{calls: c, Method: methods[m.shortName]}
-	if s.runner, ok = own.Runner.(clientRunner); !ok || s.Step == nil {
+	s.runner, ok = own.Runner.(clientRunner)
+	if !ok || s.Step == nil {
 		return nil
 	}
 	if s.Verbatim {
@@ -213,7 +214,8 @@ func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *statu
 func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
 	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
 	if !r.client.caller.EndUser && r.conn.codec == frame.Proto && !hashed {
-		if r.Response = result.Value; r.Response == nil {
+		r.Response = result.Value
+		if r.Response == nil {
 			r.Response = []byte{} // a frame must still have a body
 		}
 		return r.setTag(result.Version, nil)
@@ -223,7 +225,8 @@ func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
 		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.method.output.Descriptor().FullName(), err)
 	}
 	out = c.mask(r, out)
-	if r.Response, err = encodeBody(r.conn.codec, out); err != nil {
+	r.Response, err = encodeBody(r.conn.codec, out)
+	if err != nil {
 		return err
 	}
 	if !hashed {

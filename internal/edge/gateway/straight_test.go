@@ -77,7 +77,8 @@ func newBench(t testing.TB, changes ...func(*Config)) *bench {
 		change(&cfg)
 	}
 	var err error
-	if b.client, err = txnclient.New(txnclient.Config{Router: anyPartition{}, Sender: b, Queue: b}); err != nil {
+	b.client, err = txnclient.New(txnclient.Config{Router: anyPartition{}, Sender: b, Queue: b})
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(b.client.Close)
@@ -230,7 +231,8 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run := func(changes ...func(*Config)) (b *bench, r *RequestCtx, visit *rkcyv1.Visit, text string) {
 				b = newBench(t, append(changes, func(cfg *Config) { cfg.Authenticator = issuer })...)
-				if b.response, b.sendErr = c.response, c.sendErr; c.json {
+				b.response, b.sendErr = c.response, c.sendErr
+				if c.json {
 					b.conn.codec = frame.JSON
 				}
 				b.start(&RequestCtx{Method: c.method, Key: c.key, Header: c.header, Body: c.body})
@@ -350,7 +352,8 @@ func TestStraightPathAllocations(t *testing.T) {
 		b.dispatchFrame(d)
 	}
 	n := testing.AllocsPerRun(runs, call)
-	if t.Logf("%v allocations", n); n > 5 || b.added != runs+1 { // under the race detector, a sync.Pool drops items
+	t.Logf("%v allocations", n)
+	if n > 5 || b.added != runs+1 { // under the race detector, a sync.Pool drops items
 		t.Errorf("%v allocations per trade, %d trades", n, b.added)
 	}
 	if n := testing.AllocsPerRun(runs, call); n > 0 || reasonOf(b.next().Status) != errreason.Overloaded {
@@ -377,7 +380,8 @@ func TestAbandonedCallReleasesItsFrame(t *testing.T) {
 	b.start(r)
 	r.Cancel()
 	b.next()
-	if runtime.GC(); kept.Value() != nil {
+	runtime.GC()
+	if kept.Value() != nil {
 		t.Error("the frame is still in memory")
 	}
 	runtime.KeepAlive(r)

@@ -28,7 +28,8 @@ type observer struct {
 
 func newObserver(cfg Config) (o observer, err error) {
 	provider := cfg.TracerProvider
-	if o.traces = provider != nil; !o.traces {
+	o.traces = provider != nil
+	if !o.traces {
 		provider = tracenoop.NewTracerProvider()
 	}
 	o.tracer = provider.Tracer(telemetry.Scope)

@@ -69,7 +69,8 @@ func (w *watches) leave(own *caller, conn string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if conn != "" {
-		if w.byConn[conn]--; w.byConn[conn] == 0 {
+		w.byConn[conn]--
+		if w.byConn[conn] == 0 {
 			delete(w.byConn, conn)
 		}
 	}

@@ -113,7 +113,8 @@ func received(t *testing.T, r *httprule.Rule, target, body string) httprule.Rece
 	}
 	in := httprule.Received{URL: u, Path: map[string]string{}, Body: []byte(body), Unmarshal: protojson.Unmarshal}
 	for i, name := range r.Variables() {
-		if in.Path[name], err = url.PathUnescape(values[i+1]); err != nil {
+		in.Path[name], err = url.PathUnescape(values[i+1])
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

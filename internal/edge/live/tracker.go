@@ -95,7 +95,8 @@ func (t *tracker) run() error {
 	if err != nil {
 		return err
 	}
-	if t.cuts, err = newCutter(t.concern, at); err != nil {
+	t.cuts, err = newCutter(t.concern, at)
+	if err != nil {
 		return t.errFollow(err)
 	}
 	t.tail.floor = t.cuts.last
@@ -105,7 +106,8 @@ func (t *tracker) run() error {
 	}
 	defer changes.Release()
 	cutTopic := t.hub.feeds.CutTopic()
-	if t.reports, err = t.hub.feeds.Acquire(t.ctx, cutTopic); err != nil {
+	t.reports, err = t.hub.feeds.Acquire(t.ctx, cutTopic)
+	if err != nil {
 		return t.errFollow(err)
 	}
 	defer t.reports.Release()

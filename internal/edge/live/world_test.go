@@ -283,7 +283,8 @@ func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offs
 	defer w.mu.Unlock()
 	ends := txnlog.Offsets{}
 	for _, tp := range tps {
-		if ends[tp] = int64(len(w.records(tp))); w.deposed {
+		ends[tp] = int64(len(w.records(tp)))
+		if w.deposed {
 			ends[tp] = 0
 		}
 	}

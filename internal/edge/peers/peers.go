@@ -69,7 +69,8 @@ func (p *Peers) openTunnel(self Identity) (err error) {
 		p.logger.Info("the tunnel to other nodes is disabled: the edge authenticates its callers, but this node has no tunnel certificate")
 		return nil
 	}
-	if p.server, err = tunnel.Listen(cfg, self.Handler); err != nil {
+	p.server, err = tunnel.Listen(cfg, self.Handler)
+	if err != nil {
 		return err
 	}
 	p.client, err = tunnel.NewClient(cfg, func(id string) (string, bool) {

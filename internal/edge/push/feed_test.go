@@ -32,7 +32,8 @@ func (d emptyDatabase) Position(context.Context) (storage.Position, error) {
 func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Caller) (s pgtype.Selection, err error) {
 	s = pgtype.Selection{Concern: concern, New: func() proto.Message { return &rkcyv1.Empty{} }}
 	md := s.New().ProtoReflect().Descriptor()
-	if s.Filter, err = pgtype.NewFilter(md, ""); err == nil {
+	s.Filter, err = pgtype.NewFilter(md, "")
+	if err == nil {
 		s.Sorter, err = pgtype.NewSorter(md, []pgtype.Order{{Path: pgtype.Path{Name: "key", In: "key"}}})
 	}
 	return s, err
@@ -142,7 +143,8 @@ func TestBacklogOfListDoesNotDelaySubscription(t *testing.T) {
 		want := s.list()
 		began, w := time.Now(), s.subscribe()
 		s.write(2)
-		if w.want("CHANGED 2"); time.Since(began) > time.Second {
+		w.want("CHANGED 2")
+		if time.Since(began) > time.Second {
 			t.Errorf("the change took %v", time.Since(began))
 		}
 		want("UNAVAILABLE")

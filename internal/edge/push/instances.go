@@ -279,7 +279,8 @@ func (h *instances) leave(s *subscriber) {
 	defer t.feed.Release()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(t.subs, s); len(t.subs) > 0 {
+	delete(t.subs, s)
+	if len(t.subs) > 0 {
 		return
 	}
 	if t.timer != nil {

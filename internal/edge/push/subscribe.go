@@ -29,7 +29,8 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 		return err
 	}
 	at := address{key: in.GetKey()}
-	if at.TopicPartition, err = s.partition(h, in); err != nil {
+	at.TopicPartition, err = s.partition(h, in)
+	if err != nil {
 		return err
 	}
 	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {

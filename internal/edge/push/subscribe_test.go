@@ -49,7 +49,8 @@ func (w *subscription) next() *edgev1.InstanceEvent {
 	w.t.Helper()
 	select {
 	case e := <-w.events:
-		if w.last = e; e == nil {
+		w.last = e
+		if e == nil {
 			w.t.Fatalf("the subscription has ended: %v", <-w.done)
 		}
 		return e
@@ -270,7 +271,8 @@ func TestSubscribeSlowReader(t *testing.T) {
 		}
 	}
 	missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
-	if seen++; missed == 0 || seen+missed != 20 {
+	seen++
+	if missed == 0 || seen+missed != 20 {
 		t.Errorf("%d changes delivered and %d reported as missed, want a total of 20", seen, missed)
 	}
 }
@@ -307,7 +309,8 @@ func TestSubscribeCoalescesAboveRateLimit(t *testing.T) {
 			delivered, missed := uint64(0), uint64(0)
 			for w.last.GetVersion() < last {
 				e := w.next()
-				if missed += e.GetMissed(); e.GetKind() == edgev1.InstanceEvent_CHANGED {
+				missed += e.GetMissed()
+				if e.GetKind() == edgev1.InstanceEvent_CHANGED {
 					delivered++
 					// Count only the changes that were coalesced into a CHANGED event. Changes
 					// reported by a GAP event don't count, because a gap only shows that this

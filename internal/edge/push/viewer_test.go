@@ -101,7 +101,8 @@ func TestSubscribersOfOneChangeGetTheirOwnViews(t *testing.T) {
 			ann.sees(event, true)
 			bob.sees(event, false)
 			staff.sees(event, true)
-			if brief.sees(event, false); brief.last.GetInstance() != nil || bob.last.GetInstance() == nil {
+			brief.sees(event, false)
+			if brief.last.GetInstance() != nil || bob.last.GetInstance() == nil {
 				t.Errorf("VERSION: %v; STATE: %v", brief.last, bob.last)
 			}
 			o.set(uint64(i)+2, []string{"ann", "bob"}[i])

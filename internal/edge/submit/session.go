@@ -57,11 +57,13 @@ func Open(cfg Config) (*Session, error) {
 		}
 	}
 	var err error
-	if s.producer, err = kafka.NewAggregator(cfg.Log, owner); err != nil {
+	s.producer, err = kafka.NewAggregator(cfg.Log, owner)
+	if err != nil {
 		return nil, err
 	}
 	cfg.Client.Sender, cfg.Client.Queue, cfg.Client.ReplyPartition = s.producer, s.producer, replies
-	if s.client, err = txnclient.New(cfg.Client); err != nil {
+	s.client, err = txnclient.New(cfg.Client)
+	if err != nil {
 		s.producer.Close()
 		return nil, err
 	}

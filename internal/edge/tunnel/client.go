@@ -195,7 +195,8 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		if err != nil {
 			return nil, c.outcome(id, err)
 		}
-		if size += codec.Size(out); size > c.cfg.MaxAnswerBytes {
+		size += codec.Size(out)
+		if size > c.cfg.MaxAnswerBytes {
 			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once", c.cfg.MaxAnswerBytes)
 		}
 		for _, a := range out.GetResults() {

@@ -218,7 +218,8 @@ func (s *Server) Submit(in *edgev1.TunnelSubmitRequest, stream grpc.ServerStream
 	}
 	out, size := &edgev1.TunnelSubmitResponse{Rejected: refused}, 0
 	for _, a := range answers {
-		if size += len(a); size > chunkBytes && len(out.GetResponses()) > 0 {
+		size += len(a)
+		if size > chunkBytes && len(out.GetResponses()) > 0 {
 			if err := stream.Send(out); err != nil {
 				return err
 			}

@@ -76,7 +76,8 @@ func (s *Submitter) drain(id string, q *submitQueue) {
 	for {
 		s.mu.Lock()
 		if len(q.waiting) == 0 {
-			if q.running--; q.running == 0 {
+			q.running--
+			if q.running == 0 {
 				delete(s.nodes, id)
 			}
 			s.mu.Unlock()
@@ -107,7 +108,8 @@ func (s *Submitter) call(id string, node edgev1.TunnelServiceClient, records []*
 func (c *Client) Relay(ctx context.Context, id string, records []*edgev1.TunnelRecord) (committed []bool) {
 	n := 0
 	for size := 0; n < len(records); n++ {
-		if size += codec.Size(records[n]); size > chunkBytes {
+		size += codec.Size(records[n])
+		if size > chunkBytes {
 			break
 		}
 	}

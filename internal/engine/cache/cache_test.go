@@ -88,7 +88,8 @@ func TestCacheIsUsableAfterItsLastTablesAreDetached(t *testing.T) {
 	c.Attach(tables[2])
 	tables[2].Load("new", instance(1))
 	wantKeys(t, c, tables, "new")
-	if c.Evict(); c.Evictions() != 1 {
+	c.Evict()
+	if c.Evictions() != 1 {
 		t.Errorf("%d evictions, want 1", c.Evictions())
 	}
 }
@@ -161,7 +162,8 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 		t.Error("StillMissing is false although nothing was evicted")
 	}
 	table.Advance(2)
-	if c.Evict(); v.StillMissing("other", 0) {
+	c.Evict()
+	if v.StillMissing("other", 0) {
 		t.Error("StillMissing is true after an eviction")
 	}
 	v.Close()

@@ -176,7 +176,8 @@ func (m *model) check() {
 				m.Fatalf("%q is %v and %+v in the view, want %+v", key, t.Peek(key), got, e)
 			}
 			size := SizeOf(key, e.current)
-			if want.bytes += size; e.change > 0 || t.locked[key] {
+			want.bytes += size
+			if e.change > 0 || t.locked[key] {
 				want.pinnedBytes += size
 			}
 			if e.change > 0 {
@@ -231,7 +232,8 @@ func TestCacheMatchesModel(t *testing.T) {
 					m.commit()
 				}
 				m.advance(table, table.changes-m.rng.Uint64N(table.changes/8+1))
-				if m.check(); m.rng.IntN(4) == 0 {
+				m.check()
+				if m.rng.IntN(4) == 0 {
 					m.evict(m.rng.Int64N(m.cache.Bytes() + 100))
 					m.check()
 				}
@@ -311,10 +313,12 @@ func TestHeapMatchesBytes(t *testing.T) {
 	}
 	live, scannable := heap()
 	size, _ := table.Size()
-	if live -= liveBefore; live > size+size/50 || live < size*8/10 {
+	live -= liveBefore
+	if live > size+size/50 || live < size*8/10 {
 		t.Errorf("instances of %d bytes take %d bytes of the heap", size, live)
 	}
-	if scannable -= scannableBefore; scannable > size/100 {
+	scannable -= scannableBefore
+	if scannable > size/100 {
 		t.Errorf("the collector scans %d of %d bytes", scannable, size)
 	}
 	t.Logf("%d instances: size %d, heap %d, scanned %d", table.Len(), size, live, scannable)

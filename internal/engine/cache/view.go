@@ -165,7 +165,8 @@ func (v *View) removeIntent(i intent) {
 		return
 	}
 	delete(v.intents, i)
-	if v.intentCounts[i.key]--; v.intentCounts[i.key] == 0 {
+	v.intentCounts[i.key]--
+	if v.intentCounts[i.key] == 0 {
 		delete(v.intentCounts, i.key)
 	}
 	v.wake()

@@ -129,7 +129,8 @@ func (r *Running) Restore(rec *rkcyv1.IdempotencyRecord) {
 
 func (r *Running) add(one *runningRecord) {
 	key, before := one.record.GetKey(), len(r.byKey)
-	if r.byKey[key] = one; len(r.byKey) == before {
+	r.byKey[key] = one
+	if len(r.byKey) == before {
 		invariant.Fail(r.partition, "two running transactions have the idempotency key %q", key)
 	}
 	r.bytes += int64(len(key) + runningOverhead)
@@ -151,7 +152,8 @@ func (r *Running) End(key string) Digest {
 	delete(r.byKey, key)
 	r.bytes -= int64(len(key) + runningOverhead)
 	r.countAwaited(one.record, -1)
-	if one.record = nil; one.saved {
+	one.record = nil
+	if one.saved {
 		r.log.Set(stateKey(key), nil)
 	}
 	return one.digest

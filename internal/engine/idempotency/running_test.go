@@ -19,16 +19,19 @@ func TestRunningRecordIsSavedOnlyIfItOutlivesItsBatch(t *testing.T) {
 	if r.End("short") != DigestOf("short") || log.Dirty() {
 		t.Error("End returns a wrong digest, or has written to the state log")
 	}
-	if r.SaveFresh(); !slices.Equal(log.Keys(), []string{stateKey("long")}) || len(r.fresh) > 0 {
+	r.SaveFresh()
+	if !slices.Equal(log.Keys(), []string{stateKey("long")}) || len(r.fresh) > 0 {
 		t.Errorf("state records %q, and %d records are still fresh", log.Keys(), len(r.fresh))
 	}
 	r.Replace(&rkcyv1.IdempotencyRecord{Key: "long", Accepted: true})
 
 	next := NewRunning(record.TopicPartition{}, log)
-	if next.Restore(log.Get(stateKey("long")).GetIdempotencyRecord()); !next.Find("long").GetAccepted() {
+	next.Restore(log.Get(stateKey("long")).GetIdempotencyRecord())
+	if !next.Find("long").GetAccepted() {
 		t.Errorf("restored %v, want the replaced record", next.Find("long"))
 	}
-	if next.End("long"); log.Len() != 0 || next.Bytes() != 0 {
+	next.End("long")
+	if log.Len() != 0 || next.Bytes() != 0 {
 		t.Errorf("%d state records and %d bytes are left", log.Len(), next.Bytes())
 	}
 }
@@ -39,7 +42,8 @@ func TestKeyRunsAtMostOnce(t *testing.T) {
 	if invariant.Catch(func() { r.End("k") }) == nil {
 		t.Error("End without Begin violates no invariant")
 	}
-	if begin(); invariant.Catch(begin) == nil {
+	begin()
+	if invariant.Catch(begin) == nil {
 		t.Error("a second Begin violates no invariant")
 	}
 }

@@ -203,7 +203,8 @@ func (t *Table) Acquire(v *rkcyv1.Visit, visit uint32, key string, write bool, c
 		t.add(l)
 		t.fresh = append(t.fresh, l)
 	}
-	if l.Write = l.Write || write; change != nil {
+	l.Write = l.Write || write
+	if change != nil {
 		l.Change = change
 	}
 	t.entry(key).queue.Grant(Request{Age: age, Write: l.Write})
@@ -298,7 +299,8 @@ func (t *Table) Overdue(nowMs int64, limit time.Duration) (first *Lock, count in
 		if nowMs-l.seenMs < limit.Milliseconds() {
 			continue
 		}
-		if count++; first == nil || slices.Compare(l.Age.ID[:], first.Age.ID[:]) < 0 {
+		count++
+		if first == nil || slices.Compare(l.Age.ID[:], first.Age.ID[:]) < 0 {
 			first = l
 		}
 	}

@@ -35,7 +35,8 @@ func TestLockWithinOneBatchIsNotPersisted(t *testing.T) {
 	table := newTable()
 	lock(table, 1, "a")
 	table.Release(age(1).ID, 1, releaseAll)
-	if table.SaveFresh(); table.log.Dirty() || table.Holders() != 0 {
+	table.SaveFresh()
+	if table.log.Dirty() || table.Holders() != 0 {
 		t.Errorf("%d holders, state log dirty: %v", table.Holders(), table.log.Dirty())
 	}
 }
@@ -77,7 +78,8 @@ func TestReleaseCanBeResumed(t *testing.T) {
 		lock(table, 1, key)
 	}
 	table.SaveFresh()
-	if table.Release(id, 2, releaseAll); len(table.Of(id)) != 3 {
+	table.Release(id, 2, releaseAll)
+	if len(table.Of(id)) != 3 {
 		t.Error("the marker of another attempt has released locks")
 	}
 	if table.Release(id, 1, func(l *Lock, _ *Entry) bool { return l.Key != "b" }) || table.Held("a") || !table.Held("c") || table.BytesOf(id) != 20 {
@@ -108,7 +110,8 @@ func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 	}
 	table.Release(age(9).ID, 1, releaseAll)
 	end(table.Next(entry), entry)
-	if table.Free(entry); !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Entries() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
+	table.Free(entry)
+	if !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Entries() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
 		t.Errorf("order %v; %d entries, %d bytes and %d state records are left", order, table.Entries(), table.WaiterBytes(), table.log.Len())
 	}
 }

@@ -53,7 +53,8 @@ func (t *Table) Enqueue(w *Waiter) *Entry {
 // first, and then the waiters in order.
 func (t *Table) RestoreWaiter(w *Waiter) *Entry {
 	s, r := t.entry(w.Key), requestOf(w.Visit, w.Write)
-	if r.Placeholder = w.Placeholder; r.Placeholder { // if it overtook the waiter that caused its restart, it would restart forever
+	r.Placeholder = w.Placeholder
+	if r.Placeholder { // if it overtook the waiter that caused its restart, it would restart forever
 		r.SingleRead = false
 	}
 	s.queue.Enqueue(r, w)

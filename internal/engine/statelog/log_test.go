@@ -82,7 +82,8 @@ func TestReaderOrdersByStampAndSurvivesTruncation(t *testing.T) {
 	read(10, "c", 4, value(), "c", true)
 	read(11, "d", 3, value(), "c", true)
 	r.Finish()
-	if l.Set("c", nil); emitted(l.Flush) != "-c" {
+	l.Set("c", nil)
+	if emitted(l.Flush) != "-c" {
 		t.Error("a restored record gets no tombstone")
 	}
 }

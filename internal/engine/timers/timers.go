@@ -206,7 +206,8 @@ func (q *Queue) Remove(t *Timer) {
 		q.bytes -= t.bytes
 	}
 	if t.Awaits {
-		if q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t }); len(q.awaiting[t.Key]) == 0 {
+		q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t })
+		if len(q.awaiting[t.Key]) == 0 {
 			delete(q.awaiting, t.Key)
 		}
 	}
@@ -217,7 +218,8 @@ func (q *Queue) Remove(t *Timer) {
 // Schedule makes a timer due at a time in Unix ms. The new time survives a takeover only after Save.
 func (q *Queue) Schedule(t *Timer, dueMs int64) {
 	q.assertQueued(t)
-	if t.DueMs = dueMs; t.index >= 0 {
+	t.DueMs = dueMs
+	if t.index >= 0 {
 		heap.Fix(&q.scheduled, t.index)
 	} else {
 		heap.Push(&q.scheduled, t)

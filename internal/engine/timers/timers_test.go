@@ -50,7 +50,8 @@ func TestExemptTimerIsNotCounted(t *testing.T) {
 	if want := int64(proto.Size(delayed.Visit)); q.Bytes() != want {
 		t.Errorf("%d bytes, want %d", q.Bytes(), want)
 	}
-	if q.Remove(delayed); q.Bytes() != 0 {
+	q.Remove(delayed)
+	if q.Bytes() != 0 {
 		t.Errorf("%d bytes with only a retry", q.Bytes())
 	}
 }

@@ -100,7 +100,8 @@ func (p *partition) add(r record.Record) {
 		return
 	}
 	c.sequence = p.sequence
-	if c.Change, c.decodeErr = record.DecodeChange(r.Value); c.decodeErr != nil {
+	c.Change, c.decodeErr = record.DecodeChange(r.Value)
+	if c.decodeErr != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if c.GetKey() == "" {
 		return // an internal record: outcomes, or a pending transaction
@@ -120,7 +121,8 @@ func (p *partition) work(c *change) {
 		p.mu.Lock()
 		p.pending, p.bytes = slices.DeleteFunc(p.pending, func(o *change) bool { return o == c }), p.bytes-c.size
 		queue := p.queues[c.GetKey()][1:]
-		if p.queues[c.GetKey()] = queue; len(queue) > 0 {
+		p.queues[c.GetKey()] = queue
+		if len(queue) > 0 {
 			c = queue[0]
 		} else {
 			delete(p.queues, c.GetKey())
@@ -212,7 +214,8 @@ func (p *partition) snapshot() (offset int64, n Metadata, oldest time.Time) {
 		if c.lastErr == "" {
 			continue
 		}
-		if n.Failing++; n.Failing == 1 {
+		n.Failing++
+		if n.Failing == 1 {
 			n.Key, n.Error, n.ID = c.GetKey(), c.lastErr, c.id()
 		}
 	}

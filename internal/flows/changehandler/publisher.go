@@ -183,7 +183,8 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 
 func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[record.TopicPartition]kafka.Position) (err error) {
 	if p.transactor == nil {
-		if p.transactor, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group); err != nil {
+		p.transactor, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group)
+		if err != nil {
 			return err
 		}
 	}

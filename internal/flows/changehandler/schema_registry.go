@@ -146,7 +146,8 @@ func withoutOptions(file protoreflect.FileDescriptor) *descriptorpb.FileDescript
 	messages = func(list []*descriptorpb.DescriptorProto, of protoreflect.MessageDescriptors) {
 		for i, m := range list {
 			isMap := m.GetOptions().GetMapEntry()
-			if m.Options = nil; isMap {
+			m.Options = nil
+			if isMap {
 				m.Options = &descriptorpb.MessageOptions{MapEntry: new(true)}
 			}
 			m.Extension = nil

@@ -175,7 +175,8 @@ func (w *Worker) poll(ctx context.Context) error {
 	var pause, resume []record.TopicPartition
 	for tp, p := range w.parts {
 		if full := !p.started || p.full(); full != p.paused {
-			if p.paused = full; full {
+			p.paused = full
+			if full {
 				pause = append(pause, tp)
 			} else {
 				resume = append(resume, tp)
@@ -326,7 +327,8 @@ func (c Config) resolve(ctx context.Context, admin *kafka.Admin, tp record.Topic
 		if !c.All {
 			from = max(low, since[tp])
 		}
-		if at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, from); err != nil {
+		at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, from)
+		if err != nil {
 			return at, metadata, err
 		}
 	}

@@ -42,11 +42,13 @@ func newFeed(t *testing.T) *feed {
 	t.Parallel()
 	f := &feed{T: t, log: kafkatest.Config(t), topic: kafkatest.Name(t, "changes"), fail: map[string]string{}}
 	var err error
-	if f.admin, err = kafka.NewAdmin(f.log); err != nil {
+	f.admin, err = kafka.NewAdmin(f.log)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(f.admin.Close)
-	if f.producer, err = kafka.NewProducer(f.log); err != nil {
+	f.producer, err = kafka.NewProducer(f.log)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(f.producer.Close)
@@ -255,7 +257,8 @@ func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 	do, calls := cfg.Do, 0
 	cfg.Do = func(ctx context.Context, c *rkcyv1.Change) error {
 		if c.GetKey() == "a" {
-			if calls++; calls < 3 {
+			calls++
+			if calls < 3 {
 				panic("oh")
 			}
 		}

@@ -160,7 +160,8 @@ func (p *pass) fetch(ctx context.Context) (err error) {
 		p.awaited = time.Now()
 	}
 	if s.GetLast() == "" {
-		if s.Total, s.Last, err = p.Database.Extent(ctx, concern.Name); err != nil || s.GetLast() == "" {
+		s.Total, s.Last, err = p.Database.Extent(ctx, concern.Name)
+		if err != nil || s.GetLast() == "" {
 			return err
 		}
 	}

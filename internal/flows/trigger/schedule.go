@@ -139,7 +139,8 @@ func (s *schedules) isDead(ctx context.Context, member string) bool {
 		s.aliveAt, s.alive = time.Now(), nil
 		if admin, err := kafka.NewAdmin(s.log); err == nil {
 			defer admin.Close()
-			if s.alive, err = registry.Alive(ctx, admin, s.runner.Names); err != nil {
+			s.alive, err = registry.Alive(ctx, admin, s.runner.Names)
+			if err != nil {
 				s.alive = nil
 			}
 		}

@@ -130,11 +130,13 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 		Log: r.Log, Names: names, State: r.State, Reader: &rkcyv1.PauseScope{Source: c.GetName()}, Group: names.SourceGroup(c.GetName()),
 	}
 	defer r.stalls.Delete(s)
-	if s.producer, err = kafka.NewProducer(r.Log); err != nil {
+	s.producer, err = kafka.NewProducer(r.Log)
+	if err != nil {
 		return err
 	}
 	defer s.producer.Close()
-	if s.admin, err = kafka.SharedAdmin(r.Log); err != nil {
+	s.admin, err = kafka.SharedAdmin(r.Log)
+	if err != nil {
 		return err
 	}
 	defer s.admin.Close()

@@ -123,7 +123,8 @@ type Outcome struct {
 func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 	t := &tx{txn: v.GetTxn(), call: protocol.Unit(v), host: host, nowMs: protocol.EffectiveTimeMs(v)}
 	if saga := v.GetSaga(); saga != nil { // each step and each compensation has its own keys and random numbers
-		if t.scope = 2*saga.GetPosition() + 1; protocol.Undoing(v) {
+		t.scope = 2*saga.GetPosition() + 1
+		if protocol.Undoing(v) {
 			t.scope++
 		}
 	}

@@ -69,7 +69,8 @@ func newWorld(t *testing.T, f txn.Function) *world {
 func (w *world) set() Set { return Set{"test.F": &w.f} }
 
 func (w *world) Call(s *rkcyv1.Step, _ proto.Message) error {
-	if w.visit.Steps = append(w.visit.Steps, s); w.owner(s.GetKey()) == w.worker {
+	w.visit.Steps = append(w.visit.Steps, s)
+	if w.owner(s.GetKey()) == w.worker {
 		s.Result = w.execute(s)
 	}
 	return nil

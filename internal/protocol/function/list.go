@@ -82,7 +82,8 @@ func runList(t txn.Tx, in *rkcyv1.StepList) (*rkcyv1.ResultList, error) {
 	}
 	out := &rkcyv1.ResultList{Results: make([]*rkcyv1.StepResult, len(calls))}
 	for i := range calls {
-		if out.Results[i] = calls[i].step.GetResult(); out.GetResults()[i] == nil {
+		out.Results[i] = calls[i].step.GetResult()
+		if out.GetResults()[i] == nil {
 			out.Results[i] = &rkcyv1.StepResult{} // the run is suspended, or fails with the error of an earlier step
 		}
 	}

@@ -98,7 +98,8 @@ func TestSagaKeepsItsVersion(t *testing.T) {
 	w.f.Version = 1
 	want(t, w.run(), Diverged, "started with version 2", "has version 1")
 	w.f.Version = 3
-	if want(t, w.finish(), Returned); w.counters["v2"] != 1 {
+	want(t, w.finish(), Returned)
+	if w.counters["v2"] != 1 {
 		t.Errorf("got %v", w.counters)
 	}
 }
@@ -111,11 +112,13 @@ func TestSleepAdvancesNow(t *testing.T) {
 		after = s.Now()
 		return err
 	}))
-	if want(t, w.run(), Suspended); w.last().GetWait().GetDurationMs() != 60_000 {
+	want(t, w.run(), Suspended)
+	if w.last().GetWait().GetDurationMs() != 60_000 {
 		t.Errorf("the step is %v", w.last())
 	}
 	w.last().Result, w.visit.Saga.TimeMs = &rkcyv1.StepResult{TimeMs: 70_000}, 70_000
-	if want(t, w.run(), Returned); before.UnixMilli() != 1000 || after.UnixMilli() != 70_000 {
+	want(t, w.run(), Returned)
+	if before.UnixMilli() != 1000 || after.UnixMilli() != 70_000 {
 		t.Errorf("the times are %v and %v", before, after)
 	}
 }

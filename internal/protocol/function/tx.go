@@ -218,7 +218,8 @@ func (t *tx) count() bool {
 	if t.saga {
 		limit = txnlimit.MaxSagaSteps
 	}
-	if t.operations++; t.operations > limit {
+	t.operations++
+	if t.operations > limit {
 		t.stop(Invalid, txn.Errorf(errcode.InvalidArgument, "function %s makes more than %d calls, which is the limit; split the work, or fix its loop", t.call.GetFunction(), limit))
 	}
 	if t.operations > 2*txnlimit.MaxSteps {
@@ -270,7 +271,8 @@ func (t *tx) newCall() (c *call) {
 // add binds c to the recorded call that s repeats, or else records s. payload is the message that s.Payload
 // encodes, or nil.
 func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
-	if t.check(s); t.stopped != nil {
+	t.check(s)
+	if t.stopped != nil {
 		return
 	}
 	switch recorded := t.take(s); {
@@ -430,7 +432,8 @@ func (c *call) Get() ([]byte, error) {
 	if t.stopped != nil {
 		return nil, t.stopped
 	}
-	if c.seen = true; result.GetError() != nil {
+	c.seen = true
+	if result.GetError() != nil {
 		err := protocol.ErrorFromProto(result.GetError())
 		err.Details = maps.Clone(err.Details)
 		return nil, err

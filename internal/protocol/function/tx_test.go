@@ -177,7 +177,8 @@ func TestErrorOfCall(t *testing.T) {
 		}
 		return err
 	}).function())
-	if want(t, handled.finish(), Returned); !maps.Equal(handled.counters, map[string]uint32{"b": 1}) {
+	want(t, handled.finish(), Returned)
+	if !maps.Equal(handled.counters, map[string]uint32{"b": 1}) {
 		t.Errorf("got %v", handled.counters)
 	}
 }
@@ -328,7 +329,8 @@ func TestRulesOfTransactions(t *testing.T) {
 	} {
 		w := newWorld(t, f)
 		w.worker = "b"
-		if want(t, w.run(), Invalid, "INVALID_ARGUMENT", message); len(w.ran) > 0 {
+		want(t, w.run(), Invalid, "INVALID_ARGUMENT", message)
+		if len(w.ran) > 0 {
 			t.Errorf("%s: ran %v", message, w.ran)
 		}
 	}

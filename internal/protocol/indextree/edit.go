@@ -76,7 +76,8 @@ func (e *edit) run() ([]Page, error) {
 		for it := range root.all() {
 			whole.count += it.count
 		}
-		if whole.page, err = e.newPage(); err != nil {
+		whole.page, err = e.newPage()
+		if err != nil {
 			return nil, err
 		}
 		items, err := e.store(root, whole, 0)

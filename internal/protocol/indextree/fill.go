@@ -24,7 +24,8 @@ func (l List) Fill(count uint64, next func() (Entry, error), write func(Page) er
 	if err != nil {
 		return err
 	}
-	if f.lastPage = root.lastPage; len(root.items) > 0 {
+	f.lastPage = root.lastPage
+	if len(root.items) > 0 {
 		if err = f.verify(root); err == nil && f.left > 0 {
 			err = ErrMismatch
 		}

@@ -137,7 +137,8 @@ func TestQueueStaysCompact(t *testing.T) {
 	s := newStored(t)
 	at := func(i int) Entry { return Entry{fmt.Appendf(nil, "%08d", i), bytes.Repeat([]byte{'k'}, 36)} }
 	for i := range 20_000 {
-		if s.edit(at(i), true); i >= 100 && i%100 != 0 {
+		s.edit(at(i), true)
+		if i >= 100 && i%100 != 0 {
 			s.edit(at(i-100), false)
 		}
 	}

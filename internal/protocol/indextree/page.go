@@ -149,10 +149,12 @@ func appendChild(items []byte, child item) []byte {
 func (n *node) read(start int, it *item) bool {
 	var a, b, c, d int
 	rest := n.items[start:]
-	if it.Order, a = shortBytes(rest); a == 0 {
+	it.Order, a = shortBytes(rest)
+	if a == 0 {
 		it.Order, a = protowire.ConsumeBytes(rest)
 	}
-	if it.Key, b = shortBytes(rest[max(a, 0):]); b == 0 {
+	it.Key, b = shortBytes(rest[max(a, 0):])
+	if b == 0 {
 		it.Key, b = protowire.ConsumeBytes(rest[max(a, 0):])
 	}
 	if a < 0 || b < 0 {

@@ -364,7 +364,8 @@ func (c *Client) firstRecord(v *rkcyv1.Visit, t *rkcyv1.Transaction, partitionKe
 	v.CutNumber = c.cutNumber.Load()
 	concern, key := protocol.Destination(v, c.cfg.Router)
 	r.key = key
-	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
+	r.topic, r.partition, err = c.cfg.Router.Route(concern, key)
+	if err != nil {
 		return r, err
 	}
 	if record := t.GetIdempotency(); record != nil {
@@ -448,7 +449,8 @@ func (c *Client) remove(call *Call) {
 	delete(c.waiting, call.id)
 	c.inFlight.Add(-1)
 	for _, claim := range call.claims {
-		if c.writers[claim.instance]--; c.writers[claim.instance] == 0 {
+		c.writers[claim.instance]--
+		if c.writers[claim.instance] == 0 {
 			delete(c.writers, claim.instance)
 		}
 	}

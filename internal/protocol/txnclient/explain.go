@@ -47,7 +47,8 @@ func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.T
 	}
 	e.Lock()
 	defer e.Unlock()
-	if e.Plans = append(e.Plans, c.describe(t, calls, response)+ending+"\n"); writes(t) {
+	e.Plans = append(e.Plans, c.describe(t, calls, response)+ending+"\n")
+	if writes(t) {
 		return nil, plansError(e)
 	}
 	return resultOf(txn.ID(t.GetId()), r)

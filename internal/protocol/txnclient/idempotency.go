@@ -28,7 +28,8 @@ func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcy
 func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *txn.Step, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
 	var err error
 	if !writes(t) {
-		if t.Idempotency, err = request.Read(t); err != nil {
+		t.Idempotency, err = request.Read(t)
+		if err != nil {
 			return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 		}
 		return c.exchange(ctx, t, s, w)
@@ -43,7 +44,8 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *
 	if err := c.verify(ctx, request, t); err != nil {
 		return nil, err
 	}
-	if t.Idempotency, err = request.Write(t, s.Final); err != nil {
+	t.Idempotency, err = request.Write(t, s.Final)
+	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 	}
 	record := t.GetIdempotency()

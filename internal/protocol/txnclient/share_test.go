@@ -35,7 +35,8 @@ func TestFunctionsOnOneInstanceCannotFillClient(t *testing.T) {
 				start := func(s txn.Step) error {
 					ended := make(chan error, 1)
 					go func() { _, err := c.Run(t.Context(), s); ended <- err }()
-					if synctest.Wait(); len(ended) > 0 {
+					synctest.Wait()
+					if len(ended) > 0 {
 						return <-ended
 					}
 					return nil
@@ -61,7 +62,8 @@ func TestFunctionsOnOneInstanceCannotFillClient(t *testing.T) {
 					}
 				}
 				c.Close()
-				if synctest.Wait(); len(c.writers) > 0 {
+				synctest.Wait()
+				if len(c.writers) > 0 {
 					t.Errorf("%v are still counted", c.writers)
 				}
 			})

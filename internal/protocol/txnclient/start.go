@@ -120,7 +120,8 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	if r.Key != "" {
 		t.Idempotency, s.idempotency.Coordinator = &s.idempotency, &s.coordinator
 		var err error
-		if call.signature, err = txnctx.OnlyWrite(&s.idempotency, t, txnctx.Caller(r.Caller), r.Key, s.fingerprint[:]); err != nil {
+		call.signature, err = txnctx.OnlyWrite(&s.idempotency, t, txnctx.Caller(r.Caller), r.Key, s.fingerprint[:])
+		if err != nil {
 			return txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 		}
 		s.idempotency.Signature, call.keyed = call.signature[:], true
@@ -201,7 +202,8 @@ func (c *Client) watch(call *Call) {
 
 // setAlarm makes expire run at the given time. The caller holds c.mu.
 func (c *Client) setAlarm(at time.Time) {
-	if c.alarmAt = at; c.alarm == nil {
+	c.alarmAt = at
+	if c.alarm == nil {
 		c.alarm = time.AfterFunc(time.Until(at), c.expire)
 		return
 	}
@@ -216,7 +218,8 @@ func (c *Client) expire() {
 		late = append(late, c.deadlines[0])
 		c.remove(c.deadlines[0])
 	}
-	if c.alarmAt = (time.Time{}); len(c.deadlines) > 0 {
+	c.alarmAt = (time.Time{})
+	if len(c.deadlines) > 0 {
 		c.setAlarm(c.deadlines[0].deadline)
 	}
 	c.mu.Unlock()

@@ -175,7 +175,8 @@ func (cfg Config) readLog(ctx context.Context, log storage.Log) (*registry.State
 		return nil, nil, txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v", log)
 	}
 	files := map[string][]byte{}
-	if files[platformFile], err = platformfile.Export(published, cfg.Platform.Primary().GetName()); err != nil {
+	files[platformFile], err = platformfile.Export(published, cfg.Platform.Primary().GetName())
+	if err != nil {
 		return nil, nil, err
 	}
 	latest := map[string]*rkcyv1.ConfigVersion{}
@@ -202,7 +203,8 @@ func (cfg Config) readLog(ctx context.Context, log storage.Log) (*registry.State
 // finish makes the files durable, and then adds the manifest.
 func (b *Backup) finish() (err error) {
 	for _, name := range b.Files() {
-		if b.manifest.Checksums[name], err = checksum(b.path(name)); err != nil {
+		b.manifest.Checksums[name], err = checksum(b.path(name))
+		if err != nil {
 			return err
 		}
 		if err := flush(b.path(name)); err != nil {

@@ -251,7 +251,8 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 		result.Responses += responses
 		e := pg.Eraser{Target: t}
 		commands, _, err := e.CountCommands(ctx, r.Concern, r.Keys)
-		if result.Commands += commands; err != nil || r.DryRun {
+		result.Commands += commands
+		if err != nil || r.DryRun {
 			return err
 		}
 		return e.DeleteCommands(ctx, r.Concern, r.Keys, name != p.Primary) // only the primary's commands ever run

@@ -137,7 +137,8 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 		if remains && now.After(s.Deadline) {
 			s.State = Overdue
 		}
-		if r.Stores = append(r.Stores, s); s.Deadline.After(r.Deadline) {
+		r.Stores = append(r.Stores, s)
+		if s.Deadline.After(r.Deadline) {
 			r.Deadline = s.Deadline
 		}
 	}

@@ -68,7 +68,8 @@ func (d *driver) pass(ctx context.Context, x *rkcyv1.IndexState, runner txn.Runn
 		if !some[len(some)-1].Stale { // the index can hold all rows
 			x.Failure = ""
 		}
-		if x.Done, x.Total = found, total; time.Since(published) >= progressInterval {
+		x.Done, x.Total = found, total
+		if time.Since(published) >= progressInterval {
 			published = time.Now()
 			_ = registry.SetIndex(ctx, d.Log, d.Names, x) // the progress is only informational
 		}

@@ -107,7 +107,8 @@ func Run(ctx context.Context, cfg Config) error {
 		wanted := map[task]bool{}
 		for _, x := range pending {
 			t := task{x.GetName(), x.GetRevision(), d.next(s, x)}
-			if wanted[t] = true; t.action != none && running[t] == nil {
+			wanted[t] = true
+			if t.action != none && running[t] == nil {
 				own, stop := context.WithCancel(ctx)
 				running[t] = stop
 				tasks.Go(func() { d.retry(own, t.action, x) })

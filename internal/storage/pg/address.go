@@ -66,7 +66,8 @@ func readPassword(c *pgx.ConnConfig) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", passwordFile, err)
 	}
-	if c.Password = strings.TrimRight(string(raw), "\r\n"); c.Password == "" {
+	c.Password = strings.TrimRight(string(raw), "\r\n")
+	if c.Password == "" {
 		return fmt.Errorf("%s: %s is empty; it must contain the password", passwordFile, path)
 	}
 	return nil

@@ -141,8 +141,11 @@ func (f *filter) compare(at field, operator, text string) string {
 	}
 	if operator != "=" {
 		f.others = append(f.others, at)
-	} else if f.equal = append(f.equal, at); !at.isZero(text) { // a nonzero value needs no COALESCE, so a plain column index applies
-		sql = at.indexed(true)
+	} else {
+		f.equal = append(f.equal, at)
+		if !at.isZero(text) { // a nonzero value needs no COALESCE, so a plain column index applies
+			sql = at.indexed(true)
+		}
 	}
 	sql = fmt.Sprintf("%s %s %s", sql, operator, f.arg(text, typ))
 	if at.Unset && (operator == "!=" || operator[0] == '<') {

@@ -69,7 +69,8 @@ func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, add func(
 	defer t.keyScans.Release(1)
 	return ReadSnapshot(ctx, t, concern, func(s *Snapshot) error {
 		work := &pgx.Batch{}
-		if s.table.queueComplete(work); work.Len() > 0 {
+		s.table.queueComplete(work)
+		if work.Len() > 0 {
 			if err := s.tx.SendBatch(ctx, work).Close(); err != nil {
 				return readError(err)
 			}

@@ -32,7 +32,8 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", in.Concern)
 	}
 	var err error
-	if in.PageToken, err = openToken(t.log.Load(), in.Caller, in.PageToken); err != nil {
+	in.PageToken, err = openToken(t.log.Load(), in.Caller, in.PageToken)
+	if err != nil {
 		return nil, err
 	}
 	q, missing, err := tbl.plan(ctx, t, in)

@@ -101,7 +101,8 @@ func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.Field
 		if i < 0 {
 			continue
 		}
-		if q.scope.level = access.Full; own || !shared {
+		q.scope.level = access.Full
+		if own || !shared {
 			// The filter may also select the rows of a user whose name differs only in case, for example.
 			q.scope.inexact = q.scope.inexact || shared
 			continue
@@ -170,7 +171,8 @@ func (q *listQuery) visible(ctx context.Context, db querier, in ListRequest, row
 			row.Instance = &rkcyv1.Instance{Value: value, Version: row.GetVersion()}
 			page.Instances, size = append(page.Instances, row), size+len(value)
 		}
-		if page.Next = rows.Next; page.Next == "" || !q.scope.inexact || refills == 0 {
+		page.Next = rows.Next
+		if page.Next == "" || !q.scope.inexact || refills == 0 {
 			return page, nil
 		}
 		in.PageToken, in.PageSize = rows.Next, refillRows

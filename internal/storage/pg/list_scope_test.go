@@ -103,7 +103,8 @@ func TestListAppliesVisibilityRule(t *testing.T) {
 					t.Errorf("%s: %s has its private field: %v", name, item.Key, has)
 				}
 			}
-			if pages, in.PageToken = append(pages, found), page.Next; page.Next == "" {
+			pages, in.PageToken = append(pages, found), page.Next
+			if page.Next == "" {
 				break
 			}
 		}

@@ -39,7 +39,8 @@ func keys(t *testing.T, target *Target, in ListRequest) (out []string) {
 		for _, i := range page.Instances {
 			out = append(out, i.Key)
 		}
-		if in.PageToken = page.Next; page.Next == "" {
+		in.PageToken = page.Next
+		if page.Next == "" {
 			return out
 		}
 	}

@@ -42,10 +42,12 @@ func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
 	}
 	s = pgtype.Selection{Concern: in.Concern, Where: in.Filter, OrderBy: in.OrderBy, New: tbl.mapping.New}
 	md := s.New().ProtoReflect().Descriptor()
-	if s.Filter, err = pgtype.NewFilter(md, in.Filter); err != nil {
+	s.Filter, err = pgtype.NewFilter(md, in.Filter)
+	if err != nil {
 		return s, errFilter("%w", err)
 	}
-	if s.Sorter, err = pgtype.NewSorter(md, q.orders); err != nil {
+	s.Sorter, err = pgtype.NewSorter(md, q.orders)
+	if err != nil {
 		return s, errOrder(err)
 	}
 	return s, nil
@@ -64,7 +66,8 @@ func (t *Target) Scan(
 	if err != nil {
 		return at, err
 	}
-	if in.bytewise, err = t.collations.check(ctx, t.pool, tbl, s); err != nil {
+	in.bytewise, err = t.collations.check(ctx, t.pool, tbl, s)
+	if err != nil {
 		return at, listError(in, err)
 	}
 	q, _, err := tbl.plan(ctx, t, in)

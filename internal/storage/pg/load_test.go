@@ -41,7 +41,8 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if slices.Sort(failed); !slices.Equal(failed, []string{"b", "d"}) {
+	slices.Sort(failed)
+	if !slices.Equal(failed, []string{"b", "d"}) {
 		t.Errorf("the errors name %v, want b and d", failed)
 	}
 }

@@ -71,7 +71,8 @@ func (m model) encode() (raw []byte, err error) {
 		})
 		set.File = append(set.File, f)
 	}
-	if m.Types, err = (proto.MarshalOptions{Deterministic: true}).Marshal(set); err != nil {
+	m.Types, err = (proto.MarshalOptions{Deterministic: true}).Marshal(set)
+	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(m) //nolint:musttag // the names of storage.Column's fields are public API
@@ -91,7 +92,8 @@ func decodeModel(raw []byte) (*model, error) {
 		return nil, err
 	}
 	d, _ := files.FindDescriptorByName(m.Message)
-	if m.desc, _ = d.(protoreflect.MessageDescriptor); m.desc == nil {
+	m.desc, _ = d.(protoreflect.MessageDescriptor)
+	if m.desc == nil {
 		return nil, fmt.Errorf("message %s is missing", m.Message)
 	}
 	return m, nil

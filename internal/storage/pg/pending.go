@@ -49,7 +49,8 @@ func queuePending(work *pgx.Batch, batches []storage.Batch) error {
 			}
 		}
 	}
-	if flush(); len(ended) > 0 {
+	flush()
+	if len(ended) > 0 {
 		work.Queue(deletePending, ended)
 	}
 	return nil

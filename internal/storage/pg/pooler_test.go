@@ -147,7 +147,8 @@ func TestPoolerErrorsNameTheRemedy(t *testing.T) {
 		{through(1), errcode.FailedPrecondition, "at least 2"},
 	} {
 		applied, err := Migrate(t.Context(), c.dsn, nil, nil)
-		if wantError(t, err, c.code, c.remedy); len(applied) > 0 {
+		wantError(t, err, c.code, c.remedy)
+		if len(applied) > 0 {
 			t.Fatalf("%q were applied", applied)
 		}
 	}

@@ -67,7 +67,8 @@ func wantRejected(t *testing.T, target *Target, constraint string, want ...strin
 			t.Errorf("the reason does not name the constraint %s: %v", constraint, r)
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		t.Errorf("the rejected rows are %q, want %q", got, want)
 	}
 }

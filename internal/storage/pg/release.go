@@ -91,7 +91,8 @@ func readReleases(ctx context.Context, t *Target) (*releases, error) {
 func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err error) {
 	models = map[string][]byte{}
 	for _, m := range mappings {
-		if models[m.Concern], err = modelOf(m).encode(); err != nil {
+		models[m.Concern], err = modelOf(m).encode()
+		if err != nil {
 			return nil, txn.Errorf(errcode.Internal, "%w: the model of %s cannot be encoded: %w", storage.ErrPermanent, m.Concern, err)
 		}
 	}

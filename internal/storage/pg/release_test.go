@@ -120,7 +120,8 @@ func TestOlderReleaseStoresNewerFields(t *testing.T) {
 	d.must(pg.ReadSnapshot(t.Context(), openOne(t, d.dsn, first), "hero", func(s *pg.Snapshot) error {
 		found, _, err := s.Load(t.Context(), []string{"h1"})
 		got := both.New()
-		if d.must(proto.Unmarshal(found["h1"].GetValue(), got)); !proto.Equal(got, parse(fmt.Sprintf(example, 1))) {
+		d.must(proto.Unmarshal(found["h1"].GetValue(), got))
+		if !proto.Equal(got, parse(fmt.Sprintf(example, 1))) {
 			t.Errorf("a snapshot has %v", got)
 		}
 		return err
@@ -163,7 +164,8 @@ func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
 	d.must(storagetest.WriteAll(t.Context(), d.first, transfer...))
 	var sum int64
 	d.must(next.Pool().QueryRow(t.Context(), "SELECT gold + balance FROM hero, account, account_name WHERE owner = account.id").Scan(&sum))
-	if d.want(next, "account", "a", &account.Account{Id: "a", Balance: 5}); sum != 0 {
+	d.want(next, "account", "a", &account.Account{Id: "a", Balance: 5})
+	if sum != 0 {
 		t.Errorf("the sum is %d", sum)
 	}
 	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("account", storagetest.Delete("a"))))

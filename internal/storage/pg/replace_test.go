@@ -48,7 +48,8 @@ func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 		text, null = strings.CutSuffix(text, " null")
 		c.Name, c.Type, _ = strings.Cut(text, " ")
 		kind, native := kinds[c.Type]
-		if c.NotNull, c.Text = !null, c.Key || !native && c.Type != pgtype.Text; !native || c.Key {
+		c.NotNull, c.Text = !null, c.Key || !native && c.Type != pgtype.Text
+		if !native || c.Key {
 			kind = descriptorpb.FieldDescriptorProto_TYPE_STRING
 		}
 		m.Columns = append(m.Columns, c)

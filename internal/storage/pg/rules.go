@@ -95,7 +95,8 @@ func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Ma
 		return schemaError(err)
 	}
 	for i, table := range tables {
-		if uses[i].Table = table; table == nil {
+		uses[i].Table = table
+		if table == nil {
 			return fmt.Errorf("postgres: table %s was dropped during the schema check", names[i])
 		}
 	}

@@ -66,7 +66,8 @@ func (t *Target) Changed(ctx context.Context, since string) (keys map[string][]s
 		}
 		fingerprint += fmt.Sprint(" ", time.Now().Unix())
 	}
-	if mark += " " + fingerprint; !known || fingerprint != before {
+	mark += " " + fingerprint
+	if !known || fingerprint != before {
 		return nil, mark, nil
 	}
 	rows, err := t.pool.Query(ctx, readChanged, since, maxChanged)

@@ -81,7 +81,8 @@ func (g *guarded) at(user *url.Userinfo, parameters ...string) string {
 	u.User = user
 	q := u.Query()
 	for pair := range slices.Chunk(parameters, 2) {
-		if q.Set(pair[0], pair[1]); pair[1] == "" {
+		q.Set(pair[0], pair[1])
+		if pair[1] == "" {
 			q.Del(pair[0])
 		}
 	}

@@ -229,7 +229,8 @@ func scanRows(ctx context.Context, tx pgx.Tx, index storage.Mapping, add func(in
 func scanInstances(ctx context.Context, tx pgx.Tx, m storage.Mapping, absent []string, fn func([]string, []proto.Message) error) error {
 	columns := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
-		if columns[i] = readAs(c, quote(c.Name)); slices.Contains(absent, c.Name) {
+		columns[i] = readAs(c, quote(c.Name))
+		if slices.Contains(absent, c.Name) {
 			columns[i] = "NULL"
 		}
 	}
@@ -238,7 +239,8 @@ func scanInstances(ctx context.Context, tx pgx.Tx, m storage.Mapping, absent []s
 		keys, instances := make([]string, len(rows)), make([]proto.Message, len(rows))
 		for i, row := range rows {
 			keys[i] = m.KeyOf(row)
-			if instances[i], err = m.Decode(row); err != nil {
+			instances[i], err = m.Decode(row)
+			if err != nil {
 				return txn.Errorf(errcode.Internal, "a row of table %s cannot be read: %w", m.Table, fmt.Errorf("%q: %w", keys[i], err))
 			}
 		}

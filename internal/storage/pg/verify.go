@@ -27,7 +27,8 @@ type Verification struct {
 }
 
 func (v *Verification) fault(key string, err error) {
-	if v.Failures++; v.Failures <= 10 {
+	v.Failures++
+	if v.Failures <= 10 {
 		v.First = append(v.First, fmt.Sprintf("row %s: %v", key, err))
 	}
 }

@@ -401,7 +401,8 @@ func (p *checkParser) function(name string) (check, error) {
 		}}, nil
 	case name == "coalesce" && len(args) > 0:
 		for i := range args {
-			if args[i], err = args[i].as(args[0].typ); err != nil {
+			args[i], err = args[i].as(args[0].typ)
+			if err != nil {
 				return check{}, err
 			}
 		}

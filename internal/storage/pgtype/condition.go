@@ -119,7 +119,8 @@ func filterTokens(s string) (out []filterToken, err error) {
 				n = len(s)
 			}
 			t := filterToken{text: s[:n], word: true}
-			if t.prefix = strings.HasSuffix(t.text, "*"); t.prefix {
+			t.prefix = strings.HasSuffix(t.text, "*")
+			if t.prefix {
 				t.text = strings.TrimSuffix(t.text, "*")
 			}
 			out, s = append(out, t), s[n:]

@@ -85,7 +85,8 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 		return nil, errors.New("only a key field can be stored in several columns")
 	}
 	var err error
-	if d.zone, err = zoneOf(d.columns[0]); err != nil {
+	d.zone, err = zoneOf(d.columns[0])
+	if err != nil {
 		return nil, err
 	}
 	single := !fd.IsList() && !fd.IsMap()
@@ -194,7 +195,8 @@ func (d *described) decode(r protoreflect.Message, row []any) error {
 	texts := make([]string, len(row))
 	for i, v := range row {
 		var ok bool
-		if texts[i], ok = v.(string); !ok {
+		texts[i], ok = v.(string)
+		if !ok {
 			return fmt.Errorf("a value of type %T is not text", v)
 		}
 	}
@@ -336,7 +338,8 @@ func Key(types []string) func(key string) (parts []string, ok bool) {
 	forms := make([]Form, len(types))
 	for i, typ := range types {
 		var err error
-		if forms[i], err = FormOf(typ, nil); err != nil {
+		forms[i], err = FormOf(typ, nil)
+		if err != nil {
 			forms[i] = textForm(0)
 		}
 	}

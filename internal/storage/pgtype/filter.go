@@ -64,7 +64,8 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 		terms, or := make([]predicate, len(c.Terms)), c.Operator == Or
 		for i, term := range c.Terms {
 			var err error
-			if terms[i], err = f.compile(md, term, required && !or); err != nil {
+			terms[i], err = f.compile(md, term, required && !or)
+			if err != nil {
 				return nil, err
 			}
 		}

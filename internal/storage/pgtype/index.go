@@ -64,7 +64,8 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 	add := func(to *[]IndexField, name string, descending bool) error {
 		found, err := findIndexFields(fields, name)
 		for _, f := range found {
-			if f.descending = descending; !used(f) {
+			f.descending = descending
+			if !used(f) {
 				*to = append(*to, f)
 			} else if len(found) == 1 {
 				return fmt.Errorf("%s is listed twice in \"by\" and \"order\"; remove one", f.Name)
@@ -97,7 +98,8 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 	}
 	if where := option.GetWhere(); where != "" {
 		var err error
-		if x.where, err = NewFilter(desc, where); err != nil {
+		x.where, err = NewFilter(desc, where)
+		if err != nil {
 			return nil, fmt.Errorf("\"where\": %w", err)
 		}
 		x.whereText = where
@@ -338,8 +340,11 @@ func listKey(values []any) string {
 	for i, v := range values {
 		if v == nil {
 			parts[i] = "%null"
-		} else if parts[i] = escapeListKey.Replace(textOf(v)); parts[i] == "" {
-			parts[i] = "%empty"
+		} else {
+			parts[i] = escapeListKey.Replace(textOf(v))
+			if parts[i] == "" {
+				parts[i] = "%empty"
+			}
 		}
 	}
 	key := strings.Join(parts, "/")

@@ -75,7 +75,8 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	names := strings.Split(path, ".")
 	in := md
 	for i, name := range names {
-		if p.Field = in.Fields().ByName(protoreflect.Name(name)); p.Field == nil {
+		p.Field = in.Fields().ByName(protoreflect.Name(name))
+		if p.Field == nil {
 			var known []string
 			for j := range in.Fields().Len() {
 				known = append(known, string(in.Fields().Get(j).Name()))
@@ -124,7 +125,8 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 		if parts := typeParts.FindStringSubmatch(p.Type); parts != nil && parts[5] == "" {
 			p.Zero = zeros[parts[1]+parts[4]]
 		}
-		if p.Unset = p.Zero == ""; !p.Unset {
+		p.Unset = p.Zero == ""
+		if !p.Unset {
 			p.SQL = fmt.Sprintf("COALESCE(%s, %s)", p.Bare, p.Zero)
 		}
 	}

@@ -53,7 +53,8 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 		return out
 	}
 	var err error
-	if out.Conflicts, err = pg.Incompatibilities(ctx, db); err != nil {
+	out.Conflicts, err = pg.Incompatibilities(ctx, db)
+	if err != nil {
 		out.Unchecked = append(out.Unchecked, "the fields and the rows: "+pg.Redact(txn.AsError(err).Message))
 		return out
 	}

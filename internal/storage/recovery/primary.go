@@ -99,7 +99,8 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 	if err != nil {
 		return err
 	}
-	if p.From = p.Replay.To; p.Replay.Damage != nil {
+	p.From = p.Replay.To
+	if p.Replay.Damage != nil {
 		p.Warnings = append(p.Warnings, "the replay stops before the end of the log: "+p.Replay.Damage.Error())
 	}
 	return nil

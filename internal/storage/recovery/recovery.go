@@ -119,7 +119,8 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	p := &Plan{cfg: cfg, positions: map[string]storage.Position{}}
 	limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
-	if p.config, err = rollout.FirstConfig(limited, admin, cfg.Platform); err != nil {
+	p.config, err = rollout.FirstConfig(limited, admin, cfg.Platform)
+	if err != nil {
 		return nil, err
 	}
 	p.Log, p.config.Recovered = topology.LogOf(p.config), true

@@ -257,7 +257,8 @@ func (m *Memory) LoadWithDeleted(_ context.Context, concern string, keys []strin
 	for _, k := range keys {
 		if r, ok := m.rows[concern][k]; ok {
 			var err error
-			if out[k], err = m.decode(concern, r); err != nil {
+			out[k], err = m.decode(concern, r)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -266,7 +267,8 @@ func (m *Memory) LoadWithDeleted(_ context.Context, concern string, keys []strin
 		if p.Concern != concern || !slices.Contains(keys, p.Key) {
 			continue
 		}
-		if delete(out, p.Key); p.change.GetAfter().GetVersion() > 0 {
+		delete(out, p.Key)
+		if p.change.GetAfter().GetVersion() > 0 {
 			out[p.Key] = p.change.GetAfter()
 		}
 	}

@@ -254,7 +254,8 @@ func (s *suite) rejected() {
 				s.Errorf("%+v lacks a reason or a time", r)
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			s.Errorf("the rejected rows are %q, want %q", got, want)
 		}
 	}

@@ -205,7 +205,8 @@ func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage
 		return nil, registry.Unavailable(err)
 	}
 	for i, p := range parts {
-		if p.floor = p.seen.RangeStart(applied[i].Number); low[tps[i]] > applied[i].Next {
+		p.floor = p.seen.RangeStart(applied[i].Number)
+		if low[tps[i]] > applied[i].Next {
 			p.floor = math.MaxUint64
 		}
 	}

@@ -79,7 +79,8 @@ func (p *pass) run(ctx context.Context) error {
 		if err := p.checkLog(ctx); err != nil {
 			return err
 		}
-		if p.cut, err = p.log.cut(ctx, p.concern, p.at, p.of, func(done float64) { p.progress(done / 2) }); err != nil {
+		p.cut, err = p.log.cut(ctx, p.concern, p.at, p.of, func(done float64) { p.progress(done / 2) })
+		if err != nil {
 			return err
 		}
 		p.cut.complete = p.cut.complete && !p.cfg.Published.GetRecovered() && !p.table.hasUnloggedRows()
@@ -151,7 +152,8 @@ func (p *pass) readRows(ctx context.Context, s *pg.Snapshot) error {
 			if !p.of.has([]byte(key)) || p.visited[key] {
 				continue
 			}
-			if p.visited[key], batch = true, append(batch, key); len(batch) < rowsAtOnce {
+			p.visited[key], batch = true, append(batch, key)
+			if len(batch) < rowsAtOnce {
 				continue
 			}
 			p.progress(0.5 + min(float64(len(p.visited))*float64(p.of.count)/float64(estimate+1), 1)/2)
@@ -191,7 +193,8 @@ func (p *pass) load(ctx context.Context, s *pg.Snapshot, keys []string) error {
 			p.observe(o)
 			continue
 		}
-		if p.queued[partition] = append(p.queued[partition], o); len(p.queued[partition]) == cachedAtOnce {
+		p.queued[partition] = append(p.queued[partition], o)
+		if len(p.queued[partition]) == cachedAtOnce {
 			if err := p.readCache(ctx, partition); err != nil {
 				return err
 			}
@@ -223,7 +226,8 @@ func (p *pass) readCache(ctx context.Context, partition int32) error {
 		}
 		for i, r := range results {
 			o := queue[i]
-			if o.changes = response.GetChanges(); !r.GetMissing() {
+			o.changes = response.GetChanges()
+			if !r.GetMissing() {
 				o.cached = &rkcyv1.Instance{Value: slices.Clone(r.GetValue()), Version: r.GetVersion()}
 			}
 			if p.of.key != "" || p.cacheDiffers(o) {

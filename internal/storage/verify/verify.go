@@ -222,7 +222,8 @@ func (t *tally) add(o *observation, differences []Difference) {
 	if len(differences) == 0 {
 		return
 	}
-	if s.Different++; len(t.keys) < maxRecordedKeys && txnlimit.CheckKey(o.key) == nil {
+	s.Different++
+	if len(t.keys) < maxRecordedKeys && txnlimit.CheckKey(o.key) == nil {
 		t.keys = append(t.keys, o.key)
 	}
 	for _, d := range differences {

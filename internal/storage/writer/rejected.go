@@ -37,7 +37,8 @@ func (w *Writer) watchRejected(ctx context.Context) {
 			limited, cancel := context.WithTimeout(ctx, maxRetryInterval)
 			var err error
 			rows, err = read(limited)
-			if cancel(); err != nil {
+			cancel()
+			if err != nil {
 				w.cfg.Logger.Debug("cannot read or retry the rejected rows", "error", err)
 				continue
 			}

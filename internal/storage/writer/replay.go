@@ -186,16 +186,19 @@ func newReplayer(ctx context.Context, cfg ReplayConfig, target storage.Target) (
 	w.cfg.Linger = 0
 	r := &replayer{cfg: cfg, w: w, at: cfg.From}
 	r.at.Applied = maps.Clone(r.at.Applied) // sessions update it
-	if r.reader, err = kafka.NewReader(cfg.Stream); err != nil {
+	r.reader, err = kafka.NewReader(cfg.Stream)
+	if err != nil {
 		return nil, err
 	}
-	if w.admin, err = kafka.NewAdmin(cfg.Stream); err != nil {
+	w.admin, err = kafka.NewAdmin(cfg.Stream)
+	if err != nil {
 		r.reader.Close()
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()
-	if r.recreated, err = registry.RecreatedTopics(ctx, w.admin, cfg.Published); err != nil {
+	r.recreated, err = registry.RecreatedTopics(ctx, w.admin, cfg.Published)
+	if err != nil {
 		r.close()
 		return nil, err
 	}
@@ -306,7 +309,8 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 			if s.frontier.Next() >= end {
 				return tearError(tear)
 			}
-			if s.reports, err = r.readReports(ctx, s.frontier.Next(), min(s.frontier.Next()+maxReports, end)); err != nil {
+			s.reports, err = r.readReports(ctx, s.frontier.Next(), min(s.frontier.Next()+maxReports, end))
+			if err != nil {
 				return err
 			}
 		}
@@ -332,7 +336,8 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 			if err := r.search(ctx, tp, s.collector.Read(missing[0])); err != nil {
 				return err
 			}
-			if searches, s.progress = searches+1, time.Now(); searches == maxSearches {
+			searches, s.progress = searches+1, time.Now()
+			if searches == maxSearches {
 				return txn.Errorf(errcode.Unavailable, "the brokers do not deliver the changes in %s[%d]; try again", tp.Topic, tp.Partition)
 			}
 		}
@@ -370,7 +375,8 @@ func (r *replayer) apply(ctx context.Context, s *session) error {
 	}
 	err := s.applied()
 	s.backlog.drop(s.position.Applied)
-	if r.at = s.position; r.cfg.Progress != nil {
+	r.at = s.position
+	if r.cfg.Progress != nil {
 		r.cfg.Progress(r.at)
 	}
 	return err

@@ -27,7 +27,8 @@ func (r *rig) closeAt(at time.Time) {
 			r.cutNumber = uint64(r.ends[r.cutTopic])
 		}
 		report := r.progress()
-		if report.TimeMs = 0; !at.IsZero() {
+		report.TimeMs = 0
+		if !at.IsZero() {
 			report.TimeMs = at.UnixMilli()
 		}
 		r.writeReport(report)
@@ -166,7 +167,8 @@ func TestReplayTreatsRecreatedTopicAsDeleted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{platform, r.topic, r.cutTopic.Topic}); err != nil {
+	r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{platform, r.topic, r.cutTopic.Topic})
+	if err != nil {
 		t.Fatal(err)
 	}
 	recreate := func(topic string) {

@@ -69,7 +69,8 @@ func newRig(t *testing.T, partitions int32) *rig {
 		sent: make([][]*rkcyv1.Change, partitions), ends: map[record.TopicPartition]int64{}, want: map[string]*rkcyv1.Change{},
 	}
 	var err error
-	if r.admin, err = kafka.NewAdmin(r.cfg); err != nil {
+	r.admin, err = kafka.NewAdmin(r.cfg)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(r.admin.Close)
@@ -78,7 +79,8 @@ func newRig(t *testing.T, partitions int32) *rig {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if r.producer, err = kafka.NewProducer(r.cfg); err != nil {
+	r.producer, err = kafka.NewProducer(r.cfg)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(r.producer.Close)

@@ -163,7 +163,8 @@ func (s *session) prepare(ctx context.Context) error {
 	if s.cut != nil {
 		u.To = *s.cut
 	}
-	if u.Batches, u.To.Applied = s.collector.Finish(); s.cut != nil || len(u.To.Applied) > 0 {
+	u.Batches, u.To.Applied = s.collector.Finish()
+	if s.cut != nil || len(u.To.Applied) > 0 {
 		s.update, s.cut = &u, nil
 	}
 	return nil
@@ -311,7 +312,8 @@ func (s *session) read() (err error) {
 		case s.cut == nil:
 			wait = 0
 		}
-		if s.polled, err = s.follower.Poll(s.polled[:0], wait); err != nil || len(s.polled) == 0 {
+		s.polled, err = s.follower.Poll(s.polled[:0], wait)
+		if err != nil || len(s.polled) == 0 {
 			return err
 		}
 		if err := s.collect(); err != nil {
@@ -332,7 +334,8 @@ func (s *session) readAhead() (stop func()) {
 	reading.Go(func() {
 		// Stay below maxReadAhead, at which follow discards the fetched records.
 		for !stopped.Load() && s.readErr == nil && s.collector.Bytes() < maxReadAhead*3/4 {
-			if s.polled, s.readErr = s.follower.Poll(s.polled[:0], readAheadWait); len(s.polled) > 0 {
+			s.polled, s.readErr = s.follower.Poll(s.polled[:0], readAheadWait)
+			if len(s.polled) > 0 {
 				s.readErr = s.collect()
 			}
 		}

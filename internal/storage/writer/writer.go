@@ -169,7 +169,8 @@ func New(cfg Config) (*Writer, error) {
 // Run writes changes until ctx ends, and then finishes the update in progress and leaves the group.
 // It may be called only once.
 func (w *Writer) Run(ctx context.Context) (err error) {
-	if w.admin, err = kafka.SharedAdmin(w.cfg.Stream); err != nil {
+	w.admin, err = kafka.SharedAdmin(w.cfg.Stream)
+	if err != nil {
 		return fmt.Errorf("storage writer: %w", err)
 	}
 	defer w.admin.Close()
@@ -230,7 +231,8 @@ func (w *Writer) pollReports(ctx context.Context) error {
 	}
 	if want := w.session != nil && len(w.session.reports) < maxReports; want != w.reading {
 		set := w.group.Pause
-		if w.reading = want; want {
+		w.reading = want
+		if want {
 			set = w.group.Resume
 		}
 		if err := set(w.cutTopic); err != nil {
@@ -300,7 +302,8 @@ func (w *Writer) startSession(ctx context.Context) error {
 	if err != nil {
 		return targetError{err}
 	}
-	if w.session, err = newSession(w, at); err != nil {
+	w.session, err = newSession(w, at)
+	if err != nil {
 		return err
 	}
 	config := w.cfg.Published()

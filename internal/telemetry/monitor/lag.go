@@ -119,7 +119,8 @@ func (m *Monitor) measureSources(ctx context.Context, admin *kafka.Admin, names 
 	}
 	out := map[string]int64{}
 	for _, s := range sources {
-		if out[s.GetName()], err = topicLag(ctx, admin, names.SourceGroup(s.GetName()), s.GetTopic(), int32(topics[s.GetTopic()])); err != nil {
+		out[s.GetName()], err = topicLag(ctx, admin, names.SourceGroup(s.GetName()), s.GetTopic(), int32(topics[s.GetTopic()]))
+		if err != nil {
 			return err
 		}
 	}

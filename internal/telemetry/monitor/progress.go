@@ -103,10 +103,12 @@ func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rk
 			}
 			key := groupPartition{g.group, tp}
 			at, known := w.waiting[key]
-			if at.repeats++; !known || at.offset != offset {
+			at.repeats++
+			if !known || at.offset != offset {
 				at = waitingPosition{offset: offset, since: time.Now()}
 			}
-			if waiting[key] = at; at.repeats >= ProgressSamples {
+			waiting[key] = at
+			if at.repeats >= ProgressSamples {
 				stall.Partitions, stall.SinceMs = append(stall.Partitions, tp.Partition), max(stall.GetSinceMs(), at.since.UnixMilli())
 			}
 		}

@@ -31,7 +31,8 @@ func TestRequestWatchReportsLastingFailures(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			probes := 0
 			w := requestWatch{probe: func(context.Context) (d Diagnosis) {
-				if probes++; c.broken {
+				probes++
+				if c.broken {
 					d.Cause = "probe"
 				}
 				return d

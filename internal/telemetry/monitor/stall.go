@@ -96,7 +96,8 @@ func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rk
 			if !known {
 				since = now
 			}
-			if failing[key] = since; now.Sub(since) >= readerGrace {
+			failing[key] = since
+			if now.Sub(since) >= readerGrace {
 				out = append(out, &rkcyv1.Stall{Concern: w.Concern, Target: w.Target, Reason: reason, Cause: cause, Remedy: remedy, SinceMs: since.UnixMilli()})
 			}
 		}

@@ -49,7 +49,8 @@ func TestProfilesAreOnlyForAdminsOnLoopback(t *testing.T) {
 		r, w := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/debug/pprof/heap", nil), httptest.NewRecorder()
 		r.RemoteAddr, r.Host = from, host
 		r.Header.Set("X-Api-Key", "admin")
-		if cfg.serveProfile(w, r); w.Code != http.StatusForbidden {
+		cfg.serveProfile(w, r)
+		if w.Code != http.StatusForbidden {
 			t.Errorf("a request from %s for %s: %d, want 403", from, host, w.Code)
 		}
 	}

@@ -38,7 +38,8 @@ func (accounts) Credit(_ concern.Context, a *account.Account, in *account.Amount
 }
 
 func (accounts) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
-	if a.Balance -= in.GetValue(); a.GetBalance() < 0 {
+	a.Balance -= in.GetValue()
+	if a.GetBalance() < 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s is short", a.GetId())
 	}
 	return a, nil

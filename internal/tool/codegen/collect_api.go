@@ -105,7 +105,8 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 		c.function(r)
 		readOnly = r.function.GetReadOnly()
 	default:
-		if r.direct = c.direct(m); r.direct != nil {
+		r.direct = c.direct(m)
+		if r.direct != nil {
 			readOnly = r.direct.readOnly()
 		}
 		if r.direct != nil && edge.GetEndUsers() {

@@ -88,7 +88,8 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 	d := &directModel{}
 	dot := strings.LastIndexByte(target, '.')
 	if dot > 0 {
-		if d.concern = c.messages[m.Desc.ParentFile().Package()+"."+protoreflect.FullName(target[:dot])]; d.concern == nil {
+		d.concern = c.messages[m.Desc.ParentFile().Package()+"."+protoreflect.FullName(target[:dot])]
+		if d.concern == nil {
 			d.concern = c.messages[protoreflect.FullName(target[:dot])]
 		}
 	}
@@ -102,7 +103,8 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 			d.command = &d.concern.commands[i]
 		}
 	}
-	switch d.key = keyField(m.Input, d.concern); {
+	d.key = keyField(m.Input, d.concern)
+	switch {
 	case d.command == nil:
 		c.errorf(m.Desc, "%q is not a command of %s; available commands: %s", target[dot+1:], target[:dot], strings.Join(names, ", "))
 	case d.command.outside != nil:
@@ -122,7 +124,8 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 func (c *collector) payload(m *protogen.Method, d *directModel) {
 	payload := d.command.method.Input.Desc
 	if len(m.Input.Fields) == 2 {
-		if d.body = fieldOfType(m.Input, payload.FullName()); d.body != nil {
+		d.body = fieldOfType(m.Input, payload.FullName())
+		if d.body != nil {
 			return
 		}
 	}

@@ -74,7 +74,8 @@ func (n goNames) addConcern(c *collector, concern *concernModel) {
 		reserve(message.Desc, name, names[name], "rename one of the two")
 	}
 	if !concern.config { // the plural is often the name of a message that lists instances
-		if concern.accessorName = plural(message.GoIdent.GoName); n[concern.accessorName] != "" {
+		concern.accessorName = plural(message.GoIdent.GoName)
+		if n[concern.accessorName] != "" {
 			concern.accessorName = message.GoIdent.GoName + "Instances"
 		}
 		reserve(message.Desc, concern.accessorName, "the accessor for functions", "rename one of the two")

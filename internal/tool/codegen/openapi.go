@@ -65,7 +65,8 @@ func OpenAPI(program compile.Generator) compile.Generator {
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", f.Name, err)
 			}
-			if files[i].Content, err = finishOpenAPI(f.Content, source, types); err != nil {
+			files[i].Content, err = finishOpenAPI(f.Content, source, types)
+			if err != nil {
 				return nil, fmt.Errorf("%s: %w", f.Name, err)
 			}
 		}

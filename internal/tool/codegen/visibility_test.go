@@ -355,7 +355,8 @@ func TestSagaStepsRunAsCaller(t *testing.T) {
 func TestAwaitAsCallerSleeps(t *testing.T) {
 	runs := 0
 	await := txn.NewSaga("await", func(saga txn.Saga, _ *guarded.Gold) (*guarded.Diary, error) {
-		if runs++; runs > 100 {
+		runs++
+		if runs > 100 {
 			return nil, txn.Errorf(errcode.Internal, "the saga spins")
 		}
 		if _, err := txn.Await(saga, guarded.HeroRead("h").AsCaller(), time.Hour, func(h *guarded.Hero) bool { return h.GetName() == "ready" }); err != nil {

@@ -33,7 +33,8 @@ func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 	var missing []string
 	tables := make([]Table, len(found))
 	for i, name := range names {
-		if tables[i].Table = found[i]; found[i] == nil {
+		tables[i].Table = found[i]
+		if found[i] == nil {
 			missing = append(missing, name)
 		}
 	}

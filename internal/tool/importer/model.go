@@ -179,7 +179,8 @@ func (m *Message) decide(choices Choices) {
 	if inserts && len(unfilled) > 0 {
 		m.open("the platform does not apply the database defaults of these columns: %s; set them in ValidateCreate", strings.Join(unfilled, ", "))
 	}
-	if m.readOnly = len(m.Fields) > 1 && !slices.ContainsFunc(m.Fields[1:], func(f Field) bool { return !f.stored()[0].ReadOnly }); m.readOnly {
+	m.readOnly = len(m.Fields) > 1 && !slices.ContainsFunc(m.Fields[1:], func(f Field) bool { return !f.stored()[0].ReadOnly })
+	if m.readOnly {
 		m.note("other programs own it: the platform only reads rows and follows their changes")
 	}
 }
@@ -264,7 +265,8 @@ func (m *Message) field(c catalog.Column, readOnly bool, unfilled *[]string) (wh
 				}
 			}
 		case known && constant != "" && c.NotNull && !strings.HasPrefix(c.Type, "character"):
-			if d.Default, err = form(constant); err == nil {
+			d.Default, err = form(constant)
+			if err == nil {
 				constant = ""
 			}
 		}

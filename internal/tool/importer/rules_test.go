@@ -38,7 +38,8 @@ func newDatabase(t *testing.T) database {
 		t.Fatal(err)
 	}
 	var err error
-	if d.conn, err = pgx.Connect(t.Context(), d.dsn); err != nil {
+	d.conn, err = pgx.Connect(t.Context(), d.dsn)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = d.conn.Close(context.Background()) })

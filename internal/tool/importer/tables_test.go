@@ -218,7 +218,8 @@ func (d described) insert(t *testing.T, conn *pgx.Conn, r *rand.Rand, n int) {
 	for range n {
 		args := make([]any, len(d.columns))
 		for i, c := range d.columns {
-			if args[i] = value(r, c); args[i] == "" && slices.Contains(d.unique[0], c.name) { // keys must not be empty
+			args[i] = value(r, c)
+			if args[i] == "" && slices.Contains(d.unique[0], c.name) { // keys must not be empty
 				args[i] = "k"
 			}
 		}

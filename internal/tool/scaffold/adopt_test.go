@@ -94,7 +94,8 @@ func TestNewFromDatabase(t *testing.T) {
 		(SELECT string_agg(pgbench_history::text, '') FROM pgbench_history))`
 	want := "50 65 " + strings.Repeat(`(,,7,50,"2026-01-02 03:04:05",)`, 2)
 	for got, deadline := "", time.Now().Add(2*time.Minute); got != want; time.Sleep(50 * time.Millisecond) {
-		if must(conn.QueryRow(t.Context(), query).Scan(&got)); time.Now().After(deadline) {
+		must(conn.QueryRow(t.Context(), query).Scan(&got))
+		if time.Now().After(deadline) {
 			t.Fatalf("the database has %s, want %s", got, want)
 		}
 	}

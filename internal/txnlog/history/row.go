@@ -67,7 +67,8 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 		b = &rowBuilder{entries: make([]byte, 0, 2*rowBytes)}
 	}
 	for i, block := range blocks {
-		if b.block, err = idempotency.Decompress(b.block, block); err != nil {
+		b.block, err = idempotency.Decompress(b.block, block)
+		if err != nil {
 			return nil, err
 		}
 		err = idempotency.Each(b.block, func(e idempotency.Entry) error {

@@ -164,7 +164,8 @@ type rowAt struct {
 func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64) (*rows, error) {
 	r := &rows{table: t, query: q}
 	r.where, r.args = having(all, groups)
-	if r.many = len(r.where) == 0; r.many {
+	r.many = len(r.where) == 0
+	if r.many {
 		return r, nil
 	}
 	var at rowAt

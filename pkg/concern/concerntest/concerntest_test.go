@@ -279,7 +279,8 @@ func TestRunner(t *testing.T) {
 type stocks struct{ refuse *int }
 
 func (s stocks) Take(_ concern.Context, k *saga.Stock, in *saga.Order) (*saga.Stock, error) {
-	if k.Pieces -= in.GetPieces(); k.Pieces < 0 {
+	k.Pieces -= in.GetPieces()
+	if k.Pieces < 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "too few")
 	}
 	return k, nil

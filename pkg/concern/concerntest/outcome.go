@@ -108,8 +108,11 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 	result, err := r.runAlone(txn.WithCaller(context.Background(), c.caller), step.Step)
 	if err != nil {
 		out.Err = txn.AsError(err)
-	} else if out.Result, err = step.Result(result); err != nil {
-		t.Fatalf("%s: %v", out.what, err)
+	} else {
+		out.Result, err = step.Result(result)
+		if err != nil {
+			t.Fatalf("%s: %v", out.what, err)
+		}
 	}
 	out.Instance, out.Changes = r.Instance(d.Name, step.Key), r.Changes()
 	return out

@@ -106,7 +106,8 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		checked = append(checked, d)
 	}
 	var err error
-	if r.jobs, err = jobrun.Bind(cfg.Jobs, cfg.Concerns); err != nil {
+	r.jobs, err = jobrun.Bind(cfg.Jobs, cfg.Concerns)
+	if err != nil {
 		t.Fatal(err)
 	}
 	if len(r.jobs) > 0 {

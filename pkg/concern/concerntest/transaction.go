@@ -67,7 +67,8 @@ func (x *Transaction[R]) progress() (p progress) {
 	if err != nil || s.response == nil {
 		x.t.Fatalf("%s has no valid response: %v", x.step, err)
 	}
-	if p.calls, p.err = describeCalls(calls), protocol.ErrorFromProto(s.response.GetError()); p.err == nil {
+	p.calls, p.err = describeCalls(calls), protocol.ErrorFromProto(s.response.GetError())
+	if p.err == nil {
 		p.result = &txn.Result{Value: s.response.GetValue()}
 	}
 	return p

@@ -66,12 +66,14 @@ func New(cfg Config) (*Authenticator, error) {
 	a := &Authenticator{cfg: cfg}
 	var err error
 	if cfg.KeyFile != "" {
-		if a.keys, err = reload.Open([]string{cfg.KeyFile}, cfg.Clock, cfg.Logger, parseKeys); err != nil {
+		a.keys, err = reload.Open([]string{cfg.KeyFile}, cfg.Clock, cfg.Logger, parseKeys)
+		if err != nil {
 			return nil, invalid(err)
 		}
 	}
 	if len(cfg.Issuers) > 0 {
-		if a.tokens, err = newTokens(cfg); err != nil {
+		a.tokens, err = newTokens(cfg)
+		if err != nil {
 			return nil, invalid(err)
 		}
 	}

@@ -102,7 +102,8 @@ func TestKeys(t *testing.T) {
 		"certificate, ''": {auth.Credentials{Certificate: &x509.Certificate{}}, "not in the key file"},
 	} {
 		_, err := a.Authenticate(t.Context(), c.with)
-		if refused(t, err, "UNAUTHENTICATED", c.text); t.Failed() {
+		refused(t, err, "UNAUTHENTICATED", c.text)
+		if t.Failed() {
 			t.Fatal(name)
 		}
 		if strings.Contains(err.Error(), "rkcy_") {

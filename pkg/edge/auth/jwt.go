@@ -103,10 +103,12 @@ func (t *tokens) verify(ctx context.Context, text string) (*verified, error) {
 		return nil, unauthenticated("the token is from another issuer: its iss claim, %.200q, is not the URL of a configured issuer", iss)
 	}
 	v := &verified{source: t.issuers[at].keys}
-	if v.principal, err = t.issuers[at].principal(claims); err != nil {
+	v.principal, err = t.issuers[at].principal(claims)
+	if err != nil {
 		return nil, err
 	}
-	if v.key, err = v.source.verify(ctx, token); err != nil {
+	v.key, err = v.source.verify(ctx, token)
+	if err != nil {
 		return nil, err
 	}
 	return v, nil

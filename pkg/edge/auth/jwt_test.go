@@ -90,7 +90,8 @@ func claims(change jwt.MapClaims) jwt.MapClaims {
 		"sub": "alice", "aud": "rpg", "iss": idURL, "exp": tokenTime.Add(time.Minute).Unix(), "role": "submitter",
 	}
 	for name, v := range change {
-		if c[name] = v; v == nil {
+		c[name] = v
+		if v == nil {
 			delete(c, name)
 		}
 	}
@@ -155,7 +156,8 @@ func testTokens(t *testing.T) {
 		"a key":            {"rkcy_x", "API keys are not accepted"},
 	} {
 		_, err := a.Authenticate(t.Context(), bearer(c.token))
-		if refused(t, err, "UNAUTHENTICATED", c.want); t.Failed() {
+		refused(t, err, "UNAUTHENTICATED", c.want)
+		if t.Failed() {
 			t.Fatal(name)
 		}
 	}

@@ -72,7 +72,8 @@ func (c *Client) attemptShared(ctx context.Context, conn *grpc.ClientConn, r *re
 	w, _ := c.waiters.Get().(*waiter)
 	defer c.waiters.Put(w)
 	var err error
-	if w.body, err = codec.Append(w.body[:0], in); err != nil {
+	w.body, err = codec.Append(w.body[:0], in)
+	if err != nil {
 		return nil, nil //nolint:nilnil,nilerr // likewise
 	}
 	id, err := s.send(&frame.Request{Method: r.method, Key: r.key, Header: header, Timeout: timeout, Body: w.body}, w)
@@ -135,7 +136,8 @@ func (c *Client) attemptPlain(ctx context.Context, conn *grpc.ClientConn, r *req
 	var to peer.Peer
 	var header metadata.MD
 	err = conn.Invoke(ctx, r.method, r.in, r.out, grpc.Header(&header), grpc.Peer(&to))
-	if r.header = header; r.writes {
+	r.header = header
+	if r.writes {
 		c.session.addHeader(header.Get(txnIDKey)...)
 	}
 	return to.Addr != nil, err // gRPC sets the peer only if it has opened a stream

@@ -482,7 +482,8 @@ func TestSubscribeListResumesWithItsRows(t *testing.T) {
 	asked := make(chan string, len(streams)+1)
 	g := &game{list: func(in *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
 		n := len(asked)
-		if asked <- fmt.Sprint(in.GetAfter()); n == len(streams) {
+		asked <- fmt.Sprint(in.GetAfter())
+		if n == len(streams) {
 			return status.Error(codes.ResourceExhausted, "the list is too large")
 		}
 		for _, e := range streams[n] {

@@ -89,7 +89,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	}
 	defer c.calls.Done()
 	var has bool
-	if r.deadline, has = ctx.Deadline(); !has {
+	r.deadline, has = ctx.Deadline()
+	if !has {
 		r.deadline = time.Now().Add(c.cfg.Timeout)
 	}
 	if err := c.setKey(ctx, r); err != nil {
@@ -104,7 +105,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		// Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom
 		// the request would take effect a second time.
 		if !r.inDoubt || txnctx.IsRandomKey(r.key) {
-			if r.credentials, err = c.cfg.credentials(); err != nil {
+			r.credentials, err = c.cfg.credentials()
+			if err != nil {
 				return false, err
 			}
 		}

@@ -42,7 +42,8 @@ func (s *session) add(id string) {
 	if slices.Contains(s.ids, id) {
 		return
 	}
-	if s.ids = append(s.ids, id); len(s.ids) > sessionLength {
+	s.ids = append(s.ids, id)
+	if len(s.ids) > sessionLength {
 		s.ids = slices.Delete(s.ids, 0, 1)
 	}
 }

@@ -98,7 +98,8 @@ func (s *shared) send(r *frame.Request, w *waiter) (uint64, error) {
 	var digits [16]byte
 	numbered := *r
 	numbered.ID = string(strconv.AppendUint(digits[:0], s.lastID, idBase))
-	if w.item = frame.AppendRequest(w.item[:0], &numbered); len(w.item) > s.maxFrame {
+	w.item = frame.AppendRequest(w.item[:0], &numbered)
+	if len(w.item) > s.maxFrame {
 		return 0, nil
 	}
 	s.waiting[s.lastID] = w

@@ -109,7 +109,8 @@ func TestConcurrentCallsShareStreamAndKeepTheirMetadata(t *testing.T) {
 func TestUnsuitableCallsArePlain(t *testing.T) {
 	large := strings.Repeat("x", 20<<10)
 	e := serveEcho(t, edge.Config{}, func(ctx context.Context, p *rpgv1.Player) error {
-		if p.Username = strings.Join(metadata.ValueFromIncomingContext(ctx, "x-own"), ""); p.GetId() == "grow" {
+		p.Username = strings.Join(metadata.ValueFromIncomingContext(ctx, "x-own"), "")
+		if p.GetId() == "grow" {
 			p.Username = large
 		}
 		return nil
@@ -348,7 +349,8 @@ func TestAllocationsOfSharedCall(t *testing.T) {
 		}
 		running.Wait()
 	})
-	if n /= callers * each; n > 40 {
+	n /= callers * each
+	if n > 40 {
 		t.Errorf("%.1f allocations per call", n)
 	}
 }

@@ -75,7 +75,8 @@ func TestListOutlivesItsTokens(t *testing.T) {
 	)}
 	tokens := 0
 	c := connectWith(t, client.Config{Token: func() (string, error) {
-		if tokens++; tokens == 2 {
+		tokens++
+		if tokens == 2 {
 			return "", errors.New("the network is down")
 		}
 		return "token", nil

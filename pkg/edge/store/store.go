@@ -129,7 +129,8 @@ func (s *Store) tryOpen() (err error) {
 		return err
 	}
 	s.db = db
-	if s.segments, err = s.readSegments(); err != nil {
+	s.segments, err = s.readSegments()
+	if err != nil {
 		return err
 	}
 	return s.dir.unmark()

@@ -103,7 +103,8 @@ func Start(t testing.TB, cfg Config) *Platform {
 	if err := p.publish(ctx, broker.Bootstrap()); err != nil {
 		t.Fatal(err)
 	}
-	if p.db, err = p.openTarget(p.platform.GetStorage().GetTargets()[0]); err != nil {
+	p.db, err = p.openTarget(p.platform.GetStorage().GetTargets()[0])
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.db.Close)
@@ -191,7 +192,8 @@ func (p *Platform) Send(topic, key string, value []byte) {
 	p.t.Helper()
 	if p.others == nil {
 		var err error
-		if p.others, err = kafka.NewProducer(p.stream); err != nil {
+		p.others, err = kafka.NewProducer(p.stream)
+		if err != nil {
 			p.t.Fatal(err)
 		}
 		p.t.Cleanup(p.others.Close)
@@ -256,7 +258,8 @@ func (p *Platform) run() {
 	}
 	p.edge.await()
 	var err error
-	if p.conn, err = grpc.NewClient(p.edge.node.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials())); err != nil {
+	p.conn, err = grpc.NewClient(p.edge.node.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
 		p.t.Fatal(err)
 	}
 	p.t.Cleanup(func() {

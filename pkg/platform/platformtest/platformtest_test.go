@@ -37,7 +37,8 @@ func (rules) Credit(_ concern.Context, a *account.Account, in *account.Amount) (
 }
 
 func (rules) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
-	if a.Balance -= in.GetValue(); a.Balance < 0 {
+	a.Balance -= in.GetValue()
+	if a.Balance < 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has too little", a.GetId())
 	}
 	return a, nil
@@ -47,7 +48,8 @@ func (rules) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*
 type stocks struct{}
 
 func (stocks) Take(_ concern.Context, s *saga.Stock, in *saga.Order) (*saga.Stock, error) {
-	if s.Pieces -= in.GetPieces(); s.Pieces < 0 {
+	s.Pieces -= in.GetPieces()
+	if s.Pieces < 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "too few")
 	}
 	return s, nil
@@ -266,7 +268,8 @@ func TestExternalCallIsRetriedOrCompensated(t *testing.T) {
 	}
 	away := 2
 	p.Inject(saga.StockConcern, "Buy", func(concern.Context) error {
-		if away--; away >= 0 {
+		away--
+		if away >= 0 {
 			return txn.Errorf(errcode.Unavailable, "the supplier is away")
 		}
 		return nil
@@ -416,7 +419,8 @@ func TestClock(t *testing.T) {
 	tries.Add(2)
 	refused := 0
 	p.Inject(saga.StockConcern, "Return", func(concern.Context) error {
-		if refused++; refused > 2 {
+		refused++
+		if refused > 2 {
 			return nil
 		}
 		tries.Done()
@@ -456,7 +460,8 @@ func TestSagaAwaitsSignalAndSleeps(t *testing.T) {
 		return p.Committed(saga.StockConcern)["1"] != nil
 	}
 	p.Idle()
-	if clock.Advance(2 * time.Hour); delivered() || len(p.Waiting()) != 1 {
+	clock.Advance(2 * time.Hour)
+	if delivered() || len(p.Waiting()) != 1 {
 		t.Fatalf("the saga does not wait for the payment: %v", p.Waiting())
 	}
 	p.Processors[0].Kill()
@@ -498,7 +503,8 @@ type bills struct{}
 
 func (bills) Pay(ctx concern.Context, b *event.Bill, in *event.Payment) (*event.Bill, error) {
 	ctx.Publish(&event.BillPaid{BillId: b.GetId(), Cents: in.GetCents()})
-	if b.Paid += in.GetCents(); b.Paid > b.GetCents() {
+	b.Paid += in.GetCents()
+	if b.Paid > b.GetCents() {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s is paid", b.GetId())
 	}
 	return b, nil
@@ -547,7 +553,8 @@ func TestEvents(t *testing.T) {
 		if paid.GetCents() != next[paid.GetBillId()] {
 			t.Errorf("%v, and %d is next", paid, next[paid.GetBillId()])
 		}
-		if next[paid.GetBillId()]++; next[paid.GetBillId()]%5 == 4 && paid.GetCents() < each-1 {
+		next[paid.GetBillId()]++
+		if next[paid.GetBillId()]%5 == 4 && paid.GetCents() < each-1 {
 			next[paid.GetBillId()]++
 		}
 	}

@@ -120,7 +120,8 @@ func (c *cluster) disturb(ctx context.Context, rng *rand.Rand, r *isolation.Reco
 			// Start the replacement first, so that a processor is always running.
 			err = c.startInside()
 			err = errors.Join(err, c.stopInside(rng.IntN(len(c.inside)-1)))
-			if c.stats.Moves++; c.stats.Moves == 1 {
+			c.stats.Moves++
+			if c.stats.Moves == 1 {
 				close(c.disturbed)
 			}
 		}

@@ -126,7 +126,8 @@ func (k *keys) markConditional(values []int64) {
 func (k *keys) wrote(ctx context.Context, written isolation.Object) error {
 	k.mu.Lock()
 	if written == k.lazy.object {
-		if k.lazy.writes++; k.lazy.writes >= perLazyKey {
+		k.lazy.writes++
+		if k.lazy.writes >= perLazyKey {
 			k.renew(&k.lazy, listB, lazyPrefix)
 		}
 	}

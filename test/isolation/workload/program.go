@@ -163,7 +163,8 @@ func (r *interpreter) collect() error {
 		case read.fails:
 			return fmt.Errorf("%s succeeded on %v", commandRefuse, s.Object)
 		}
-		if s.Seen, err = seen(m); err != nil {
+		s.Seen, err = seen(m)
+		if err != nil {
 			return err
 		}
 		for _, v := range s.Seen {
