@@ -331,7 +331,7 @@ func (m *serialModel) checkPage(key string) (errs []error) {
 	if err != nil || !reached || !slices.EqualFunc(got, want, func(e indextree.Entry, key string) bool {
 		return string(e.Key) == key && bytes.Equal(e.Order, m.items["alpha/"+key].order())
 	}) {
-		errs = append(errs, fmt.Errorf("page %s (reached: %t) is in a list of %d entries (%w), but the model has %v", key, reached, n, err, want))
+		errs = append(errs, fmt.Errorf("page %s (reached: %t) is in a list of %d entries (%s), but the model has %v", key, reached, n, fmt.Sprint(err), want))
 	}
 	return errs
 }
