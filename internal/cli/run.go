@@ -199,7 +199,9 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	} else if !f.roles.untilStdinEnds { // a child's parent has published or warned
 		warnUnpublished(cfg, logger)
 	}
-	listeners := []listener{{"metrics", f.telemetry.metrics}}
+	// The metrics port is exempt: it serves no data of the application, and every deployment exposes it. If it needed
+	// --insecure, that flag would disable this check for the edge and the portal everywhere.
+	var listeners []listener
 	if roles.Edge {
 		listeners = append(listeners, listener{fromHTTP, cfg.GetEdge().GetHttp()}, listener{fromGRPC, cfg.GetEdge().GetGrpc()})
 	}

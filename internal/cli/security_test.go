@@ -47,8 +47,8 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--set", "edge.grpc=:0"}, encrypted...), known...)},
 		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "portal", "--no-gossip", "--portal", "0.0.0.0:0"}, encrypted...), known...)},
 		{2, []string{"every caller would be rejected"}, append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--insecure"}, known...)},
-		// The metrics endpoint supports neither TLS nor authentication.
-		{2, []string{"metrics 0.0.0.0:0"}, append(append([]string{"run", "--role", "edge", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
+		// The metrics endpoint passes the address check, so that --insecure is not needed for it.
+		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "edge", "--no-gossip", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
 		// An incomplete setting is an error; it does not silently weaken security.
 		{2, []string{"edge.tls.key", "is missing"}, []string{"run", "--role", "edge", "--set", "edge.tls.cert=" + files.Cert}},
 		{2, []string{"--set: edge.auth.issuers[0].url: is missing"}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.jwks=https://id.example/jwks", "--set", "edge.auth.issuers.0.audience=a"}},

@@ -112,7 +112,7 @@ step 'servers in containers, the rpg on the host'
 up
 quietly rpg platform update
 RPG=$WORK/rpg quietly examples/rpg/db/init.sh
-"$WORK/rpg" run --insecure --metrics-listen 0.0.0.0:11372 --ready-file "$WORK/ready" >"$WORK/rpg.log" 2>&1 &
+"$WORK/rpg" run --metrics-listen 0.0.0.0:11372 --ready-file "$WORK/ready" >"$WORK/rpg.log" 2>&1 &
 host=$!
 eventually test -s "$WORK/ready"
 eventually prints 200 status_of 11372/metrics

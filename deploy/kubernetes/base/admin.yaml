@@ -40,7 +40,7 @@ spec:
       containers:
         - name: admin
           image: rocketcycle/rpg
-          args: [run, --role, admin, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
+          args: [run, --role, admin, --file, /etc/rpg/platform.yaml, --metrics-listen, "0.0.0.0:11372"]
           envFrom:
             - secretRef:
                 name: rpg-servers

@@ -45,7 +45,7 @@ spec:
       containers:
         - name: process
           image: rocketcycle/rpg
-          args: [run, --role, process, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
+          args: [run, --role, process, --file, /etc/rpg/platform.yaml, --metrics-listen, "0.0.0.0:11372"]
           envFrom:
             - secretRef:
                 name: rpg-servers

@@ -14,7 +14,7 @@
 # with either profile the portal at :11373, with its admin API also at :11374 (gRPC).
 # The collector receives traces at :4317.
 # To monitor an rpg on the host, run it with
-# --insecure --metrics-listen 0.0.0.0:11372 --otlp-endpoint 127.0.0.1:4317.
+# --metrics-listen 0.0.0.0:11372 --otlp-endpoint 127.0.0.1:4317.
 #
 # Passwords are for development only. Every port is bound to loopback.
 name: rkcy-kafka-pg
@@ -153,15 +153,15 @@ services:
     <<: *role
     deploy:
       replicas: 2
-    command: [run, --role, process, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
+    command: [run, --role, process, --file, /etc/rpg/platform.yaml, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
 
   rpg-admin:
     <<: *role
-    command: [run, --role, admin, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
+    command: [run, --role, admin, --file, /etc/rpg/platform.yaml, --metrics-listen, "0.0.0.0:11372"]
 
   rpg-storage:
     <<: *role
-    command: [run, --role, storage, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
+    command: [run, --role, storage, --file, /etc/rpg/platform.yaml, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
 
   rpg-edge:
     <<: *role

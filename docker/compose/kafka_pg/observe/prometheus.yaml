@@ -13,7 +13,7 @@ scrape_configs:
           - rpg-storage:11372
           - rpg-admin:11372
           - rpg-edge:11372
-          # An rpg on this machine, started with --insecure --metrics-listen 0.0.0.0:11372.
+          # An rpg on this machine, started with --metrics-listen 0.0.0.0:11372.
           - host.docker.internal:11372
     # The name of a service with several replicas resolves to all of them. A static target
     # would alternate between the active processor and the standby.
