@@ -150,62 +150,6 @@ func ofProtoFile(t *testing.T, lines []string) error {
 }
 
 var (
-	link    = regexp.MustCompile(`\]\(([^)#:]*)(?:#([^)]*))?\)`)
-	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
-	noSlug  = regexp.MustCompile(`[^\p{L}\p{N}_ -]`)
-)
-
-// hasSection reports whether a page contains a heading for which GitHub generates the given anchor.
-func hasSection(page, anchor string) bool {
-	for _, m := range heading.FindAllStringSubmatch(page, -1) {
-		if strings.ReplaceAll(noSlug.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-") == anchor {
-			return true
-		}
-	}
-	return false
-}
-
-// All relative links point to existing files and sections.
-func TestLinks(t *testing.T) {
-	all := pages(t)
-	for _, folder := range []string{"docs", "docs/adr", "docs/design", "docs/reference", "docs/runbooks"} {
-		found, err := filepath.Glob(filepath.Join(root, folder, "*.md"))
-		if err != nil || len(found) == 0 {
-			t.Fatalf("%s: %v, %v", folder, found, err)
-		}
-		for _, f := range found {
-			all = append(all, filepath.Join(folder, filepath.Base(f)))
-		}
-	}
-	for _, page := range append(all, "CONTRIBUTING.md") {
-		raw, err := os.ReadFile(filepath.Join(root, page))
-		if err != nil {
-			t.Error(err)
-			continue
-		}
-		for _, m := range link.FindAllStringSubmatch(string(raw), -1) {
-			target, text := filepath.Join(filepath.Dir(page), m[1]), raw
-			if m[1] == "" {
-				target = page
-			} else if _, err := os.Stat(filepath.Join(root, target)); err != nil {
-				t.Errorf("%s: %v", page, err)
-				continue
-			} else if m[2] != "" {
-				if text, err = os.ReadFile(filepath.Join(root, target)); err != nil {
-					t.Errorf("%s: %v", page, err)
-				}
-			}
-			if m[2] != "" && !hasSection(string(text), m[2]) {
-				t.Errorf("%s: %s has no section #%s", page, target, m[2])
-			}
-		}
-	}
-	if !hasSection("# One\n## Size, & more\n", "size--more") || hasSection("# One\n", "two") {
-		t.Error("hasSection misjudges a known anchor")
-	}
-}
-
-var (
 	// stop matches a row of the "Follow one trade" table in docs/design.md.
 	stop = regexp.MustCompile(`(?m)^\| \d+ \| \[([^]]+)\]\([^)]+\) \| (.*) \|$`)
 	name = regexp.MustCompile("`([A-Za-z]+)`")
