@@ -97,6 +97,16 @@ bench-compare: ## compare the last "make bench" with the recorded run, and fail 
 	$(GO) build -C test -o ../$(BIN)/bench ./bench
 	$(BIN)/bench compare
 
+.PHONY: bench-report
+bench-report: ## redraw the chart of the run in docs/bench, and print its table for docs/performance.md
+	$(GO) build -C test -o ../$(BIN)/bench ./bench
+	$(BIN)/bench report
+
+.PHONY: exchange-screenshot
+exchange-screenshot: ## regenerate the picture of the exchange in the README (needs Chromium and pngquant)
+	$(GO) test -C test ./integration -run TestBrowserTradesOnExchange -count=1 -screenshots $(CURDIR)/examples/exchange
+	pngquant --force --strip --nofs --ext .png examples/exchange/screenshot.png
+
 .PHONY: portal-screenshots
 portal-screenshots: ## regenerate the screenshots in docs/portal (needs Chromium)
 	$(GO) test -C test ./platform -run 'TestBrowserPages|TestBrowserRoles|TestBrowserHistoryFindsTradeByPlayerName' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal

@@ -110,3 +110,18 @@ func TestResultRoundTrip(t *testing.T) {
 		t.Errorf("something was lost: %+v", back)
 	}
 }
+
+func TestMedianOfTwoRoundsLiesBetweenThem(t *testing.T) {
+	r := &result{}
+	for _, m := range []measured{{Rate: 300, P50: time.Second}, {Rate: 100, P50: 3 * time.Second}} {
+		r.Cells = append(r.Cells, cell{Broker: brokerKafka, Workload: wlSteps, Size: 1, measured: m})
+	}
+	for _, c := range []cell{*r.find(brokerKafka, "", wlSteps, 0), r.sizes(brokerKafka, wlSteps)[0]} {
+		if c.Rate != 200 || c.P50 != 2*time.Second {
+			t.Errorf("rate %v and p50 %v, want 200 and 2s", c.Rate, c.P50)
+		}
+	}
+	if got := (ratio{}).over([]float64{4, 9, 1, 2}); got.Value != 3 || got.Note != "1.00 to 9.00" {
+		t.Errorf("%v (%s), want 3 (1.00 to 9.00)", got.Value, got.Note)
+	}
+}

@@ -383,12 +383,8 @@ func oneHotAccount(rnd *rand.Rand, n int) (a, b int) { return 0, otherThan(rnd, 
 
 // record adds a ratio to the result. Its value is the median of the values of all rounds.
 func (r deployer) record(one ratio, values ...float64) {
-	slices.Sort(values)
-	one.Broker, one.Value = r.at.kind, median(values)
-	if len(values) > 1 {
-		one.Note = fmt.Sprintf("%.2f to %.2f", values[0], values[len(values)-1])
-	}
-	r.result.Deployed = append(r.result.Deployed, one)
+	one.Broker = r.at.kind
+	r.result.Deployed = append(r.result.Deployed, one.over(values))
 }
 
 // preload configures a deployment to preload its instances.

@@ -4,6 +4,7 @@
 //	make bench                       the default workloads, about 35 minutes
 //	make bench BENCHFLAGS=-quick     a smoke test of the same workloads
 //	make bench-compare               the last run against the recorded one
+//	make bench-report                the chart and the table of the recorded run
 //
 // docs/performance.md explains what is measured and how.
 package main
@@ -38,6 +39,8 @@ func command(ctx context.Context, args []string) error {
 		switch args[0] {
 		case "compare":
 			return compare(args[1:], os.Stdout)
+		case "report":
+			return report(args[1:], os.Stdout)
 		case "node":
 			return runChild(ctx, args[1:], runNode)
 		case "service":

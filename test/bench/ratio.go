@@ -30,6 +30,15 @@ func (r ratio) judged() ratio {
 	return r
 }
 
+// over returns r with the median of the rounds as its value. If there are several rounds, its note is their range.
+func (r ratio) over(rounds []float64) ratio {
+	r.Value = median(rounds)
+	if len(rounds) > 1 {
+		r.Note = fmt.Sprintf("%.2f to %.2f", slices.Min(rounds), slices.Max(rounds))
+	}
+	return r
+}
+
 // slowSync is the fsync latency of the simulated slow disk.
 const slowSync = 500 * time.Microsecond
 
@@ -93,12 +102,9 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 				all = append(all, c.Rate/theirs.Rate)
 			}
 		}
-		slices.Sort(all)
 		if len(all) > 0 {
-			add(ratio{
-				Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", t.name, t.inFlight, t.rival),
-				Value: median(all), Target: t.target, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),
-			})
+			name := fmt.Sprintf("%s, %d in flight: rate / %s", t.name, t.inFlight, t.rival)
+			add(ratio{Broker: broker, Name: name, Target: t.target}.over(all))
 		}
 	}
 }
@@ -258,7 +264,8 @@ func number(v float64) string {
 	return fmt.Sprintf("%.2f", v)
 }
 
-// median returns the median of values, which must be sorted and not empty.
+// median returns the median of values, which must not be empty.
 func median(values []float64) float64 {
+	values = slices.Sorted(slices.Values(values))
 	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
 }

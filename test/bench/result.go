@@ -50,6 +50,7 @@ const (
 	sysGRPC         = "rocketcycle gRPC"
 	sysService      = "pgx service"
 	sysCeiling      = "ceiling"
+	sysGoTPC        = "go-tpc"
 	sysSerializable = "pgx serializable"
 	sysRowLocked    = "pgx row-locked"
 	sysTuned        = "pgx tuned"
@@ -143,13 +144,26 @@ type takeoverCell struct {
 	Others measured `json:"others"`
 }
 
+// find returns the median of the rounds of a measurement, or nil if the run lacks it.
 func (r *result) find(broker, system, workload string, inFlight int) *cell {
 	same := r.repeats(broker, system, workload, inFlight)
 	if len(same) == 0 {
 		return nil
 	}
-	slices.SortFunc(same, func(a, b cell) int { return cmp.Compare(a.Rate, b.Rate) })
-	return &same[len(same)/2]
+	return new(medianCell(same))
+}
+
+// medianCell summarizes the rounds of a measurement. Its rate and its p50 are the medians over all rounds. The other
+// fields come from the middle round by rate, or from the slower of the two middle ones.
+func medianCell(rounds []cell) cell {
+	rounds = slices.SortedFunc(slices.Values(rounds), func(a, b cell) int { return cmp.Compare(a.Rate, b.Rate) })
+	var rates, p50s []float64
+	for _, c := range rounds {
+		rates, p50s = append(rates, c.Rate), append(p50s, float64(c.P50))
+	}
+	middle := rounds[(len(rounds)-1)/2]
+	middle.Rate, middle.P50 = median(rates), time.Duration(median(p50s))
+	return middle
 }
 
 // repeats returns all cells with the given parameters, one for each time that the measurement was
@@ -160,8 +174,7 @@ func (r *result) repeats(broker, system, workload string, inFlight int) []cell {
 	})
 }
 
-// sizes returns one cell for each size of a scaling workload, in ascending order. If a size was
-// measured several times, it picks the cell with the median rate.
+// sizes returns the median of the rounds for each size of a scaling workload, in ascending order.
 func (r *result) sizes(broker, workload string) (cells []cell) {
 	all := map[int][]cell{}
 	for _, c := range r.Cells {
@@ -170,9 +183,7 @@ func (r *result) sizes(broker, workload string) (cells []cell) {
 		}
 	}
 	for _, size := range slices.Sorted(maps.Keys(all)) {
-		same := all[size]
-		slices.SortFunc(same, func(a, b cell) int { return cmp.Compare(a.Rate, b.Rate) })
-		cells = append(cells, same[len(same)/2])
+		cells = append(cells, medianCell(all[size]))
 	}
 	return cells
 }
@@ -246,14 +257,8 @@ func (r *result) print(out io.Writer) error {
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// write saves the result in dir as a JSON file, and returns that file's path. If the run includes
-// the necessary measurements, write also saves trades.svg, the chart in docs/performance.md.
+// write saves the result in dir as a JSON file, and returns that file's path.
 func (r *result) write(dir string) (string, error) {
-	if chart := tradesPlot(r); chart != nil {
-		if err := os.WriteFile(filepath.Join(dir, "trades.svg"), chart, 0o600); err != nil {
-			return "", err
-		}
-	}
 	raw, err := json.MarshalIndent(r, "", "\t")
 	if err != nil {
 		return "", err

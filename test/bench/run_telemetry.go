@@ -6,7 +6,6 @@ import (
 	"fmt"
 	mrand "math/rand/v2"
 	"net"
-	"slices"
 
 	"go.opentelemetry.io/otel/trace"
 	collectorv1 "go.opentelemetry.io/proto/otlp/collector/trace/v1"
@@ -104,7 +103,6 @@ func (r *result) median(broker, workload string, of func(cell) float64) float64 
 	if len(all) == 0 {
 		return 0
 	}
-	slices.Sort(all)
 	return median(all)
 }
 

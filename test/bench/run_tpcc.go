@@ -87,7 +87,7 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 			return err
 		}
 		r.progress(ours)
-		r.progress(cell{Broker: brokerNone, System: "go-tpc", Workload: ours.Workload, InFlight: tpccTerminals, measured: rival})
+		r.progress(cell{Broker: brokerNone, System: sysGoTPC, Workload: ours.Workload, InFlight: tpccTerminals, measured: rival})
 		ratios = append(ratios, ours.Rate/rival.Rate)
 		cpu, collector = append(cpu, ours.Node.CPUPer/1000), append(collector, 100*ours.Node.GCShare)
 		bytes, objects = append(bytes, ours.Node.AllocPer/1024), append(objects, ours.Node.ObjectsPer)
