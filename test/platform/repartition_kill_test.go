@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -21,8 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
-
-var everyPoint = flag.Bool("repartition.all", false, "kill who changes partitions at every point, not only at three")
 
 // childConfig configures a child process of a test. It is passed as JSON in the environment
 // variable named by envChild.
@@ -112,7 +109,7 @@ func (w *world) version(t *testing.T) uint64 {
 	return v.GetVersion()
 }
 
-// The repartitioning process is killed at several points. If it dies before it publishes the new
+// The repartitioning process is killed at each failpoint. If it dies before it publishes the new
 // version, nothing has changed and the repartition can be repeated. If it dies afterward, the
 // repartition is complete.
 func TestRepartitionKilled(t *testing.T) {
@@ -131,9 +128,11 @@ func TestRepartitionKilled(t *testing.T) {
 		at   failpoint.Name
 		done bool
 	}
-	points := []point{{failpoint.RepartitionOwned, false}, {failpoint.RepartitionRead, false}, {failpoint.RepartitionCommitted, true}}
-	if *everyPoint {
-		points = append(points, point{failpoint.RepartitionAnnounced, false})
+	points := []point{
+		{failpoint.RepartitionOwned, false},
+		{failpoint.RepartitionRead, false},
+		{failpoint.RepartitionCommitted, true},
+		{failpoint.RepartitionAnnounced, false},
 	}
 	for i, p := range points {
 		before, partitions := w.version(t), 3+i
