@@ -136,7 +136,7 @@ func child(s site) error {
 	if err := describe(); err != nil {
 		return err
 	}
-	arm(s.KillAt, s.FreezeAt)
+	trap{KillAt: s.KillAt, FreezeAt: s.FreezeAt}.arm()
 	if s.Trap != "" {
 		armOnSignal(s.Trap)
 	}
@@ -185,28 +185,37 @@ func child(s site) error {
 	return <-done
 }
 
-// arm sets the failpoints at which the process kills or freezes itself.
-func arm(killAt, freezeAt map[failpoint.Name]int) {
-	for name, n := range killAt {
-		failpoint.Set(name, n, func() {
-			fmt.Fprintln(os.Stderr, "chaos: killed at", name)
-			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-			select {}
-		})
-	}
-	for name, n := range freezeAt {
-		failpoint.Set(name, n, func() {
-			fmt.Fprintln(os.Stderr, "chaos: frozen at", name)
-			_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
-			// Sleep so that this thread does not run past the failpoint: the signal may be
-			// delivered to another thread, and take a moment to stop this one.
-			time.Sleep(100 * time.Millisecond)
-		})
-	}
+// trap makes a process kill or freeze itself at failpoints; see site.KillAt and site.FreezeAt.
+type trap struct {
+	KillAt, FreezeAt map[failpoint.Name]int
+	// Claim, if set, lets several processes share the trap. It fires only in the first one to reach the failpoint,
+	// which creates a symbolic link from this path to its process ID.
+	Claim string
 }
 
-// trap is site.KillAt and site.FreezeAt for a process that is already running.
-type trap struct{ KillAt, FreezeAt map[failpoint.Name]int }
+func (t trap) arm() {
+	set := func(at map[failpoint.Name]int, what string, signal syscall.Signal, pause time.Duration) {
+		for name, n := range at {
+			failpoint.Set(name, n, func() {
+				if !t.claim() {
+					return
+				}
+				fmt.Fprintln(os.Stderr, "chaos:", what, "at", name)
+				_ = syscall.Kill(os.Getpid(), signal)
+				// Sleep so that this thread does not run past the failpoint: the signal may be
+				// delivered to another thread, and take a moment to stop this one.
+				time.Sleep(pause)
+			})
+		}
+	}
+	set(t.KillAt, "killed", syscall.SIGKILL, time.Hour)
+	set(t.FreezeAt, "frozen", syscall.SIGSTOP, 100*time.Millisecond)
+}
+
+// claim tries to claim the trap for this process, and reports whether it may fire.
+func (t trap) claim() bool {
+	return t.Claim == "" || os.Symlink(strconv.Itoa(os.Getpid()), t.Claim) == nil
+}
 
 // armOnSignal arms the trap in the named file on each SIGUSR2, until the process exits.
 func armOnSignal(file string) {
@@ -222,7 +231,7 @@ func armOnSignal(file string) {
 			if err != nil {
 				panic(err)
 			}
-			arm(t.KillAt, t.FreezeAt)
+			t.arm()
 		}
 	}()
 }

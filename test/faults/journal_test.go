@@ -1,10 +1,11 @@
 package faults
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -28,7 +29,7 @@ func lateAppend(t *testing.T) {
 		victim := a.launch("victim", processor, through).await()
 		l.succeed(30 + rng.IntN(30))
 		lost := loseAppends(a, proxy)
-		var late *request
+		var late lostAppend
 		select {
 		case late = <-lost:
 		case <-time.After(patience):
@@ -38,7 +39,7 @@ func lateAppend(t *testing.T) {
 		proxy.judge(nil, nil)
 		ownsAll(steady)
 		l.succeed(20)
-		code, err := deliver(late)
+		code, err := deliver(late.request)
 		if err != nil {
 			t.Error(err)
 		}
@@ -49,18 +50,32 @@ func lateAppend(t *testing.T) {
 	l.verify(a, 200, edge)
 }
 
-// loseAppends makes the proxy drop all journal appends. The returned channel receives the first.
-func loseAppends(a *arena, proxy *kafkaProxy) <-chan *request {
+// lostAppend is a journal append that a proxy has dropped.
+type lostAppend struct {
+	proxy   *kafkaProxy
+	request *request
+}
+
+// loseAppends makes the first of the proxies that sees a journal append drop it, and all later ones. The returned
+// channel receives that append.
+func loseAppends(a *arena, proxies ...*kafkaProxy) <-chan lostAppend {
 	journal := a.site.platform().Names().JournalTopic()
-	var once sync.Once
-	lost := make(chan *request, 1)
-	proxy.judge(func(r *request) verdict {
-		if r.key != kmsg.Produce || !slices.Contains(r.topics, journal) {
-			return forward
-		}
-		once.Do(func() { lost <- r })
-		return lose // also drop the retries
-	}, nil)
+	var first atomic.Pointer[kafkaProxy]
+	lost := make(chan lostAppend, 1)
+	for _, proxy := range proxies {
+		proxy.judge(func(r *request) verdict {
+			if r.key != kmsg.Produce || !slices.Contains(r.topics, journal) {
+				return forward
+			}
+			if first.CompareAndSwap(nil, proxy) {
+				lost <- lostAppend{proxy, r}
+			}
+			if first.Load() != proxy {
+				return forward
+			}
+			return lose // also drop the retries
+		}, nil)
+	}
 	return lost
 }
 
@@ -95,8 +110,13 @@ func unguarded(t *testing.T) {
 						s.KillAt = at
 					}
 				})
-				if !soon(func() bool { return victim.says(" at " + string(c.point)) }) {
-					break // the platform has stopped making progress
+				fired := func() bool { return victim.firedAt(c.point) == nil }
+				if rounds == 0 { // nothing is damaged yet, so the trap must fire
+					eventually(t, "the trap fires", func() error { return victim.firedAt(c.point) })
+				} else if !within(patience, fired) {
+					// The damage of an earlier round can stop the platform. The judge must then find it.
+					t.Logf("round %d: failpoint %s was not reached", rounds, c.point)
+					break
 				}
 				ownsAll(steady)
 				at := l.ok.Load()
@@ -153,9 +173,20 @@ func (a *arena) feed() *feed {
 	return f
 }
 
+// firedAt returns an error unless the process has killed or frozen itself at the failpoint.
+func (p *process) firedAt(point failpoint.Name) error {
+	if !p.says("chaos: killed at "+string(point)) && !p.says("chaos: frozen at "+string(point)) {
+		return fmt.Errorf("%s has not reached failpoint %s", p.name, point)
+	}
+	return nil
+}
+
 // soon reports whether a condition becomes true within 15 s.
-func soon(holds func() bool) bool {
-	for range 150 {
+func soon(holds func() bool) bool { return within(15*time.Second, holds) }
+
+// within reports whether a condition becomes true within the given time.
+func within(limit time.Duration, holds func() bool) bool {
+	for range limit / (100 * time.Millisecond) {
 		if holds() {
 			return true
 		}

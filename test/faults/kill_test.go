@@ -153,12 +153,7 @@ func zombie(t *testing.T) {
 		if database { // only one storage worker is active, and it must be the victim
 			writer.kill()
 		}
-		eventually(t, "the victim freezes", func() error {
-			if !victim.says("chaos: frozen at " + string(point)) {
-				return fmt.Errorf("failpoint %s was not reached", point)
-			}
-			return nil
-		})
+		eventually(t, "the victim freezes", func() error { return victim.firedAt(point) })
 		began := time.Now()
 		if database {
 			writer = a.launch("storage", storer)

@@ -1,13 +1,13 @@
 package faults
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -26,6 +26,10 @@ type soakFault struct {
 	target  string
 	// stalls is true if no operation may succeed while the fault lasts, even without other faults.
 	stalls bool
+	// spring is set for a trap, which is a fault that strikes at a certain point in a worker's code. It arms the trap
+	// in all victims, and returns the one in which it has fired. A trap needs a working platform, so it is always the
+	// first fault of its episode. Other faults overlap with the recovery from it.
+	spring func(victims []*resident) *resident
 	// begin injects the fault. Neither it nor end may wait for the platform to make progress, because
 	// other faults may be in effect.
 	begin func(victim *resident) (end func())
@@ -39,14 +43,20 @@ func (s *soakRun) must(err error) {
 }
 
 func (s *soakRun) processFaults() []soakFault {
-	kill := func(r *resident) func() { r.kill(); return func() { s.restart(r) } }
+	kill := func(r *resident) func() {
+		r.down = true
+		r.kill()
+		return func() { s.restart(r) }
+	}
 	stop := func(r *resident) func() {
+		r.down = true
 		r.signal(syscall.SIGINT)
 		return func() { r.awaitExit(); s.restart(r) }
 	}
 	freeze := func(r *resident) func() {
+		r.down = true
 		r.signal(syscall.SIGSTOP)
-		return func() { r.signal(syscall.SIGCONT) }
+		return func() { r.signal(syscall.SIGCONT); r.down = false }
 	}
 	mortal := s.workers[1:]
 	faults := []soakFault{
@@ -61,72 +71,92 @@ func (s *soakRun) processFaults() []soakFault {
 			r.clock.jump([]time.Duration{-time.Hour, time.Hour}[s.rng.IntN(2)])
 			return func() { r.clock.jump(0) }
 		}},
-		{name: "worker killed, its journal append arrives late", victims: mortal, begin: func(r *resident) func() {
-			var late *request
-			select {
-			case late = <-loseAppends(s.arena, r.kafka):
-			case <-time.After(session):
-				s.missed++
-			}
-			r.kill()
-			r.kafka.judge(nil, nil)
-			return func() {
-				if late != nil {
-					_, _ = deliver(late) // the broker may be down, or no longer the leader
-				}
-				s.restart(r)
-			}
-		}},
+		s.lateAppend(mortal),
 	}
 	for _, point := range failpoint.Points() {
 		at := map[failpoint.Name]int{point: 3}
 		faults = append(faults,
-			soakFault{name: "worker killed at " + string(point), victims: mortal, begin: func(r *resident) func() {
-				s.spring(r, trap{KillAt: at})
-				return kill(r)
-			}},
-			soakFault{name: "worker frozen at " + string(point), victims: s.workers, begin: func(r *resident) func() {
-				s.spring(r, trap{FreezeAt: at})
-				return freeze(r)
-			}},
+			soakFault{
+				name: "worker killed at " + string(point), victims: mortal, begin: kill,
+				spring: func(victims []*resident) *resident {
+					r := s.spring(victims, trap{KillAt: at})
+					if !within(patience, func() bool { return r.metricsAddr() == "" }) {
+						s.t.Fatalf("%s has survived its trap", r.name)
+					}
+					return r
+				},
+			},
+			soakFault{
+				name: "worker frozen at " + string(point), victims: s.workers, begin: freeze,
+				spring: func(victims []*resident) *resident { return s.spring(victims, trap{FreezeAt: at}) },
+			},
 		)
 	}
 	return faults
 }
 
-// spring arms a trap in a process and waits briefly for it to fire. If it does not, spring disarms it.
-func (s *soakRun) spring(r *resident, t trap) {
-	set := func(t trap) {
-		text, err := json.Marshal(t)
-		s.must(err)
-		s.must(os.WriteFile(r.trapFile+".next", text, 0o600))
-		s.must(os.Rename(r.trapFile+".next", r.trapFile))
+// lateAppend returns the trap that kills a worker during a journal append, and delivers the append afterwards.
+func (s *soakRun) lateAppend(victims []*resident) soakFault {
+	var late lostAppend
+	spring := func(victims []*resident) *resident {
+		var proxies []*kafkaProxy
+		for _, r := range victims {
+			proxies = append(proxies, r.kafka)
+		}
+		lost := loseAppends(s.arena, proxies...)
+		s.awaitTrap(victims, func() bool { return len(lost) > 0 })
+		late = <-lost
+		victim := victims[slices.Index(proxies, late.proxy)]
+		victim.kill()
+		for _, p := range proxies {
+			p.judge(nil, nil)
+		}
+		return victim
+	}
+	return soakFault{
+		name: "worker killed, its journal append arrives late", victims: victims, spring: spring,
+		begin: func(r *resident) func() {
+			return func() {
+				_, _ = deliver(late.request) // the broker may be down, or no longer the leader
+				s.restart(r)
+			}
+		},
+	}
+}
+
+// spring arms a trap in all victims, and returns the one in which it has fired. The consumer groups decide which
+// workers commit and which one writes to the database, so a worker chosen in advance might never reach the failpoint.
+// The others need not be disarmed, because they can no longer claim the trap.
+func (s *soakRun) spring(victims []*resident, t trap) *resident {
+	t.Claim = filepath.Join(filepath.Dir(s.trapFile), fmt.Sprint("claim-", s.traps))
+	text, err := json.Marshal(t)
+	s.must(err)
+	s.must(os.WriteFile(s.trapFile+".next", text, 0o600))
+	s.must(os.Rename(s.trapFile+".next", s.trapFile))
+	for _, r := range victims {
 		r.signal(syscall.SIGUSR2)
 	}
-	log, err := os.Open(r.logFile)
-	s.must(err)
-	defer log.Close()
-	_, err = log.Seek(0, io.SeekEnd)
-	s.must(err)
-	var since bytes.Buffer // what the process has logged since then
-	fired := func() bool {
-		_, err := since.ReadFrom(log)
-		s.must(err)
-		return bytes.HasPrefix(since.Bytes(), []byte("chaos: ")) || bytes.Contains(since.Bytes(), []byte("\nchaos: "))
+	claimant := func() int {
+		pid, _ := os.Readlink(t.Claim) // empty until the trap has fired
+		return slices.IndexFunc(victims, func(r *resident) bool { return strconv.Itoa(r.cmd.Process.Pid) == pid })
 	}
-	set(t)
+	s.awaitTrap(victims, func() bool { return claimant() >= 0 })
+	return victims[claimant()]
+}
+
+// awaitTrap waits until a trap has fired in one of its victims, and fails the test if it does not.
+func (s *soakRun) awaitTrap(victims []*resident, fired func() bool) {
 	s.traps++
-	for end := time.Now().Add(session); !fired(); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(end) {
-			s.missed++
-			never := map[failpoint.Name]int{} // a count of 0 is never reached
-			for _, point := range failpoint.Points() {
-				never[point] = 0
-			}
-			set(trap{KillAt: never})
-			return
-		}
+	if spared := s.workers[0]; !slices.Contains(victims, spared) && !within(soakSession, fired) {
+		// The worker that is never killed may be the only one that does this work. Make a victim take over.
+		spared.signal(syscall.SIGSTOP)
+		defer spared.signal(syscall.SIGCONT)
+		s.handovers++
 	}
+	if !within(patience, fired) {
+		s.t.Fatalf("the trap did not fire within %v", patience)
+	}
+	s.fired++
 }
 
 func (s *soakRun) networkFaults() (faults []soakFault) {

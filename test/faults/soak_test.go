@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -26,6 +27,7 @@ import (
 var (
 	soakFor     = flag.Duration("soak", 0, "duration of the soak scenario; 0 skips it")
 	soakRate    = flag.Int("rate", 20, "operations per second in the soak scenario")
+	soakOnly    = flag.String("faults", "", "regular expression that selects the faults of the soak scenario by name")
 	soakWithout = flag.String("without", "", "safety mechanism to disable in the soak scenario, which should then fail; for example, message-sequence")
 )
 
@@ -73,9 +75,14 @@ func soak(t *testing.T) {
 	if took := time.Since(s.began).Seconds(); *soakFor >= 10*time.Minute && !t.Failed() { // a short run has too few samples
 		m.check(t, took/3, float64(s.totals.ok)/took)
 	}
-	// A single election or trap may fail because of another fault, but not all of them.
-	if s.elections >= 4 && s.moved == 0 || s.traps >= 10 && s.missed == s.traps {
-		t.Errorf("faults had no effect: %d elections moved %d leaders; %d of %d traps did not fire", s.elections, s.moved, s.missed, s.traps)
+	// A single election may fail because of another fault, but not all of them.
+	if s.elections >= 4 && s.moved == 0 {
+		t.Errorf("%d elections moved no leader", s.elections)
+	}
+	for _, f := range s.faults {
+		if time.Since(s.began) >= 30*time.Minute && s.injected[f.name] == 0 { // a short run omits some
+			t.Errorf("the fault %q was never injected", f.name)
+		}
 	}
 }
 
@@ -88,8 +95,9 @@ type resident struct {
 	kafka    *kafkaProxy
 	postgres *tcpProxy
 	clock    *clock
-	trapFile string
 	options  []func(*site)
+	// down is set while the process is frozen, and from its end until the platform has recovered.
+	down bool
 }
 
 // totals counts the operations of the verified rounds.
@@ -109,15 +117,18 @@ type soakRun struct {
 	// never killed or stopped, so that leaks accumulate in them.
 	workers, edges []*resident
 
+	// trapFile holds the latest trap.
+	trapFile string
+
 	rng *rand.Rand
 	// faults lists all faults, and deck lists the faults not drawn since the last shuffle.
 	faults, deck []soakFault
 	// injected counts the faults by name.
 	injected              map[string]int
 	episodes, overlapping int
-	// traps counts the faults that aim at a failpoint. missed counts the traps whose worker never reached
-	// the failpoint, and was killed or frozen elsewhere.
-	traps, missed int
+	// traps counts the traps that were armed, and fired those that have fired. handovers counts those for which
+	// the first worker was frozen; see awaitTrap.
+	traps, fired, handovers int
 	// elections counts the faults that move leaders, and moved counts the leaders that they have changed.
 	elections, moved int
 	slowestRecovery  time.Duration
@@ -153,6 +164,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	s := &soakRun{
 		arena: a, brokers: brokers, cluster: a.cluster(), admin: a.admin(),
 		rng: source(40), injected: map[string]int{}, ledger: newLedger(), began: time.Now(),
+		trapFile: filepath.Join(t.TempDir(), "trap"),
 	}
 	for i := range 3 {
 		s.workers = append(s.workers, s.newResident(fmt.Sprint("worker-", i+1), both, i == 0))
@@ -161,6 +173,12 @@ func newSoakRun(t *testing.T) *soakRun {
 		s.edges = append(s.edges, s.newResident(fmt.Sprint("edge-", i+1), edger, i == 0))
 	}
 	s.faults = slices.Concat(s.processFaults(), s.networkFaults(), s.brokerFaults(), s.databaseFaults(database))
+	only, err := regexp.Compile(*soakOnly)
+	s.must(err)
+	s.faults = slices.DeleteFunc(s.faults, func(f soakFault) bool { return !only.MatchString(f.name) })
+	if len(s.faults) == 0 {
+		t.Fatalf("-faults %q selects no fault", *soakOnly)
+	}
 	return s
 }
 
@@ -181,12 +199,12 @@ func (a *arena) admin() *admin.Service {
 }
 
 func (s *soakRun) newResident(name string, roles node.Roles, measured bool) *resident {
-	r := &resident{name: name, roles: roles, trapFile: filepath.Join(s.t.TempDir(), "trap")}
+	r := &resident{name: name, roles: roles}
 	var kafka, postgres, clock func(*site)
 	r.kafka, kafka = s.throughKafka()
 	r.postgres, postgres = s.throughPostgres()
 	r.clock, clock = s.clocked()
-	r.options = []func(*site){kafka, postgres, clock, func(s *site) { s.Trap, s.Exact = r.trapFile, measured }}
+	r.options = []func(*site){kafka, postgres, clock, func(c *site) { c.Trap, c.Exact = s.trapFile, measured }}
 	s.restart(r)
 	return r
 }
@@ -228,7 +246,8 @@ func (s *soakRun) verifyRounds(keep int) {
 }
 
 // episode injects up to three faults that overlap, ends them in a random order, and waits for the
-// platform to recover. Its use of s.rng does not depend on timing.
+// platform to recover. Timing decides only in which worker a trap fires, and hence which workers
+// remain for the other faults of the episode.
 func (s *soakRun) episode() {
 	began, count := s.elapsed(), []int{1, 1, 1, 2, 2, 3}[s.rng.IntN(6)]
 	var names []string
@@ -244,6 +263,10 @@ func (s *soakRun) episode() {
 			s.sleep(2 * time.Second)
 		}
 		names = append(names, f.name)
+		if f.spring != nil {
+			victim = f.spring(f.victims)
+			busy[victim.name] = true
+		}
 		if victim != nil {
 			names[len(names)-1] += " (" + victim.name + ")"
 		}
@@ -259,27 +282,55 @@ func (s *soakRun) episode() {
 	}
 	s.rng.Shuffle(len(ends), func(i, j int) { ends[i], ends[j] = ends[j], ends[i] })
 	for _, end := range ends {
+		s.balance()
 		end()
 		s.sleep(time.Second)
 	}
+	s.balance()
 	ended := time.Now()
 	s.awaitRecovery()
 	took := time.Since(ended).Round(100 * time.Millisecond)
 	s.slowestRecovery = max(s.slowestRecovery, took)
 	names[len(names)-1] += fmt.Sprintf("; recovered after %v", took)
+	// Without this wait, package oncall would take the brief outages of consecutive episodes for one long outage.
+	eventually(s.t, "requests stop failing", func() error {
+		if rounds := s.oncall.Failing(); rounds > 0 {
+			return fmt.Errorf("they have failed for %d rounds", rounds)
+		}
+		return nil
+	})
+}
+
+// balance acts as a load balancer that has noticed that an edge is down, and directs its clients to the other one.
+// Ending another fault can take long, and meanwhile they would fail although the platform is available.
+func (s *soakRun) balance() {
+	for i, e := range s.edges {
+		if other := s.edges[1-i]; !e.down {
+			s.load().replace(i, e.process)
+		} else if !other.down {
+			s.load().replace(i, other.process)
+		}
+	}
 }
 
 // sleep sleeps for a random time up to the given limit.
 func (s *soakRun) sleep(limit time.Duration) { time.Sleep(time.Duration(s.rng.Int64N(int64(limit)))) }
 
 // draw removes the first fault from the deck that has a target which is not busy, and marks that
-// target as busy. The victim is nil unless the target is a process.
+// target as busy. The victim is nil unless the target is a process. A trap finds its own victim.
 func (s *soakRun) draw(busy map[string]bool) (f soakFault, victim *resident, ok bool) {
 	if len(s.deck) == 0 {
 		s.deck = slices.Clone(s.faults)
 		s.rng.Shuffle(len(s.deck), func(i, j int) { s.deck[i], s.deck[j] = s.deck[j], s.deck[i] })
 	}
 	for i, f := range s.deck {
+		if f.spring != nil {
+			if len(busy) > 0 {
+				continue
+			}
+			s.deck = slices.Delete(s.deck, i, i+1)
+			return f, nil, true
+		}
 		target := f.target
 		if free := slices.DeleteFunc(slices.Clone(f.victims), func(r *resident) bool { return busy[r.name] }); len(free) > 0 {
 			victim = free[s.rng.IntN(len(free))]
@@ -300,6 +351,7 @@ func (s *soakRun) awaitRecovery() {
 	t.Helper()
 	for _, r := range slices.Concat(s.workers, s.edges) {
 		r.await()
+		r.down = false
 		select {
 		case <-r.done:
 			t.Fatalf("%s has exited: %v\n%s", r.name, r.cmd.ProcessState, r.log(4<<10))
@@ -354,6 +406,8 @@ func (s *soakRun) summarize() {
 	for _, name := range slices.Sorted(maps.Keys(s.injected)) {
 		fmt.Fprintf(&text, "\n%5d  %s", s.injected[name], name)
 	}
-	s.t.Logf("MEASURED soak: seed %d, %v; %v; %d faults in %d episodes (%d with several faults); %d of %d missed their failpoint; %d leaders moved; slowest recovery %v%s",
-		*seed, s.elapsed(), s.totals, s.faultCount(), s.episodes, s.overlapping, s.missed, s.traps, s.moved, s.slowestRecovery, &text)
+	s.t.Logf("MEASURED soak: seed %d, %v; %v; %d faults in %d episodes (%d with several faults); "+
+		"%d of %d traps fired (%d after a handover); %d leaders moved; slowest recovery %v%s",
+		*seed, s.elapsed(), s.totals, s.faultCount(), s.episodes, s.overlapping,
+		s.fired, s.traps, s.handovers, s.moved, s.slowestRecovery, &text)
 }
