@@ -217,6 +217,9 @@ func TestConsole(t *testing.T) {
 		if page == "docs/guide/releases.md" { // TestDrillRelease in test/integration runs it
 			continue
 		}
+		if isTicketPage(page) { // TestTickets runs it
+			continue
+		}
 		ids := map[string]string{}
 		for _, f := range Fences(t, page) {
 			if startsLogRouting(f) {

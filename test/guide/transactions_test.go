@@ -18,7 +18,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file contains the code of docs/guide/transactions.md and sagas.md. The functions run in order on one
+// This file tests what docs/guide/transactions.md and sagas.md describe. The functions run in order on one
 // platform, where the characters brock and thora start with 100 gold each. TestTransactions checks
 // the balances after each.
 

@@ -1,0 +1,49 @@
+// Command tickets is the box office that the guides use as their example.
+package main
+
+import (
+	"context"
+	"embed"
+	"io/fs"
+	"log/slog"
+	"os"
+
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
+
+	pb "example.com/tickets/proto/tickets/v1"
+)
+
+//go:embed platform.yaml
+var platformFile []byte
+
+//go:embed db/migrations
+var files embed.FS
+
+func main() { os.Exit(platform.Main(application())) }
+
+func application() platform.Application {
+	migrations, _ := fs.Sub(files, "db/migrations") // fails only for a malformed path
+	return platform.Application{
+		Name:           "tickets",
+		Concerns:       []platform.Concern{pb.NewShow(nil), pb.NewSeat(Seat{Payments: &Provider{}})},
+		Services:       []platform.Service{pb.NewTicketsService(Service{})},
+		ChangeHandlers: []platform.ChangeHandler{platform.OnChange("mails", mailTicket)},
+		Migrations:     migrations,
+		PlatformFile:   platformFile,
+		Embedded:       embedded.Servers{},
+	}
+}
+
+func mailTicket(ctx context.Context, c platform.Change[*pb.Seat]) error {
+	if c.After.GetState() != pb.Seat_SOLD || c.Before.GetState() == pb.Seat_SOLD {
+		return nil
+	}
+	return send(ctx, c.ID, c.After)
+}
+
+// send stands in for a mail service, which would use key to recognize a repeated message.
+func send(ctx context.Context, key string, seat *pb.Seat) error {
+	slog.InfoContext(ctx, "ticket sent", "key", key, "seat", seat.GetId())
+	return nil
+}
