@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -73,7 +74,7 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 		item.State, err = log.bulkItem(ctx, item.GetTxnId(), do)
 		if err != nil {
 			failed++
-			item.Error = txn.AsError(err).ToProto()
+			item.Error = protocol.ErrorToProto(txn.AsError(err))
 		}
 	}
 	return out, s.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))

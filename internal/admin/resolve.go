@@ -458,7 +458,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	if r.saga && len(r.unproven()) > 0 {
 		return nil
 	}
-	r.decision.Response, r.forced = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}, true
+	r.decision.Response, r.forced = &rkcyv1.Response{TxnId: r.id[:], Error: protocol.ErrorToProto(failure)}, true
 	if !r.recorded() {
 		return r.reject("holds a lock from a later attempt than the one that committed", "this is a bug; please report it")
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -78,7 +78,7 @@ type Database struct {
 	// Check returns the target's position and any problems to list in PlatformStatus.problems. It returns
 	// an error if it cannot read the position; without problems, that means that the database is unreachable. If Check
 	// is nil, the database is not checked.
-	Check func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error)
+	Check func(ctx context.Context, published *rkcyv1.PlatformConfig) (sink.Position, []string, error)
 }
 
 // Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. It holds

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -14,7 +14,7 @@ import (
 type databaseState struct {
 	status *adminv1.DatabaseStatus
 	// position is nil if the database was not reached.
-	position *storage.Position
+	position *sink.Position
 	problems []string
 }
 
@@ -62,9 +62,9 @@ func (l *statusCollector) useDatabases(databases []databaseState) {
 		}
 		group := names.TargetGroup(d.status.GetTarget())
 		for tp := range l.positions.committed[group] {
-			var at storage.AppliedOffset
+			var at sink.AppliedOffset
 			if _, _, concern, _, generation, _ := topology.ParseTopic(tp.Topic); d.position.Log == topology.LogOf(config) {
-				at = d.position.Applied[storage.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
+				at = d.position.Applied[sink.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
 			}
 			l.positions.committed[group][tp], l.positions.appliedSequence[group][tp] = at.Next, at.Number
 		}

@@ -15,8 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -100,7 +100,7 @@ func forbidReplay(ctx context.Context, log kafka.Config, published *rkcyv1.Platf
 
 // checkDrained returns an error unless the platform has stopped and a database at the given position has all
 // its changes. It also returns the published version.
-func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config, at storage.Position) (*rkcyv1.PlatformVersion, error) {
+func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config, at sink.Position) (*rkcyv1.PlatformVersion, error) {
 	state, err := registry.Read(ctx, log, cfg.Names())
 	if err != nil {
 		return nil, err

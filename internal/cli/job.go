@@ -170,7 +170,7 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 			}
 			if now, err := jobrun.Read(ctx, client, j.Name); err == nil {
 				s = now
-			} else if !protocol.MayRunAgain(txn.AsError(err).ToProto()) {
+			} else if !protocol.MayRunAgain(protocol.ErrorToProto(txn.AsError(err))) {
 				return nil, err
 			}
 		}

@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -131,7 +131,7 @@ func checkNeverPublished(ctx context.Context, app node.Application, cfg platform
 		if at.Log.Platform == cfg.GetName() && at.Log.Environment == cfg.GetEnvironment() {
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s was written by platform %s, but the brokers do not "+
 				"have it: they were wiped, or are the wrong cluster; correct their address, or %s",
-				t.GetName(), cfg.GetName(), storage.RecoverRemedy)
+				t.GetName(), cfg.GetName(), sink.RecoverRemedy)
 		}
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -138,7 +139,7 @@ func TestHookThatModifiesThePreviousStateFails(t *testing.T) {
 		def.ValidateUpdate = func(ctx concern.Context, before, _ proto.Message) error { return def.ValidateDelete(ctx, before) }
 	})
 	update := parseLine(txn.ID{}, "alpha/k0 Append").Step
-	update.Command, update.Payload = txn.CommandUpdate, txn.UpdatePayload(&list{Paths: []string{"new"}}, "paths")
+	update.Command, update.Payload = txn.CommandUpdate, rkcyimpl.UpdatePayload(&list{Paths: []string{"new"}}, "paths")
 	updated, deleted := x.submitCall(request{}, update), x.send(0, "alpha/k0 delete")
 	x.rest()
 	wantFailure(t, updated, errcode.Internal, "ValidateUpdate modified")

@@ -8,7 +8,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,7 +24,7 @@ func (k *relationRig) withIndex() {
 	child := relationDefinitions()[1]
 	index := concern.Index{Name: childIndex, Value: parentOf, Order: func(m proto.Message) []byte { return []byte(nameOf(m)) }}
 	child.Indexes = []concern.Index{index}
-	k.define(child, index.Definition(child))
+	k.define(child, model.IndexConcern(index, child))
 }
 
 // scanAfter returns a function that calls steps without waiting for them, and returns a scan of the index.
@@ -30,7 +33,7 @@ func scanAfter(parent string, limit uint32, descending bool, steps ...txn.TypedS
 		for _, s := range steps {
 			txn.Call(tx, s)
 		}
-		keys, err := txn.Call(tx, concern.Scan(childIndex, parent, &rkcyv1.IndexScan{Limit: cmp.Or(limit, 100), Descending: descending})).Get()
+		keys, err := txn.Call(tx, indextree.Scan(childIndex, parent, &rkcyv1.IndexScan{Limit: cmp.Or(limit, 100), Descending: descending})).Get()
 		return &list{Paths: keys.GetKeys()}, err
 	}
 }
@@ -64,7 +67,7 @@ func TestScanSeesOwnWrites(t *testing.T) {
 				if _, err := scanAfter("p", 0, false)(tx); err != nil {
 					return nil, err
 				}
-				before := txn.Call(tx, concern.Scan(childIndex, "p", &rkcyv1.IndexScan{Limit: 100}))
+				before := txn.Call(tx, indextree.Scan(childIndex, "p", &rkcyv1.IndexScan{Limit: 100}))
 				after, err := scanAfter("p", 0, false, create("child", "c4", "a", "p"))(tx)
 				if err != nil {
 					return nil, err
@@ -165,7 +168,7 @@ func TestLookupSeesOwnWrites(t *testing.T) {
 				}
 				for _, name := range []string{"anna", "bert"} {
 					read := func(key string) txn.TypedStep[*person] { return do("parent", key, txn.CommandRead, &person{}) }
-					p, err := concern.Lookup(tx, "parent_name", name, read, nameOf)
+					p, err := rkcyimpl.Lookup(tx, "parent_name", name, read, nameOf)
 					if err != nil && txn.CodeOf(err) != errcode.NotFound {
 						return nil, err
 					}

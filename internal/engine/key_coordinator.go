@@ -219,7 +219,7 @@ func (k *keyCoordinator) respondError(p *partition, v *rkcyv1.Visit, err *txn.Er
 // (accepted work), it schedules a retry instead, or writes a dead letter if the error is permanent.
 func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if protocol.IsAccepted(v) {
-		if protocol.MayRunAgain(err.ToProto()) {
+		if protocol.MayRunAgain(protocol.ErrorToProto(err)) {
 			k.checkLater(p, v)
 			return
 		}
@@ -274,8 +274,8 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retr
 // key has been used. rec is the key's record, or nil.
 func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Response {
 	if rec == nil {
-		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound,
-			"the idempotency check found no idempotency record: the key is unused, or its record has expired").ToProto()}
+		return &rkcyv1.Response{TxnId: probeID, Error: protocol.ErrorToProto(txn.Errorf(errcode.NotFound,
+			"the idempotency check found no idempotency record: the key is unused, or its record has expired"))}
 	}
 	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
 }
@@ -371,9 +371,9 @@ func storedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
 	if !mayBeLarge(r) || codec.Size(r) <= maxOutcomeBytes {
 		return r
 	}
-	return &rkcyv1.Response{TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: txn.Errorf(errcode.FailedPrecondition,
+	return &rkcyv1.Response{TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
 		"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
-		With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()}
+		With(errdetail.Outcome, errdetail.OutcomeKept))}
 }
 
 // mayBeLarge reports whether r could exceed maxOutcomeBytes. It is cheaper than proto.Size.

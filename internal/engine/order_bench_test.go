@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -77,7 +78,7 @@ func openOrders(pages map[string]proto.Message, index concern.Index, district st
 
 // insert adds an instance to the pages of an index.
 func insert(pages map[string]proto.Message, index concern.Index, instance proto.Message, key string) {
-	value, order := index.Position(instance)
+	value, order := model.IndexPosition(index, instance)
 	written, err := indextree.List{Root: value, Read: func(key string) ([]byte, error) {
 		page, _ := pages[key].(*rkcyv1.IndexPage)
 		return page.GetEntries(), nil

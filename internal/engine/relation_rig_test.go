@@ -87,7 +87,7 @@ func relationDefinitions() []concern.Definition {
 			own("Move", false, func(_ concern.Context, p, in *person) (*person, error) { p.Concern = in.GetConcern(); return p, nil }),
 			own("Touch", false, func(_ concern.Context, p, in *person) (*person, error) { p.Payload = in.GetPayload(); return p, nil }),
 		},
-	}, unique.Definition()}
+	}, model.UniqueConcern(unique)}
 }
 
 // childrenIndex is the name of the index that withRelation adds.
@@ -98,7 +98,7 @@ func (k *relationRig) withRelation() {
 	all, index := relationDefinitions(), concern.Index{Name: childrenIndex, Value: parentOf}
 	all[1].Indexes = []concern.Index{index}
 	all[1].References = []concern.Reference{{Concern: "parent", Key: parentOf, Index: childrenIndex}}
-	k.define(all[0].WithReferrers(all), all[1], index.Definition(all[1]))
+	k.define(model.WithReferrers(all[0], all), all[1], model.IndexConcern(index, all[1]))
 }
 
 // inBothLayouts runs a test twice: with an engine for each Concern, so that visits go through the
@@ -349,7 +349,7 @@ func register(set function.Set, saga bool, run body) txn.TypedStep[*list] {
 // addTo returns a function that creates a child, unless its parent has mostChildren already.
 func addTo(parent, key, name string) body {
 	return func(tx txn.Tx) (proto.Message, error) {
-		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, &rkcyv1.IndexScan{Limit: 100})).Get()
+		children, err := txn.Call(tx, indextree.Scan(childrenIndex, parent, &rkcyv1.IndexScan{Limit: 100})).Get()
 		if err != nil {
 			return nil, err
 		}
@@ -437,7 +437,7 @@ func (k *relationRig) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 func (k *relationRig) knows(parent, want string) {
 	k.t.Helper()
 	k.wantKeys(k.submit(func(tx txn.Tx) (proto.Message, error) {
-		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, &rkcyv1.IndexScan{Limit: 100})).Get()
+		children, err := txn.Call(tx, indextree.Scan(childrenIndex, parent, &rkcyv1.IndexScan{Limit: 100})).Get()
 		return &list{Paths: children.GetKeys()}, err
 	}), want)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -293,7 +294,7 @@ func (r *run) Take(s *rkcyv1.Step) (result proto.Message) {
 // mustWaitForIndex reports whether s reads an index that an outstanding call may change. The steps that update
 // the index exist only once that call has run, and must precede s.
 func (r *run) mustWaitForIndex(s *rkcyv1.Step) bool {
-	if r.outstanding == 0 || s.GetCommand() != txn.CommandScan && s.GetCommand() != txn.CommandLookup {
+	if r.outstanding == 0 || s.GetCommand() != indextree.CommandScan && s.GetCommand() != indextree.CommandLookup {
 		return false
 	}
 	// An engine that serves neither the index nor the indexed Concern has to wait for every write.
@@ -379,7 +380,7 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		r.open(e)
 	}
 	before, size := protocol.StepSize(s), r.sizeOfChange(e)
-	if s.GetCommand() == txn.CommandLookup { // its result depends on the deferred steps
+	if s.GetCommand() == indextree.CommandLookup { // its result depends on the deferred steps
 		r.gather()
 	}
 	added, err := r.x.runner.run(r, e, c, s)

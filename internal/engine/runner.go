@@ -64,7 +64,7 @@ func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added [
 	r.finished(e.part, c, v, s, out.Err)
 	s.Result = r.arena.Result(out.Result, out.Version)
 	if out.Err != nil {
-		s.Result.Error = protocol.StepError(out.Err, s).ToProto()
+		s.Result.Error = protocol.ErrorToProto(protocol.StepError(out.Err, s))
 	}
 	if out.Returned {
 		e.returnedBy = s

@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -96,7 +96,7 @@ func (l *simLoss) resolve(s *sim) {
 }
 
 // recordCut records the transactions of a cut that the database has applied.
-func (l *simLoss) recordCut(batches []storage.Batch) {
+func (l *simLoss) recordCut(batches []sink.Batch) {
 	for _, b := range batches {
 		for _, c := range b.Changes {
 			id, attempt := c.GetTxnId(), c.GetAttempt()

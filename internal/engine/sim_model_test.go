@@ -141,7 +141,7 @@ func (m *serialModel) command(s *rkcyv1.Step, _ func([]byte) bool) ([]byte, erro
 	if _, used := m.touched[at]; !used {
 		m.touched[at] = false
 	}
-	if s.GetCommand() == txn.CommandScan {
+	if s.GetCommand() == indextree.CommandScan {
 		in := &rkcyv1.IndexScan{}
 		m.programs.sim.unmarshal(s.GetPayload(), in)
 		keys := m.group(s.GetKey())

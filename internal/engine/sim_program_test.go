@@ -11,7 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -94,7 +96,7 @@ func (s *sim) itemDefinitions() []concern.Definition {
 		Value: func(m proto.Message) string { return itemOf(m).group },
 		Order: func(m proto.Message) []byte { return itemOf(m).order() },
 	}}
-	return []concern.Definition{alpha, beta, alpha.Unique[0].Definition(), alpha.Indexes[0].Definition(alpha)}
+	return []concern.Definition{alpha, beta, model.UniqueConcern(alpha.Unique[0]), model.IndexConcern(alpha.Indexes[0], alpha)}
 }
 
 // order returns the sort key of an item. It is so long that a page has room for only two, so most lists are trees.
@@ -314,7 +316,7 @@ func (r *programRun) add(concern, key string) txn.Future[*list] {
 // scan returns some keys of a group, and mixes them into the sum.
 func (r *programRun) scan(group string) []string {
 	in := &rkcyv1.IndexScan{Limit: []uint32{100, 1, 2}[r.rng.Uint32N(3)], Descending: r.rng.IntN(2) == 0}
-	found, _ := txn.Call(r.tx, concern.Scan(groupsConcern, group, in)).Get()
+	found, _ := txn.Call(r.tx, indextree.Scan(groupsConcern, group, in)).Get()
 	r.mix(hashOf(&list{Paths: found.GetKeys()}))
 	return found.GetKeys()
 }

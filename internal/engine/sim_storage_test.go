@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -98,11 +98,11 @@ func (cl *simCluster) landReports(n int) {
 }
 
 // storagePartitions returns the storage partitions of all generations.
-func (s *sim) storagePartitions() map[storage.Partition]record.TopicPartition {
-	all := map[storage.Partition]record.TopicPartition{}
+func (s *sim) storagePartitions() map[sink.Partition]record.TopicPartition {
+	all := map[sink.Partition]record.TopicPartition{}
 	add := func(concern string, generation int, topic string, count int32) {
 		for i := range count {
-			all[storage.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = record.TopicPartition{Topic: topic, Partition: i} //nolint:gosec // the value is too small to overflow
+			all[sink.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = record.TopicPartition{Topic: topic, Partition: i} //nolint:gosec // the value is too small to overflow
 		}
 	}
 	for _, c := range s.concerns {
@@ -137,7 +137,7 @@ func (db *simDatabase) persist(all bool) {
 			w.collecting = true
 		}
 		partitions := s.storagePartitions()
-		for _, p := range slices.SortedFunc(maps.Keys(partitions), storage.Partition.Compare) {
+		for _, p := range slices.SortedFunc(maps.Keys(partitions), sink.Partition.Compare) {
 			for _, r := range s.brokers.read(partitions[p], w.collector.Read(p).Next) {
 				_, err := w.collector.Add(p, &r)
 				s.must(err)
@@ -167,18 +167,18 @@ func (db *simDatabase) persist(all bool) {
 
 func (db *simDatabase) restartWriter() {
 	w := &db.writer
-	applied := map[storage.Partition]storage.AppliedOffset{}
+	applied := map[sink.Partition]sink.AppliedOffset{}
 	for p, tp := range db.sim.storagePartitions() {
-		applied[p] = storage.AppliedOffset(db.applied[tp])
+		applied[p] = sink.AppliedOffset(db.applied[tp])
 	}
 	var err error
 	w.frontier, err = frontier.Decode(w.saved)
 	db.sim.must(err)
-	w.collector, w.collecting = frontier.NewCollector(storage.Position{CutNumber: w.cutNumber, Frontier: w.saved, Applied: applied}, db.sim.rng.IntN(2000)), false
+	w.collector, w.collecting = frontier.NewCollector(sink.Position{CutNumber: w.cutNumber, Frontier: w.saved, Applied: applied}, db.sim.rng.IntN(2000)), false
 }
 
 // applyCut applies the finished cut, checks the database, and tells the workers how far it is.
-func (db *simDatabase) applyCut(partitions map[storage.Partition]record.TopicPartition) {
+func (db *simDatabase) applyCut(partitions map[sink.Partition]record.TopicPartition) {
 	s, w := db.sim, &db.writer
 	s.must(w.collector.Err())
 	batches, applied := w.collector.Finish()
@@ -209,7 +209,7 @@ func (db *simDatabase) applyCut(partitions map[storage.Partition]record.TopicPar
 // which write no reports.
 func (db *simDatabase) persistEverything() {
 	partitions := db.sim.storagePartitions()
-	for _, p := range slices.SortedFunc(maps.Keys(partitions), storage.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(partitions), sink.Partition.Compare) {
 		tp := partitions[p]
 		var numbers record.Sequence
 		numbers.Begin(db.applied[tp].Number)
@@ -253,10 +253,10 @@ func (db *simDatabase) notifyWorkers() {
 
 // checkCut fails unless each row is the last committed version of its instance from a cut number that
 // the database has.
-func (ch *simChecker) checkCut(partitions map[storage.Partition]record.TopicPartition) {
+func (ch *simChecker) checkCut(partitions map[sink.Partition]record.TopicPartition) {
 	db := &ch.sim.database
 	want := map[string]*rkcyv1.Instance{}
-	for _, p := range slices.SortedFunc(maps.Keys(partitions), storage.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(partitions), sink.Partition.Compare) {
 		for _, c := range ch.feed[partitions[p]] {
 			at := p.Concern + "/" + c.GetKey()
 			if c.GetCutNumber() < db.writer.cutNumber {

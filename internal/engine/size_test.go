@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -271,7 +272,7 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 	for name, size := range map[string]int{
 		"change":                      limits.instance() + limits.extras() + 4*txnlimit.MaxKeyBytes,
 		"dead letter":                 limits.message() + 3*maxReasonBytes,
-		"undo of the largest input":   limits.message() + proto.Size(failure.ToProto()),
+		"undo of the largest input":   limits.message() + proto.Size(protocol.ErrorToProto(failure)),
 		"block of outcome records":    len(blockRecord(nil, "", 0, 1, 1, shared).Value),
 		"block of a large outcome":    len(blockRecord(nil, "", 0, 1, 1, block.Finish(0)).Value),
 		"sequence numbers of an edge": 2 * maxRanges * binary.MaxVarintLen64,

@@ -71,7 +71,7 @@ func (a *benchApp) served(b testing.TB) map[string]*engine.Concern {
 	all, served := slices.Clone(a.concerns), map[string]*engine.Concern{}
 	for _, d := range a.concerns {
 		for _, x := range d.Indexes {
-			all = append(all, x.Definition(d))
+			all = append(all, model.IndexConcern(x, d))
 		}
 	}
 	for _, d := range all {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -34,7 +34,7 @@ const maxReused = 1 << 16
 // keeps such a change for a later cut, and the partition's applied offset stays before it. After a
 // restart, the Collector therefore reads some changes that the database has, and leaves them out.
 type Collector struct {
-	feeds map[storage.Partition]*feed
+	feeds map[sink.Partition]*feed
 	// sorted lists the same feeds by Concern, generation and partition.
 	sorted []*feed
 	// cutNumber is the first cut number that the current or last cut excludes.
@@ -53,7 +53,7 @@ type Collector struct {
 	// pending holds the last Pending record of each transaction in the current cut, by transaction ID.
 	pending map[string]entry
 	// unresolved is the result of Frontier.Unresolved for the current cut.
-	unresolved map[Attempt]storage.Partition
+	unresolved map[Attempt]sink.Partition
 	// attempts lists the same attempts by transaction.
 	attempts map[txn.ID][]Attempt
 	// torn is the set of unresolved attempts that have ended, according to the current cut.
@@ -75,10 +75,10 @@ type instance struct{ concern, key string }
 
 // feed is the state of one storage partition.
 type feed struct {
-	partition storage.Partition
+	partition sink.Partition
 	order     record.Sequence
 	// read is the position after the last record that Add has consumed.
-	read storage.AppliedOffset
+	read sink.AppliedOffset
 	// gap is true if the next change is missing although later ones have arrived.
 	gap bool
 	// limit is the sequence number up to which changes may belong to the current cut.
@@ -92,7 +92,7 @@ type feed struct {
 	// blocks lists the idempotency records in the current cut.
 	blocks []*rkcyv1.Change
 	// applied is the applied offset of the last cut.
-	applied storage.AppliedOffset
+	applied sink.AppliedOffset
 	// reported is the limit of the cut that the database had when the Collector was created.
 	reported uint64
 }
@@ -150,7 +150,7 @@ type entry struct {
 	place
 	// before is the partition's read position just before this change. While the change is left for a later
 	// cut, the applied offset must not pass this position, so that a restart reads the change again.
-	before storage.AppliedOffset
+	before sink.AppliedOffset
 	raw    []byte
 	// change is the decoded record, or nil if decoding has been put off.
 	change *rkcyv1.Change
@@ -215,9 +215,9 @@ func (e *entry) instance() instance { return instance{e.feed.partition.Concern, 
 
 // NewCollector returns a Collector that resumes at the cut number and the applied offsets of a
 // database. It overflows if it has to postpone more than maxPostponed bytes of changes.
-func NewCollector(from storage.Position, maxPostponed int) *Collector {
+func NewCollector(from sink.Position, maxPostponed int) *Collector {
 	c := &Collector{
-		feeds: map[storage.Partition]*feed{}, selected: map[instance]int{}, pending: map[string]entry{}, torn: map[Attempt]bool{},
+		feeds: map[sink.Partition]*feed{}, selected: map[instance]int{}, pending: map[string]entry{}, torn: map[Attempt]bool{},
 		first: from.CutNumber, maxPostponed: maxPostponed,
 	}
 	for p, at := range from.Applied {
@@ -233,7 +233,7 @@ func NewCollector(from storage.Position, maxPostponed int) *Collector {
 	return c
 }
 
-func (c *Collector) feed(p storage.Partition) *feed {
+func (c *Collector) feed(p sink.Partition) *feed {
 	f := c.feeds[p]
 	if f == nil {
 		f = &feed{partition: p}
@@ -245,7 +245,7 @@ func (c *Collector) feed(p storage.Partition) *feed {
 }
 
 // Read returns the position up to which a partition has been read.
-func (c *Collector) Read(p storage.Partition) storage.AppliedOffset { return c.feed(p).read }
+func (c *Collector) Read(p sink.Partition) sink.AppliedOffset { return c.feed(p).read }
 
 // Bytes returns the size of the changes that wait for a later cut.
 func (c *Collector) Bytes() int { return c.bytes }
@@ -256,7 +256,7 @@ func (c *Collector) CutBytes() int { return c.cutBytes }
 
 // Add consumes the next record of a storage partition, and reports whether it is a new change. It
 // returns an error if the record is corrupt, and has then not consumed it. The Collector keeps r.Value.
-func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
+func (c *Collector) Add(p sink.Partition, r *record.Record) (bool, error) {
 	f := c.feed(p)
 	if r.Offset < f.read.Next {
 		if r.Sequence > f.read.Number { // the consumer has started over, because its offset no longer existed
@@ -290,7 +290,7 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		return false, fmt.Errorf("storage record at %s[%d]@%d is %w: %w", r.Topic, r.Partition, r.Offset, ErrInvalidChange, err)
 	}
 	e.key, e.cutNumber, e.origin, e.interrupts = change.GetKey(), change.GetCutNumber(), change.GetOrigin(), record.Interrupts(change)
-	f.order, f.read, f.gap = order, storage.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
+	f.order, f.read, f.gap = order, sink.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
 	if e.number <= f.limit {
 		c.classify(e)
 	} else {
@@ -388,7 +388,7 @@ func (c *Collector) Err() error { return c.err }
 func (c *Collector) Overflowed() bool { return c.overflowed }
 
 // Missing returns the partitions that may have unread changes of the current cut, in order.
-func (c *Collector) Missing() (missing []storage.Partition) {
+func (c *Collector) Missing() (missing []sink.Partition) {
 	for _, f := range c.sorted {
 		if f.read.Number < f.limit {
 			missing = append(missing, f.partition)
@@ -400,7 +400,7 @@ func (c *Collector) Missing() (missing []storage.Partition) {
 // Finish returns the changes of the current cut, and the applied offsets that differ from the last
 // cut's. No partition may be missing, and the cut must have no Tear. Without a call to Begin, Finish
 // returns only the offsets that have moved past duplicates.
-func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Partition]storage.AppliedOffset) {
+func (c *Collector) Finish() (batches []sink.Batch, applied map[sink.Partition]sink.AppliedOffset) {
 	changes := map[*feed][]*rkcyv1.Change{}
 	type placed struct {
 		place
@@ -426,14 +426,14 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 	for _, e := range entries {
 		changes[e.feed] = append(changes[e.feed], e.change)
 	}
-	applied = map[storage.Partition]storage.AppliedOffset{}
+	applied = map[sink.Partition]sink.AppliedOffset{}
 	c.cutBytes = 0
 	// incomplete is the first feed of the current Concern, in order of generation, that has postponed changes.
 	var incomplete *feed
 	for _, f := range c.sorted {
 		c.dropSuperseded(f)
 		if all := append(changes[f], f.blocks...); len(all) > 0 { //nolint:gocritic // changes[f] is not used again
-			batches = append(batches, storage.Batch{Partition: f.partition, Changes: all})
+			batches = append(batches, sink.Batch{Partition: f.partition, Changes: all})
 		}
 		f.blocks = nil
 		if incomplete != nil && incomplete.partition.Concern != f.partition.Concern {

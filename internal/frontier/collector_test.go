@@ -9,25 +9,25 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // The partitions of two generations of one Concern.
 var (
-	older = storage.Partition{Concern: "c", Generation: 1}
-	newer = storage.Partition{Concern: "c", Generation: 2}
+	older = sink.Partition{Concern: "c", Generation: 1}
+	newer = sink.Partition{Concern: "c", Generation: 2}
 )
 
 type (
-	limits  = map[storage.Partition]uint64
-	offsets = map[storage.Partition]storage.AppliedOffset
+	limits  = map[sink.Partition]uint64
+	offsets = map[sink.Partition]sink.AppliedOffset
 )
 
 // logged is a change in a storage partition. Its version is its sequence number. If it has no key,
 // it carries idempotency records.
 type logged struct {
-	partition storage.Partition
+	partition sink.Partition
 	offset    int64
 	number    uint64
 	key       string
@@ -64,7 +64,7 @@ func frontierAt(t *testing.T, cutNumber uint64, reported limits) *Frontier {
 }
 
 // describe lists changes as GENERATION:KEYVERSION.
-func describe(batches []storage.Batch) string {
+func describe(batches []sink.Batch) string {
 	var words []string
 	for _, b := range batches {
 		for _, c := range b.Changes {
@@ -141,10 +141,10 @@ func TestCollectorCuts(t *testing.T) {
 		for _, readAhead := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, read ahead: %v", name, readAhead), func(t *testing.T) {
 				stored := offsets{}
-				collector := NewCollector(storage.Position{}, c.maxPostponed)
+				collector := NewCollector(sink.Position{}, c.maxPostponed)
 				for i, step := range c.cuts {
 					if step.restart {
-						collector = NewCollector(storage.Position{Applied: stored}, c.maxPostponed)
+						collector = NewCollector(sink.Position{Applied: stored}, c.maxPostponed)
 					}
 					if readAhead {
 						add(t, collector, step.add...)
@@ -173,7 +173,7 @@ func TestCollectorCuts(t *testing.T) {
 func TestExtendedCutIncludesTheUnfinishedOne(t *testing.T) {
 	changes := []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "b", 1}, {older, 2, 3, "a", 1}, {older, 3, 4, "c", 2}, {older, 4, 5, "b", 2}}
 	size := len(changes[0].record(t).Value) // the same for all
-	c := NewCollector(storage.Position{}, 1<<20)
+	c := NewCollector(sink.Position{}, 1<<20)
 	add(t, c, changes...)
 	for _, step := range []struct {
 		cutNumber, reported uint64
@@ -191,17 +191,17 @@ func TestExtendedCutIncludesTheUnfinishedOne(t *testing.T) {
 }
 
 func TestCutWaitsForEveryReportedChange(t *testing.T) {
-	c := NewCollector(storage.Position{}, 0)
+	c := NewCollector(sink.Position{}, 0)
 	c.Begin(frontierAt(t, 2, limits{older: 2, newer: 1}))
 	for _, step := range []struct {
 		change  logged
 		isNew   bool
-		missing []storage.Partition
+		missing []sink.Partition
 	}{
-		{logged{older, 0, 2, "b", 1}, false, []storage.Partition{older, newer}},
-		{logged{older, 1, 1, "a", 1}, true, []storage.Partition{older, newer}},
-		{logged{newer, 0, 1, "c", 1}, true, []storage.Partition{older}},
-		{logged{older, 2, 1, "a", 1}, false, []storage.Partition{older}},
+		{logged{older, 0, 2, "b", 1}, false, []sink.Partition{older, newer}},
+		{logged{older, 1, 1, "a", 1}, true, []sink.Partition{older, newer}},
+		{logged{newer, 0, 1, "c", 1}, true, []sink.Partition{older}},
+		{logged{older, 2, 1, "a", 1}, false, []sink.Partition{older}},
 		{logged{older, 3, 2, "b", 1}, true, nil},
 	} {
 		isNew, err := c.Add(step.change.partition, step.change.record(t))
@@ -212,7 +212,7 @@ func TestCutWaitsForEveryReportedChange(t *testing.T) {
 }
 
 func TestInvalidRecordIsNotConsumed(t *testing.T) {
-	at := storage.AppliedOffset{Next: 5, Number: 2}
+	at := sink.AppliedOffset{Next: 5, Number: 2}
 	for name, c := range map[string]struct {
 		record   *record.Record
 		diverged bool
@@ -223,7 +223,7 @@ func TestInvalidRecordIsNotConsumed(t *testing.T) {
 		"new change at an old offset": {logged{older, 4, 3, "a", 1}.record(t), true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			collector := NewCollector(storage.Position{Applied: offsets{older: at}}, 0)
+			collector := NewCollector(sink.Position{Applied: offsets{older: at}}, 0)
 			if isNew, err := collector.Add(older, c.record); isNew || err == nil || errors.Is(err, ErrDiverged) != c.diverged {
 				t.Errorf("Add returned %v, %v; want an error, with divergence: %v", isNew, err, c.diverged)
 			}
@@ -237,9 +237,9 @@ func TestInvalidRecordIsNotConsumed(t *testing.T) {
 // If a storage topic has lost its end and a new owner has reused the numbers, the new changes must not
 // pass for the reported ones.
 func TestCollectorDetectsReplacedChange(t *testing.T) {
-	p := storage.Partition{Concern: "c", Generation: 1}
+	p := sink.Partition{Concern: "c", Generation: 1}
 	at := frontierAt(t, 5, limits{p: 1})
-	collector := NewCollector(storage.Position{}, 1<<20)
+	collector := NewCollector(sink.Position{}, 1<<20)
 	collector.Begin(at)
 	value := marshal(t, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 1}, CutNumber: uint64(at.Next())})
 	if _, err := collector.Add(p, &record.Record{Sequence: 1, Value: value}); err != nil {
@@ -281,7 +281,7 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		collector := NewCollector(storage.Position{CutNumber: uint64(c.applied), Frontier: state}, 0)
+		collector := NewCollector(sink.Position{CutNumber: uint64(c.applied), Frontier: state}, 0)
 		collector.Begin(frontierAt(t, 10, reported(len(c.changes))))
 		for n := range c.changes {
 			i := (n + 1) % len(c.changes)
@@ -313,7 +313,7 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 // A change that a later one overwrites costs only the copy of its key.
 func TestOverwrittenChangesAreNotKeptDecoded(t *testing.T) {
 	const n, runs = 1000, 5
-	p := storage.Partition{Concern: "a", Generation: 1}
+	p := sink.Partition{Concern: "a", Generation: 1}
 	var records []*record.Record
 	var cuts []*Frontier
 	for i := range uint64(n * (runs + 1)) {
@@ -323,7 +323,7 @@ func TestOverwrittenChangesAreNotKeptDecoded(t *testing.T) {
 			cuts = append(cuts, frontierAt(t, 1, limits{p: i + n}))
 		}
 	}
-	c := NewCollector(storage.Position{}, 0)
+	c := NewCollector(sink.Position{}, 0)
 	perCut := testing.AllocsPerRun(runs, func() {
 		for _, r := range records[:n] {
 			if _, err := c.Add(p, r); err != nil {

@@ -19,7 +19,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -37,13 +37,13 @@ const maxClosed = 64
 // The cut consists of the cut numbers that every partition has resolved.
 type Frontier struct {
 	state *rkcyv1.Frontier
-	index map[storage.Partition]*rkcyv1.FrontierPartition
+	index map[sink.Partition]*rkcyv1.FrontierPartition
 }
 
 // Decode returns the Frontier that Encode has serialized. An empty input yields the Frontier of an
 // empty topic.
 func Decode(raw []byte) (*Frontier, error) {
-	f := &Frontier{state: &rkcyv1.Frontier{}, index: map[storage.Partition]*rkcyv1.FrontierPartition{}}
+	f := &Frontier{state: &rkcyv1.Frontier{}, index: map[sink.Partition]*rkcyv1.FrontierPartition{}}
 	if err := proto.Unmarshal(raw, f.state); err != nil {
 		return nil, fmt.Errorf("decode the frontier: %w", err)
 	}
@@ -71,8 +71,8 @@ func (f *Frontier) Follows(value []byte) bool { return checksum(value) == f.stat
 func checksum(value []byte) uint32 { return crc32.Checksum(value, crc32.MakeTable(crc32.Castagnoli)) }
 
 // Changes yields the sequence number of the last reported change of each partition.
-func (f *Frontier) Changes() iter.Seq2[storage.Partition, uint64] {
-	return func(yield func(storage.Partition, uint64) bool) {
+func (f *Frontier) Changes() iter.Seq2[sink.Partition, uint64] {
+	return func(yield func(sink.Partition, uint64) bool) {
 		for _, p := range f.state.GetPartitions() {
 			if !yield(partitionOf(p.GetReport()), p.GetReport().GetChanges()) {
 				return
@@ -104,7 +104,7 @@ func (f *Frontier) Uses(revision uint64, concerns ...string) bool {
 
 // Idle reports whether a partition has no changes beyond the reported ones, and can have none before
 // another report: it has been retired, or released without locks.
-func (f *Frontier) Idle(p storage.Partition) bool {
+func (f *Frontier) Idle(p sink.Partition) bool {
 	own := f.index[p]
 	return own.GetRetired() || own.GetReport().GetReleased() && !own.GetReport().GetLocked()
 }
@@ -124,8 +124,8 @@ func (f *Frontier) Laggard() *rkcyv1.PartitionReport {
 
 // Unresolved returns the attempts for which a partition awaits a marker or an outcome although a
 // barrier has passed them. It maps each attempt to one such partition.
-func (f *Frontier) Unresolved() map[Attempt]storage.Partition {
-	all := map[Attempt]storage.Partition{}
+func (f *Frontier) Unresolved() map[Attempt]sink.Partition {
+	all := map[Attempt]sink.Partition{}
 	for p := range f.current() {
 		for _, a := range p.GetReport().GetUnresolved().GetAttempts() {
 			all[Attempt{idOf(a.GetTxnId()), a.GetNumber()}] = partitionOf(p.GetReport())
@@ -312,6 +312,6 @@ func (f *Frontier) closedBefore(offset int64) uint64 {
 	return 0
 }
 
-func partitionOf(r *rkcyv1.PartitionReport) storage.Partition {
-	return storage.Partition{Concern: r.GetConcern(), Generation: r.GetGeneration(), Partition: r.GetPartition()}
+func partitionOf(r *rkcyv1.PartitionReport) sink.Partition {
+	return sink.Partition{Concern: r.GetConcern(), Generation: r.GetGeneration(), Partition: r.GetPartition()}
 }

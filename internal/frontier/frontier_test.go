@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -180,7 +180,7 @@ func TestChangesSurviveReorderingAndRetirement(t *testing.T) {
 		{0, []owner{{}}, 1}, {1, []owner{{changes: 5}}, 1}, {1, []owner{{changes: 2}}, 1},
 		{1, []owner{{changes: 4, released: true}}, 4}, {0, []owner{{repartitions: 1, changes: 1}}, 5},
 	})
-	want := map[storage.Partition]uint64{{Concern: "c", Generation: 1}: 5, {Concern: "c", Generation: 2}: 1}
+	want := map[sink.Partition]uint64{{Concern: "c", Generation: 1}: 5, {Concern: "c", Generation: 2}: 1}
 	if got := maps.Collect(f.Changes()); !maps.Equal(got, want) {
 		t.Errorf("Changes = %v, want %v", got, want)
 	}

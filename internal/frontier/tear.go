@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,7 +35,7 @@ func idOf(raw []byte) (id txn.ID) {
 type Tear struct {
 	Attempt
 	// Partition is a partition that awaits the message.
-	Partition storage.Partition
+	Partition sink.Partition
 }
 
 // String describes the tear.
@@ -57,7 +57,7 @@ func (c *Collector) Tear() *Tear {
 }
 
 // setUnresolved replaces the unresolved attempts, and forgets the tears of those that have been resolved.
-func (c *Collector) setUnresolved(unresolved map[Attempt]storage.Partition) {
+func (c *Collector) setUnresolved(unresolved map[Attempt]sink.Partition) {
 	c.unresolved, c.attempts = unresolved, map[txn.ID][]Attempt{}
 	for a := range unresolved {
 		c.attempts[a.Txn] = append(c.attempts[a.Txn], a)

@@ -3,7 +3,7 @@ package frontier
 import (
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,13 +27,13 @@ func TestCutIsTornOnlyIfUnresolvedAttemptHasEnded(t *testing.T) {
 		"tombstone":                           {change: &rkcyv1.Change{Pending: &rkcyv1.Pending{TxnId: id[:]}}, lock: true, outcome: true},
 	} {
 		for attempt, want := range map[Attempt]bool{{id, 3}: test.lock, {id, 0}: test.outcome} {
-			c := NewCollector(storage.Position{}, 0)
-			c.setUnresolved(map[Attempt]storage.Partition{attempt: {}})
+			c := NewCollector(sink.Position{}, 0)
+			c.setUnresolved(map[Attempt]sink.Partition{attempt: {}})
 			c.checkResolved(test.change)
 			if got := c.Tear(); (got != nil) != want || want && got.Attempt != attempt {
 				t.Errorf("%s, attempt %d: got tear %v, want one: %v", name, attempt.Number, got, want)
 			}
-			c.setUnresolved(map[Attempt]storage.Partition{{id, 9}: {}})
+			c.setUnresolved(map[Attempt]sink.Partition{{id, 9}: {}})
 			if got := c.Tear(); got != nil {
 				t.Errorf("%s, attempt %d: got tear %v after the attempt was resolved", name, attempt.Number, got)
 			}

@@ -111,7 +111,7 @@ func (s *Concern) restrict(call *seam.Call) error {
 		call.Step.GetKey(), s.Definition.IndexOf.Name).With(errdetail.Constraint, s.Definition.Name).With(errdetail.Public, "true")
 }
 
-// lookUp implements txn.CommandLookup. It returns the entry of a unique value as the transaction's changes so far would
+// lookUp implements the lookup. It returns the entry of a unique value as the transaction's changes so far would
 // leave it. The steps that reserve and release the value have not run yet, because they are deferred.
 func lookUp(call *seam.Call) (*rkcyv1.UniqueEntry, error) {
 	raw, reserved := call.Instance.Current.GetValue(), false
@@ -121,5 +121,5 @@ func lookUp(call *seam.Call) (*rkcyv1.UniqueEntry, error) {
 		}
 	}
 	entry := &rkcyv1.UniqueEntry{}
-	return entry, decodePayload(raw, "the entry", txn.CommandLookup, entry)
+	return entry, decodePayload(raw, "the entry", indextree.CommandLookup, entry)
 }

@@ -27,7 +27,7 @@ func IndexCommands(d concern.Definition) []concern.Command {
 	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
 	switch {
 	case d.Taken != nil:
-		return []concern.Command{{Name: txn.CommandLookup, ReadOnly: true, NewPayload: empty, NewResult: d.New}}
+		return []concern.Command{{Name: indextree.CommandLookup, ReadOnly: true, NewPayload: empty, NewResult: d.New}}
 	case d.IndexOf == nil:
 		return nil
 	}
@@ -36,7 +36,7 @@ func IndexCommands(d concern.Definition) []concern.Command {
 		{Name: protocol.CommandRemove, NewPayload: entry, NewResult: empty},
 		{Name: commandRestrict, ReadOnly: true, NewPayload: empty, NewResult: empty},
 		{
-			Name: txn.CommandScan, ReadOnly: true,
+			Name: indextree.CommandScan, ReadOnly: true,
 			NewPayload: func() proto.Message { return &rkcyv1.IndexScan{} }, NewResult: func() proto.Message { return &rkcyv1.IndexKeys{} },
 		},
 	}
@@ -46,9 +46,9 @@ func IndexCommands(d concern.Definition) []concern.Command {
 func (s *Concern) executeIndex(call *seam.Call, out *seam.Effect) (err error) {
 	var result proto.Message
 	switch call.Step.GetCommand() {
-	case txn.CommandLookup:
+	case indextree.CommandLookup:
 		result, err = lookUp(call)
-	case txn.CommandScan:
+	case indextree.CommandScan:
 		result, err = s.scanList(call)
 	case commandRestrict:
 		err = s.restrict(call)
@@ -71,7 +71,7 @@ type position struct {
 // positions appends the position of an instance, which may be nil, in each of the Concern's indexes.
 func (s *Concern) positions(to []position, instance proto.Message) []position {
 	for i := range s.Definition.Indexes {
-		value, order := s.Definition.Indexes[i].Position(instance)
+		value, order := IndexPosition(s.Definition.Indexes[i], instance)
 		to = append(to, position{value, bytes.Clone(order)}) // the sort key may be a field that a handler then modifies
 	}
 	return to
@@ -82,7 +82,7 @@ func (s *Concern) positions(to []position, instance proto.Message) []position {
 func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i, x := range s.Definition.Indexes {
 		was, oldOrder := before[i].value, before[i].order
-		is, newOrder := x.Position(after)
+		is, newOrder := IndexPosition(x, after)
 		if was == is && bytes.Equal(oldOrder, newOrder) || !phases.Maintains(x.Name) {
 			continue
 		}
@@ -242,7 +242,7 @@ func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
 	of, key := s.Definition.IndexOf, step.GetKey()
 	for _, x := range of.Indexes {
 		known := x.Name == s.Definition.Name && x.Inputs != nil && indextree.RootKey(key) == key
-		if known && step.GetCommand() == txn.CommandScan && s.indexedRule.SeesList(caller, x.Inputs(key)) {
+		if known && step.GetCommand() == indextree.CommandScan && s.indexedRule.SeesList(caller, x.Inputs(key)) {
 			return nil
 		}
 	}

@@ -20,7 +20,7 @@ import (
 // an index that others may read. See docs/design/indexes.md#adding-and-dropping-indexes.
 func checkPhases(c *Command, phases *seam.Indexes) *txn.Error {
 	name := c.concern.Definition.Name
-	if (c.Name == txn.CommandScan || c.Name == txn.CommandLookup) && !phases.IsActive(name) {
+	if (c.Name == indextree.CommandScan || c.Name == indextree.CommandLookup) && !phases.IsActive(name) {
 		return txn.Errorf(errcode.Unavailable, "the index %s is not active, so it cannot be read yet; the command \"status\" shows its progress", name).
 			With(errdetail.Backfill, name)
 	}
@@ -58,7 +58,7 @@ func reindex(s *Concern, call *seam.Call, out *seam.Effect) error {
 	instance := call.Instance.Decoded
 	for _, x := range s.Definition.Indexes {
 		if x.Name == in.GetIndex() {
-			value, order := x.Position(instance)
+			value, order := IndexPosition(x, instance)
 			belongs := indextree.RootKey(value) == in.GetValue() && bytes.Equal(order, in.GetOrder())
 			step := s.indexStep(x, key, command(belongs), "", in.GetOrder())
 			step.Key = in.GetValue() // it is the key of a root already

@@ -21,12 +21,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/preflight"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -54,7 +53,7 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 			},
 		}
 		if db != nil {
-			d.Check = func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error) {
+			d.Check = func(ctx context.Context, published *rkcyv1.PlatformConfig) (sink.Position, []string, error) {
 				return a.checkDatabase(ctx, log, t.GetName(), db, published)
 			}
 		}
@@ -116,7 +115,7 @@ const (
 
 // RejectedRowsText describes the first few rows that a storage target has rejected. It returns ""
 // if there are none.
-func RejectedRowsText(target string, rows []storage.RejectedRow) string {
+func RejectedRowsText(target string, rows []sink.RejectedRow) string {
 	if len(rows) == 0 {
 		return ""
 	}
@@ -132,14 +131,14 @@ func RejectedRowsText(target string, rows []storage.RejectedRow) string {
 
 // checkDatabase returns the position of a database, and reports its locked tables, its rejected rows and any mismatch
 // with the log. If it fails although the database is running, the problems say why.
-func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name string, db Target, published *rkcyv1.PlatformConfig) (at storage.Position, problems []string, err error) {
+func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name string, db Target, published *rkcyv1.PlatformConfig) (at sink.Position, problems []string, err error) {
 	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
 	locked, err := db.LockedTables(limited)
 	for _, text := range locked {
 		problems = append(problems, admin.Problem("storage target "+name+": "+text, pg.LockRemedy))
 	}
-	var rows []storage.RejectedRow
+	var rows []sink.RejectedRow
 	if err == nil {
 		rows, err = db.RejectedRows(limited)
 	}
@@ -192,16 +191,16 @@ func author(ctx context.Context) string {
 }
 
 // adminServices returns the admin API if all is true, and otherwise only the part that clients need.
-func (n *Node) adminServices(all bool) ([]edge.Service, error) {
+func (n *Node) adminServices(all bool) ([]gateway.Service, error) {
 	transactions := func(s *admin.Service) any { return &admin.TransactionService{Platform: s, Rules: n.rules} }
 	if !all {
 		desc, document, err := admin.TransactionQueries()
 		if err != nil {
 			return nil, err
 		}
-		return []edge.Service{{Register: n.admin.Register(desc, transactions), OpenAPI: document}}, nil
+		return []gateway.Service{{Register: n.admin.Register(desc, transactions), OpenAPI: document}}, nil
 	}
-	return []edge.Service{
+	return []gateway.Service{
 		{Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, transactions), OpenAPI: adminv1.OpenAPI},
 		{Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }), OpenAPI: adminv1.PlatformOpenAPI},
 		n.clusterService(),

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -212,17 +213,17 @@ func (a Application) AllConcerns() []Concern {
 	var out []Concern
 	topics := append([]string{}, a.eventTopics()...)
 	for _, c := range a.Concerns {
-		c = c.WithReferrers(a.Concerns)
+		c = model.WithReferrers(c, a.Concerns)
 		c.Topics = topics
 		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o ChangeHandler) bool { return a.concernOf(o) == c.Name })
 		out = append(out, c)
 		for _, u := range c.Unique {
-			out = append(out, u.Definition().WithMapping(storage.UniqueMapping(u.Index, &storage.IndexSource{
+			out = append(out, model.UniqueConcern(u).WithMapping(sink.UniqueMapping(u.Index, &storage.IndexSource{
 				Of: c.Mapping, Field: u.Field, Value: u.Value,
 			})))
 		}
 		for _, x := range c.Indexes {
-			out = append(out, x.Definition(c).WithMapping(storage.ListMapping(x.Name, &storage.IndexSource{
+			out = append(out, model.IndexConcern(x, c).WithMapping(sink.ListMapping(x.Name, &storage.IndexSource{
 				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout,
 			})))
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -136,7 +136,7 @@ func Stream(p platformfile.Config, client string, logger *slog.Logger) kafka.Con
 // It must be safe for concurrent use.
 type Target interface {
 	writer.IndexedTarget
-	storage.Inbox
+	sink.Inbox
 	query.Target
 	processor.Loader
 	processor.Follower
@@ -144,7 +144,7 @@ type Target interface {
 	// Load is LoadWithDeleted without the deleted versions.
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 	// Bind makes reads fail if the database belongs to another log, or has diverged from this one.
-	Bind(log storage.Log)
+	Bind(log sink.Log)
 	// CheckSchema returns an error if the tables do not match the mappings. The code is
 	// errcode.Unavailable if the database is unreachable.
 	CheckSchema(ctx context.Context) error

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -45,7 +46,7 @@ func diagnoseTables(ctx context.Context, n *Node) (none monitor.Diagnosis) {
 	if cause, remedy := pg.Diagnose(err); cause != "" {
 		return monitor.Diagnosis{Cause: unreadable + cause, Remedy: remedy}
 	}
-	public, _ := txn.Redact(err)
+	public, _ := protocol.Redact(err)
 	return monitor.Diagnosis{
 		Cause: unreadable + public.Message, Remedy: "check that the database is running; the log of that process has the error",
 	}

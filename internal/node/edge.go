@@ -13,12 +13,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -37,7 +37,7 @@ func (n *Node) newEdge() (err error) {
 	edgeconfig.WarnWithoutTenants(n.cfg.Platform.GetEdge(), app.Concerns, n.rules, n.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = n.cfg.Now, n.cfg.Logger, n.cfg.TracerProvider, n.cfg.MeterProvider
-	n.server, err = edge.New(cfg, slices.Concat(edge.ServicesOf(gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}, app.Services...), operations, []edge.Service{
+	n.server, err = edgeserver.New(cfg, slices.Concat(edgeserver.ServicesOf(gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}, app.Services...), operations, []gateway.Service{
 		{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, n.reads) }, OpenAPI: edgev1.ReadOpenAPI},
 		n.push.Service(),
 	})...)

@@ -6,11 +6,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -62,7 +62,7 @@ func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
 	return out
 }
 
-func (n *Node) clusterService() edge.Service {
+func (n *Node) clusterService() gateway.Service {
 	s := &peers.Service{
 		Peers: n.peers, ID: n.id,
 		CheckStarted: func() error {
@@ -81,7 +81,7 @@ func (n *Node) clusterService() edge.Service {
 	if n.cfg.Roles.Edge {
 		s.Callers = n.callers
 	}
-	return edge.Service{Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterClusterServiceServer(r, s) }, OpenAPI: adminv1.ClusterOpenAPI}
+	return gateway.Service{Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterClusterServiceServer(r, s) }, OpenAPI: adminv1.ClusterOpenAPI}
 }
 
 // tunnelHandler serves calls from other nodes.

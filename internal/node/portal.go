@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -55,7 +57,7 @@ func (c PortalConfig) validate() error {
 // portalRole holds the portal of a node.
 type portalRole struct {
 	// server is nil until the portal is serving.
-	server atomic.Pointer[edge.Server]
+	server atomic.Pointer[edgeserver.Server]
 }
 
 // PortalAddr returns the HTTP address of the portal, or "" before Ready or without that role.
@@ -75,12 +77,12 @@ func (n *Node) PortalGRPCAddr() string {
 	return ""
 }
 
-func (n *Node) newPortal(addr string) (*edge.Server, error) {
+func (n *Node) newPortal(addr string) (*edgeserver.Server, error) {
 	services, err := n.adminServices(true)
 	if err != nil {
 		return nil, err
 	}
-	return edge.New(n.security.Apply(n.portalServer(addr)), append(services, edge.Service{
+	return edgeserver.New(n.security.Apply(n.portalServer(addr)), append(services, gateway.Service{
 		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterPortalServiceServer(r, portalService{node: n}) },
 		OpenAPI:  adminv1.PortalOpenAPI,
 	})...)

@@ -17,8 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -238,7 +238,7 @@ func TestTakeoverFailsOnDeletedRecords(t *testing.T) {
 			var log lockedBuffer
 			cfg := r.config(0)
 			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			cfg.Position = func() *storage.Position { return &storage.Position{} } // the database is reachable, and empty
+			cfg.Position = func() *sink.Position { return &sink.Position{} } // the database is reachable, and empty
 			defer r.run(cfg)()
 			await(t, "the restore fails", func() bool { return strings.Contains(log.String(), want) })
 			if !strings.Contains(log.String(), errcode.Name(errcode.DataLoss)) || strings.Contains(log.String(), "partition restored") {

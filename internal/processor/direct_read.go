@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -191,7 +192,7 @@ func loadError(logger *slog.Logger, concern string, instances int, err error) er
 	if _, ok := errors.AsType[*txn.Error](err); !ok {
 		err = txn.Errorf(errcode.Unavailable, "the database is unavailable: %w", err)
 	}
-	redacted, id := txn.Redact(err)
+	redacted, id := protocol.Redact(err)
 	if id == "" { // nothing was redacted, so there is no ID yet
 		id = txn.NewID().String()
 		redacted = redacted.With(errdetail.ErrorID, id)

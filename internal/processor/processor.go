@@ -22,8 +22,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -97,7 +97,7 @@ type Config struct {
 	TargetGroup string
 	// Position returns the position that the primary target had when it was last reached, or nil if
 	// it never was. It must not block. Default: nil.
-	Position func() *storage.Position
+	Position func() *sink.Position
 	// History and TraceCalls determine the details in outcome records; see engine.Config.
 	History, TraceCalls bool
 	// Router maps instances to process partitions. It is required.
@@ -197,7 +197,7 @@ func (c Config) WithDefaults() Config {
 		c.Outdated = func(context.Context, int64) (bool, error) { return false, nil }
 	}
 	if c.Position == nil {
-		c.Position = func() *storage.Position { return nil }
+		c.Position = func() *sink.Position { return nil }
 	}
 	if c.LogRouting == nil {
 		c.LogRouting = func() bool { return false }

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -231,9 +231,9 @@ func (rs *restorer) appliedOffset(ctx context.Context, tp, changes record.TopicP
 }
 
 // storagePartition returns the name by which a storage target knows a process partition.
-func (p *Processor) storagePartition(tp record.TopicPartition) storage.Partition {
+func (p *Processor) storagePartition(tp record.TopicPartition) sink.Partition {
 	c := p.served[tp.Topic]
-	return storage.Partition{Concern: c.Name(), Generation: c.Generation, Partition: tp.Partition}
+	return sink.Partition{Concern: c.Name(), Generation: c.Generation, Partition: tp.Partition}
 }
 
 // checkNotBehind returns a DATA_LOSS error if the storage partition or the database has changes that

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,7 +26,7 @@ import (
 // memoryDatabase is a primary target that applies the changes only when a test calls apply.
 type memoryDatabase struct {
 	emptyDatabase
-	position atomic.Pointer[storage.Position]
+	position atomic.Pointer[sink.Position]
 	// down makes loads and scans fail.
 	down atomic.Bool
 
@@ -83,13 +83,13 @@ func (db *memoryDatabase) insert(t *testing.T, keys ...string) {
 // apply waits until the storage topic has the given number of changes and the outcomes of their transactions, and applies them.
 func (db *memoryDatabase) apply(r *rig, changes uint64) {
 	r.t.Helper()
-	position := &storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}}
+	position := &sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{}}
 	rows := map[string]*rkcyv1.Instance{}
 	await(r.t, "the storage topic has all changes", func() bool {
 		var total uint64
 		wrote, ended := map[txn.ID]bool{}, map[txn.ID]bool{}
 		for _, tp := range r.partitionsOf("storage") {
-			var at storage.AppliedOffset
+			var at sink.AppliedOffset
 			r.read(tp, func(rec record.Record) error {
 				at.Next = rec.Offset + 1
 				if rec.Sequence != at.Number+1 {
@@ -108,7 +108,7 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 				}
 				return err
 			})
-			position.Applied[storage.Partition{Concern: "list", Partition: tp.Partition}] = at
+			position.Applied[sink.Partition{Concern: "list", Partition: tp.Partition}] = at
 		}
 		maps.DeleteFunc(wrote, func(id txn.ID, _ bool) bool { return ended[id] })
 		return total == changes && len(wrote) == 0
@@ -270,7 +270,7 @@ func TestStandbyDiscardsCopyAfterGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	end := r.db.position.Load().Applied[storage.Partition{Concern: "list"}].Next
+	end := r.db.position.Load().Applied[sink.Partition{Concern: "list"}].Next
 	if err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{r.partitionsOf("storage")[0]: end}); err != nil {
 		t.Fatal(err)
 	}

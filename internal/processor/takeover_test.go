@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -194,8 +194,8 @@ func TestTakeoverRejectsJournalThatIsBehind(t *testing.T) {
 			}
 		},
 		"the database": func(_ *rig, cfg *Config, number uint64) {
-			position := &storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{{Concern: "list"}: {Next: 1, Number: number}}}
-			cfg.Position = func() *storage.Position { return position }
+			position := &sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{{Concern: "list"}: {Next: 1, Number: number}}}
+			cfg.Position = func() *sink.Position { return position }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -138,13 +138,13 @@ func Compensated(v *rkcyv1.Visit) *rkcyv1.Response {
 // compensation or the replay of its function keeps failing. The saga stays at its current visit.
 func Stuck(v *rkcyv1.Visit, cause *txn.Error) *rkcyv1.Response {
 	if IsHalted(v) {
-		return sagaFailure(v, cause.ToProto(), map[string]string{errdetail.Saga: errdetail.SagaStuck})
+		return sagaFailure(v, ErrorToProto(cause), map[string]string{errdetail.Saga: errdetail.SagaStuck})
 	}
 	if Undoing(v) {
 		return sagaFailure(v, proto.CloneOf(v.GetSaga().GetUndo()),
 			map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: cause.Error()})
 	}
-	return sagaFailure(v, cause.ToProto(), map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.ReplayError: cause.Message})
+	return sagaFailure(v, ErrorToProto(cause), map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.ReplayError: cause.Message})
 }
 
 func sagaFailure(v *rkcyv1.Visit, err *rkcyv1.Error, details map[string]string) *rkcyv1.Response {
@@ -157,7 +157,7 @@ func AddDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 	if e.Details == nil && len(details) > 0 {
 		e.Details = map[string]string{}
 	}
-	maps.Copy(e.Details, (&txn.Error{Details: details}).ToProto().GetDetails())
+	maps.Copy(e.Details, ErrorToProto((&txn.Error{Details: details})).GetDetails())
 	return e
 }
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -43,8 +44,8 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 		"NUL in a map":      {payload(&rkcyv1.Error{Details: map[string]string{"a": "\x00"}}), "field value contains a NUL"},
 		"NUL as map key":    {payload(&rkcyv1.Error{Details: map[string]string{"\x00": "a"}}), "field key contains a NUL"},
 		"text not UTF-8":    {payload(&rkcyv1.UpdatePayload{Paths: []string{"\xff"}}), "UTF-8"},
-		"bad update":        {payload(txn.UpdatePayload(&rkcyv1.Participant{Topic: "\xff"}, txn.AllFields)), "UTF-8"},
-		"update of nothing": {payload(txn.UpdatePayload(&rkcyv1.Participant{Topic: "t"})), "names no field"},
+		"bad update":        {payload(rkcyimpl.UpdatePayload(&rkcyv1.Participant{Topic: "\xff"}, txn.AllFields)), "UTF-8"},
+		"update of nothing": {payload(rkcyimpl.UpdatePayload(&rkcyv1.Participant{Topic: "t"})), "names no field"},
 	} {
 		s := txn.Step{Concern: "thing", Key: "k", Command: "Do"}
 		c.spoil(&s)
@@ -77,7 +78,7 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 	if got, err := EncodePayload(in); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the payload is %x, %v; want %x", got, err, want)
 	}
-	if got := txn.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a panic would fail the test
+	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a panic would fail the test
 		t.Errorf("update has %x, want %x", got, want)
 	}
 	for _, a := range []*Arena{nil, {}} { // a replay has no arena

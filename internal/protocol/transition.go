@@ -67,7 +67,7 @@ func Success(r *rkcyv1.Response, v *rkcyv1.Visit, result *rkcyv1.StepResult) *rk
 
 // Failure returns the response of a transaction that has failed, and has nothing to compensate.
 func Failure(v *rkcyv1.Visit, err *txn.Error) *rkcyv1.Response {
-	return response(v, &rkcyv1.Response{Error: AddDetails(err.ToProto(), failureDetails(v))})
+	return response(v, &rkcyv1.Response{Error: AddDetails(ErrorToProto(err), failureDetails(v))})
 }
 
 func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {

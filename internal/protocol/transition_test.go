@@ -32,7 +32,7 @@ func TestResponses(t *testing.T) {
 	if got := Success(&rkcyv1.Response{}, v, &rkcyv1.StepResult{Value: []byte("v"), Version: 4}); !proto.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	want.Value, want.Version, want.Error = nil, 0, txn.Errorf(errcode.NotFound, "no").With(errdetail.Function, "f").ToProto()
+	want.Value, want.Version, want.Error = nil, 0, ErrorToProto(txn.Errorf(errcode.NotFound, "no").With(errdetail.Function, "f"))
 	if got := Failure(v, txn.Errorf(errcode.NotFound, "no")); !proto.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

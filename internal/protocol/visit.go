@@ -22,14 +22,6 @@ import (
 // DefaultTimeout is the default timeout of a transaction and of the request that waits for it.
 const DefaultTimeout = 30 * time.Second
 
-// ErrorFromProto is the inverse of txn.Error.ToProto. It returns nil if p is nil.
-func ErrorFromProto(p *rkcyv1.Error) *txn.Error {
-	if p == nil {
-		return nil
-	}
-	return &txn.Error{Code: p.GetCode(), Message: p.GetMessage(), Details: p.GetDetails()}
-}
-
 // IDFromBytes parses the binary form of a transaction id.
 func IDFromBytes(b []byte) (txn.ID, error) {
 	if len(b) != len(txn.ID{}) {

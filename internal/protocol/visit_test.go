@@ -21,7 +21,7 @@ import (
 func TestErrorRoundTrip(t *testing.T) {
 	for c := range rkcyv1.Code_name {
 		e := txn.Errorf(errcode.Code(c), "message").With("a", "b")
-		raw, err := proto.Marshal(e.ToProto())
+		raw, err := proto.Marshal(ErrorToProto(e))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -41,18 +41,18 @@ func TestErrorIsSanitizedAndTruncated(t *testing.T) {
 	for i := range 1000 {
 		e = e.With(fmt.Sprint("key\xff", i), strings.Repeat("\xc3", 1<<12))
 	}
-	raw, err := proto.Marshal(e.ToProto())
+	raw, err := proto.Marshal(ErrorToProto(e))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(raw) > 1<<18 {
 		t.Errorf("an error of %d bytes", len(raw))
 	}
-	short := txn.Errorf(errcode.Internal, "é€").With("k", "v").ToProto()
+	short := ErrorToProto(txn.Errorf(errcode.Internal, "é€").With("k", "v"))
 	if short.GetMessage() != "é€" || short.GetDetails()["k"] != "v" {
 		t.Errorf("a short error was modified: %v", short)
 	}
-	if got := txn.Errorf(errcode.Internal, "a%s", strings.Repeat("é", 1<<16)).ToProto().GetMessage(); !strings.HasSuffix(got, "é…") {
+	if got := ErrorToProto(txn.Errorf(errcode.Internal, "a%s", strings.Repeat("é", 1<<16))).GetMessage(); !strings.HasSuffix(got, "é…") {
 		t.Errorf("truncated inside a character: %q", got)
 	}
 }

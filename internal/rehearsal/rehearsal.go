@@ -96,10 +96,10 @@ func New(cfg Config) (*Rehearsal, error) {
 	for _, d := range cfg.Concerns {
 		all = append(all, d)
 		for _, u := range d.Unique {
-			all = append(all, u.Definition())
+			all = append(all, model.UniqueConcern(u))
 		}
 		for _, x := range d.Indexes {
-			all = append(all, x.Definition(d))
+			all = append(all, model.IndexConcern(x, d))
 		}
 	}
 	for _, d := range all {

@@ -165,7 +165,7 @@ func keepWaiting(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	if untilMs <= s.GetResult().GetTimeMs() { // only a read after the timeout proves that no signal came in time
 		err := txn.Errorf(errcode.DeadlineExceeded, "%s %q was not ready within %v",
 			s.GetConcern(), s.GetKey(), time.Duration(s.GetWait().GetDurationMs())*time.Millisecond)
-		return afterStep(p, v, &rkcyv1.StepResult{Error: protocol.StepError(err, s).ToProto()})
+		return afterStep(p, v, &rkcyv1.StepResult{Error: protocol.ErrorToProto(protocol.StepError(err, s))})
 	}
 	driver.StartAt(v, untilMs)
 	t := &timers.Timer{Visit: v, DueMs: untilMs}

@@ -139,12 +139,12 @@ func refuseCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next
 		return abandonCalls(p, t, err, nil)
 	}
 	p.EndCalls(t)
-	return afterStep(p, t.Visit, &rkcyv1.StepResult{Error: err.ToProto(), Uncertain: uncertain})
+	return afterStep(p, t.Visit, &rkcyv1.StepResult{Error: protocol.ErrorToProto(err), Uncertain: uncertain})
 }
 
 // failCall handles a call whose effect is unknown: it schedules a retry or abandons the step.
 func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
-	t.Call = &rkcyv1.CallState{SinceMs: t.Call.GetSinceMs(), Failed: t.Call.GetFailed() + 1, Error: err.ToProto().GetMessage()}
+	t.Call = &rkcyv1.CallState{SinceMs: t.Call.GetSinceMs(), Failed: t.Call.GetFailed() + 1, Error: protocol.ErrorToProto(err).GetMessage()}
 	dueMs := p.Env().NowMs + min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
 	if dueMs > callDeadline(p, t) {
 		return abandonCalls(p, t, errCallGivenUp(p, t), nil)

@@ -28,7 +28,7 @@ func (Driver) Failed(p driver.Partition, v *rkcyv1.Visit, cause driver.Cause, er
 	}
 	switch {
 	case cause == driver.Refused: // the function may handle the error
-		return afterStep(p, v, &rkcyv1.StepResult{Error: err.ToProto()})
+		return afterStep(p, v, &rkcyv1.StepResult{Error: protocol.ErrorToProto(err)})
 	case cause == driver.Transient && driver.MayRetry(v, err):
 		return repeatStep(p, v, err)
 	case cause == driver.Diverged, cause != driver.Rejected && cause != driver.Fatal && protocol.HasEffects(v):
@@ -78,7 +78,7 @@ func retry(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
 		next.Tries++
 	}
 	if saga := next.GetSaga(); saga != nil {
-		saga.Cause = err.ToProto().GetMessage() // truncated
+		saga.Cause = protocol.ErrorToProto(err).GetMessage() // truncated
 	}
 	if next.GetTries() >= MaxTries {
 		return markStuck(p, next, err)
@@ -116,7 +116,7 @@ func halt(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
 	next := protocol.Restart(v)
 	cause := *atStep(v, err)
 	cause.Message += "; the saga has a step that cannot be undone"
-	next.Saga.Halted, next.Saga.Cause = err.Code, cause.ToProto().GetMessage() // truncated
+	next.Saga.Halted, next.Saga.Cause = err.Code, protocol.ErrorToProto(&cause).GetMessage() // truncated
 	return markStuck(p, next, &cause)
 }
 

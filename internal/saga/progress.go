@@ -135,7 +135,7 @@ func beginUndo(v *rkcyv1.Visit, err *txn.Error) {
 	err = atStep(v, err)
 	dropQueued(s)
 	undoBefore(v, len(s.GetSteps()))
-	s.Undo = err.ToProto()
+	s.Undo = protocol.ErrorToProto(err)
 }
 
 // endUndo records that the current compensation has run, and moves the saga to the next one, or back to its function

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -50,7 +51,7 @@ type Definition struct {
 	IndexOf *Definition
 	// References lists the other instances that must exist when an instance refers to them.
 	References []Reference
-	// ReferencedBy names the indexes that list the children of an instance. The platform sets it; see WithReferrers.
+	// ReferencedBy names the indexes that list the children of an instance. The platform sets it.
 	ReferencedBy []string
 	// Fit, if set, is called for each instance that a command is about to store. It normalizes m in
 	// place to the value that would be read back from the table, and fails if the table cannot
@@ -104,20 +105,6 @@ func (d Definition) WithMapping(m storage.Mapping) Definition {
 	return d
 }
 
-// WithReferrers returns a copy of d whose ReferencedBy follows from the References of the given Concerns. The platform
-// calls it with all Concerns of the application.
-func (d Definition) WithReferrers(all []Definition) Definition {
-	d.ReferencedBy = nil
-	for _, child := range all {
-		for _, r := range child.References {
-			if r.Concern == d.Name && r.Index != "" {
-				d.ReferencedBy = append(d.ReferencedBy, r.Index)
-			}
-		}
-	}
-	return d
-}
-
 // Command is an application-defined command of a Concern.
 type Command struct {
 	// Name is the name of the rpc in the .proto file.
@@ -154,7 +141,7 @@ func (d Definition) Validate() error {
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
 		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true,
-		txn.CommandScan: true, txn.CommandLookup: true, // the platform recognizes them by name, and AsCaller does not restrict a lookup
+		indextree.CommandScan: true, indextree.CommandLookup: true, // the platform recognizes them by name, and AsCaller does not restrict a lookup
 	}
 	for _, c := range d.Commands {
 		if seen[c.Name] || c.Name == "" {

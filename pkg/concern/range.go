@@ -188,7 +188,7 @@ func (r Range[K, M, B]) scan(n int) func() (*rkcyv1.IndexKeys, error) {
 		return func() (*rkcyv1.IndexKeys, error) { return nil, err }
 	}
 	r = r.pastCursor()
-	return txn.Call(r.tx, Scan(r.source.Index, r.value, &rkcyv1.IndexScan{
+	return txn.Call(r.tx, indextree.Scan(r.source.Index, r.value, &rkcyv1.IndexScan{
 		From: r.from, To: r.to, Descending: r.reverse, Skip: uint64(r.skip), Limit: uint32(min(n, r.limit)), //nolint:gosec // neither is negative
 	})).Get
 }

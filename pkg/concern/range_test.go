@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -253,7 +254,7 @@ func TestLookupRevealsNoPrivateField(t *testing.T) {
 
 // A command with the name of the lookup would run with full rights in spite of AsCaller.
 func TestCommandCannotPoseAsIndexRead(t *testing.T) {
-	for _, name := range []string{txn.CommandLookup, txn.CommandScan} {
+	for _, name := range []string{indextree.CommandLookup, indextree.CommandScan} {
 		d := realm.NewPurse(nil)
 		d.Commands = append(d.Commands, concern.Command{Name: name})
 		if err := d.Validate(); err == nil || !strings.Contains(err.Error(), "not built in") {

@@ -22,6 +22,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -304,7 +305,7 @@ func TestStreamEndsWithCredentials(t *testing.T) {
 	_ = calls.service(t) // registers the descriptor
 	entered := make(chan struct{}, 2)
 	// This service's stream runs until its context ends.
-	lasting := edge.Service{Register: func(r grpc.ServiceRegistrar) {
+	lasting := gateway.Service{Register: func(r grpc.ServiceRegistrar) {
 		r.RegisterService(&grpc.ServiceDesc{
 			ServiceName: "lab.edge.v1.Lab", HandlerType: (*any)(nil), Metadata: "lab/edge/v1/lab.proto",
 			Streams: []grpc.StreamDesc{{StreamName: "Watch", ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {

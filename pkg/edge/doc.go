@@ -1,15 +1,19 @@
-// Package edge serves an application's gRPC services over gRPC, HTTP/JSON, Connect, gRPC-Web and
-// WebSockets. It authenticates callers, enforces limits and converts errors to status codes.
+// Package edge tells the methods and clients of an application's gRPC services about the edge: the server that offers
+// those services over gRPC, HTTP/JSON, Connect, gRPC-Web and WebSockets. The edge authenticates callers, enforces
+// limits and converts errors to status codes.
 //
-//	server, err := edge.New(edge.Config{HTTPAddr: ":8080", GRPCAddr: ":9090"}, edge.Service{
-//		Register: func(r grpc.ServiceRegistrar) { rpgv1.RegisterRpgServiceServer(r, service) },
-//		OpenAPI:  openapi,
-//	})
-//	...
-//	err = server.Run(ctx) // until ctx ends, then drains
+// The platform starts an edge for the services in platform.Application. A hand-written method learns about its request
+// from its context:
 //
-// An application that runs with platform.Main does not call New. It lists its services in
-// Application.Services, and the platform creates the server.
+//	func (Bank) Report(ctx context.Context, runner txn.Runner, in *bankv1.ReportRequest) (*bankv1.Account, error) {
+//		addr, _ := edge.ClientAddr(ctx)
+//		slog.InfoContext(ctx, "card reported stolen", "from", addr)
+//		return txn.Do(ctx, runner, bankv1.AccountFreeze(in.Id, in))
+//	}
+//
+// Clients use the header names that this package defines, such as [IdempotencyKey] and [IfMatchKey]. Package client
+// calls an edge from Go, package auth identifies callers, and package edgetest starts an edge in a test, with a
+// [Config].
 //
 // # Contexts
 //
@@ -39,15 +43,9 @@
 // envelopes with one response each; it is not a transaction. Methods marked internal are rejected
 // on every protocol.
 //
-// # Life cycle
-//
-// A server goes through the states new → ready → draining → stopped, and cannot be restarted. While
-// it is ready, SetServing controls its health status; it accepts requests either way. Two servers
-// in one process share no state.
-//
 // # Errors
 //
 // Every error has a code. gRPC clients receive it as the status, and HTTP clients as the
 // corresponding HTTP status with a google.rpc.Status in JSON. Both include a google.rpc.ErrorInfo
-// whose metadata holds the details of the txn.Error.
+// whose metadata holds the details of the txn.Error. Package errreason lists its reasons.
 package edge

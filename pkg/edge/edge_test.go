@@ -20,6 +20,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -71,12 +73,12 @@ func (f *fake) FundCharacter(_ context.Context, in *rpgv1.FundCharacterRequest) 
 	return &rpgv1.Character{Id: in.GetId(), Currency: in.GetCurrency(), Items: in.GetItems()}, nil
 }
 
-func (f *fake) service(t testing.TB) edge.Service {
+func (f *fake) service(t testing.TB) gateway.Service {
 	doc, err := os.ReadFile("../../examples/rpg/proto/rpg/v1/edge.openapi.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return edge.Service{
+	return gateway.Service{
 		Register: registers(f),
 		OpenAPI:  doc,
 	}
@@ -84,7 +86,7 @@ func (f *fake) service(t testing.TB) edge.Service {
 
 // running is a server that runs until the test ends.
 type running struct {
-	*edge.Server
+	*edgeserver.Server
 	t      testing.TB
 	stop   context.CancelFunc
 	done   chan struct{}
@@ -99,9 +101,9 @@ func start(t testing.TB, cfg edge.Config, f *fake) *running {
 	return startServices(t, cfg, f.service(t))
 }
 
-func startServices(t testing.TB, cfg edge.Config, services ...edge.Service) *running {
+func startServices(t testing.TB, cfg edge.Config, services ...gateway.Service) *running {
 	t.Helper()
-	s, err := edge.New(cfg, services...)
+	s, err := edgeserver.New(cfg, services...)
 	if err != nil {
 		t.Fatal(err)
 	}

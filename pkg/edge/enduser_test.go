@@ -181,7 +181,7 @@ func startNotes(t *testing.T, cfg edge.Config) *notes {
 			return intercept(ctx, in, &grpc.UnaryServerInfo{FullMethod: "/lab.notes.v1.Notes/" + name}, answerNotes)
 		}})
 	}
-	n.running = startServices(t, cfg, edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
+	n.running = startServices(t, cfg, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
 	n.clients = edgetest.Connect(t, n.HTTPAddr(), n.GRPCAddr())
 	return n
 }

@@ -2,63 +2,88 @@ package edge_test
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"log"
-	"net/http"
+	"slices"
+	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
+	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 )
 
-// inn is a minimal service. A real one would run transactions.
-type inn struct {
-	rpgv1.UnimplementedRpgServiceServer
+// exampleT stands in for the *testing.T of a test.
+type exampleT struct {
+	testing.TB
+	cleanups []func()
 }
 
-func (inn) ReadCharacter(_ context.Context, in *rpgv1.ReadCharacterRequest) (*rpgv1.Character, error) {
-	if in.GetId() != "brock" {
-		return nil, txn.Errorf(errcode.NotFound, "nobody here is %q", in.GetId())
+func (*exampleT) Helper()                  {}
+func (*exampleT) Log(...any)               {}
+func (*exampleT) Context() context.Context { return context.Background() }
+func (t *exampleT) Cleanup(f func())       { t.cleanups = append(t.cleanups, f) }
+
+func (t *exampleT) end() {
+	for _, f := range slices.Backward(t.cleanups) {
+		f()
 	}
-	return &rpgv1.Character{Id: "brock", Fullname: "Brock the Bold"}, nil
 }
 
-// Serve a gRPC service and call it over HTTP.
-func ExampleNew() {
-	server, err := edge.New(edge.Config{}, edge.Service{ // listens on free ports
-		Register: func(r grpc.ServiceRegistrar) { rpgv1.RegisterRpgServiceServer(r, inn{}) },
+// startGame starts an edge whose transactions run in memory.
+func startGame(t testing.TB) *edgetest.Edge {
+	runner := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
 	})
-	if err != nil {
-		log.Fatal(err)
-	}
-	ctx, stop := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- server.Run(ctx) }()
-	<-server.Ready()
+	return edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: runner})
+}
 
-	for _, id := range []string{"brock", "thora"} {
-		res, err := http.Get("http://" + server.HTTPAddr() + "/v1/characters/" + id)
-		if err != nil {
-			log.Fatal(err)
-		}
-		var answer struct{ Fullname, Message string }
-		err = json.NewDecoder(res.Body).Decode(&answer)
-		_ = res.Body.Close()
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Println(res.StatusCode, answer.Fullname+answer.Message)
-	}
-	http.DefaultClient.CloseIdleConnections()
-	stop() // the server finishes the requests that it has accepted
-	if err := <-done; err != nil {
-		log.Fatal(err)
+// A request that is repeated with the same idempotency key takes effect once. Package client sets the key by itself.
+func Example_idempotencyKey() {
+	t := &exampleT{}
+	defer t.end()
+	game := rpgv1.NewRpgServiceClient(startGame(t).GRPC())
+
+	ctx := metadata.AppendToOutgoingContext(context.Background(), edge.IdempotencyKey, "sign-up-17")
+	request := &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "anna", Username: "anna01"}}
+	for range 2 {
+		var header metadata.MD
+		player, err := game.CreatePlayer(ctx, request, grpc.Header(&header))
+		fmt.Println(player.GetId(), err, "replayed:", header.Get(edge.ReplayedKey))
 	}
 	// Output:
-	// 200 Brock the Bold
-	// 404 nobody here is "thora"
+	// anna <nil> replayed: []
+	// anna <nil> replayed: [true]
+}
+
+// A client sends the ETag that it has seen, so that it does not overwrite a later change.
+func Example_ifMatch() {
+	t := &exampleT{}
+	defer t.end()
+	ctx, game := context.Background(), rpgv1.NewRpgServiceClient(startGame(t).GRPC())
+
+	var header metadata.MD
+	request := &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "anna", Username: "anna01"}}
+	if _, err := game.CreatePlayer(ctx, request, grpc.Header(&header)); err != nil {
+		fmt.Println(err)
+		return
+	}
+	ctx = metadata.AppendToOutgoingContext(ctx, edge.IfMatchKey, header.Get(edge.ETagKey)[0])
+	for _, name := range []string{"anna02", "anna03"} {
+		_, err := game.UpdatePlayer(ctx, &rpgv1.UpdatePlayerRequest{
+			Player:     &rpgv1.Player{Id: "anna", Username: name},
+			UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"username"}},
+		})
+		fmt.Println(name, status.Code(err))
+	}
+	// Output:
+	// anna02 OK
+	// anna03 FailedPrecondition
 }

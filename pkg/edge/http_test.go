@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -214,14 +216,14 @@ func TestOpenAPI(t *testing.T) {
 	}
 
 	one := &fake{}
-	other := edge.Service{Register: one.service(t).Register, OpenAPI: []byte(`{"paths":{"/other":{}},"components":{"schemas":{"X":{}}}}`)}
+	other := gateway.Service{Register: one.service(t).Register, OpenAPI: []byte(`{"paths":{"/other":{}},"components":{"schemas":{"X":{}}}}`)}
 	conflict := other
 	conflict.OpenAPI = []byte(`{"paths":{"/v1/players":{"get":{}}}}`)
 	broken := other
 	broken.OpenAPI = []byte(`{`)
 	other.Register = nil
-	for _, bad := range []edge.Service{conflict, broken, other} {
-		if _, err := edge.New(edge.Config{}, one.service(t), bad); err == nil {
+	for _, bad := range []gateway.Service{conflict, broken, other} {
+		if _, err := edgeserver.New(edge.Config{}, one.service(t), bad); err == nil {
 			t.Errorf("accepted: %+v", bad)
 		}
 	}

@@ -2,11 +2,7 @@ package edge
 
 import (
 	"errors"
-	"net/http"
 	"time"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/keepalive"
 )
 
 // KeepaliveConfig configures pings and lifetimes of HTTP and gRPC connections. For WebSockets, see
@@ -61,25 +57,4 @@ func (c KeepaliveConfig) validate() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// grpc returns the corresponding gRPC server options.
-func (c KeepaliveConfig) grpc() []grpc.ServerOption {
-	return []grpc.ServerOption{
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: c.MinPing, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{
-			MaxConnectionAge: c.MaxAge, MaxConnectionAgeGrace: c.MaxAgeGrace, Time: c.PingInterval, Timeout: c.PingTimeout,
-		}),
-	}
-}
-
-// http configures the server to serve HTTP/1.1 and HTTP/2. With TLS, clients negotiate HTTP/2
-// through ALPN. Without TLS, they must start the connection in HTTP/2 ("prior knowledge").
-func (c KeepaliveConfig) http(web *http.Server, encrypted bool) {
-	web.IdleTimeout = c.HTTPIdle
-	web.Protocols = new(http.Protocols)
-	web.Protocols.SetHTTP1(true)
-	web.Protocols.SetHTTP2(true)
-	web.Protocols.SetUnencryptedHTTP2(!encrypted)
-	web.HTTP2 = &http.HTTP2Config{SendPingTimeout: c.PingInterval, PingTimeout: c.PingTimeout}
 }

@@ -57,7 +57,7 @@ type sending interface {
 }
 
 // lastingService returns a service that calls the given function for each watch.
-func lastingService(t testing.TB, watch func(in string, out sending) error) edge.Service {
+func lastingService(t testing.TB, watch func(in string, out sending) error) gateway.Service {
 	t.Helper()
 	if err := registerLasting(); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func lastingService(t testing.TB, watch func(in string, out sending) error) edge
 			return watch(in.GetValue(), stream)
 		}}},
 	}
-	return edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }}
+	return gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }}
 }
 
 // counting sends the requested number of messages. With the input "3", it sends three and ends the

@@ -49,7 +49,7 @@ func startHandWritten(t *testing.T, method func(ctx context.Context, h *handWrit
 			return intercept(ctx, in, &grpc.UnaryServerInfo{FullMethod: "/lab.edge.v1.Lab/Echo"}, call)
 		},
 	}}}
-	h.conn = startServices(t, edge.Config{}, edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, h) }}).conn()
+	h.conn = startServices(t, edge.Config{}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, h) }}).conn()
 	return h
 }
 

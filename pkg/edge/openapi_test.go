@@ -11,6 +11,8 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -117,8 +119,8 @@ func TestOpenAPIConflictsAreRejected(t *testing.T) {
 		"something else beside it":  {`{"paths":{"/other/{id}":{}}}`, true},
 		"an object that is no JSON": {`{"paths"`, false},
 	} {
-		other := edge.Service{Register: func(grpc.ServiceRegistrar) {}, OpenAPI: []byte(c.document)}
-		server, err := edge.New(edge.Config{}, good, other)
+		other := gateway.Service{Register: func(grpc.ServiceRegistrar) {}, OpenAPI: []byte(c.document)}
+		server, err := edgeserver.New(edge.Config{}, good, other)
 		if (err == nil) != c.accepted {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -132,7 +134,7 @@ func TestOpenAPIConflictsAreRejected(t *testing.T) {
 func TestDuplicateServiceIsRejected(t *testing.T) {
 	service := (&fake{}).service(t)
 	service.OpenAPI = nil
-	if _, err := edge.New(edge.Config{}, service, service); err == nil || !strings.Contains(err.Error(), "registered twice") {
+	if _, err := edgeserver.New(edge.Config{}, service, service); err == nil || !strings.Contains(err.Error(), "registered twice") {
 		t.Error(err)
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -77,10 +76,10 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 	if call := r.GetVisit().GetTxn().GetCall(); call.GetFunction() != "" {
 		run := function.Set(nil).Run(r.GetVisit(), o)
 		if result = run.Result; run.Err != nil {
-			out.Error = run.Err.ToProto()
+			out.Error = protocol.ErrorToProto(run.Err)
 		}
 	} else if err := o.Call(call, nil); err != nil {
-		out.Error = txn.AsError(err).ToProto()
+		out.Error = protocol.ErrorToProto(txn.AsError(err))
 	} else {
 		result = call.GetResult()
 	}
@@ -196,7 +195,7 @@ func (s *owned) Trade(ctx context.Context, _ *rpgv1.TradeRequest) (*rpgv1.TradeR
 	return &rpgv1.TradeResponse{}, err
 }
 
-func (o *owner) service(t testing.TB) edge.Service {
+func (o *owner) service(t testing.TB) gateway.Service {
 	service := (&fake{}).service(t)
 	service.Register = registers(&owned{runner: gateway.Runner{Runner: o}})
 	return service

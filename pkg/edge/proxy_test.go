@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
@@ -89,7 +90,7 @@ func TestClientAddress(t *testing.T) {
 		})
 	}
 	for _, bad := range []string{"", "proxy", "10.0.0.0/99", "10.0.0.1:80"} {
-		if _, err := edge.New(edge.Config{TrustedProxies: []string{bad}}); err == nil || !strings.Contains(err.Error(), "TrustedProxies") {
+		if _, err := edgeserver.New(edge.Config{TrustedProxies: []string{bad}}); err == nil || !strings.Contains(err.Error(), "TrustedProxies") {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -333,7 +334,7 @@ func TestInvalidUpgradeIsRejected(t *testing.T) {
 	if a := other.do("GET", edge.SocketPath, "", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON)...); a.Code != 404 {
 		t.Errorf("disabled: %d %s", a.Code, a.Body)
 	}
-	if _, err := edge.New(edge.Config{AllowedOrigins: []string{"game.example"}}); err == nil {
+	if _, err := edgeserver.New(edge.Config{AllowedOrigins: []string{"game.example"}}); err == nil {
 		t.Error("an origin without a scheme was accepted")
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -237,7 +238,7 @@ func TestInvalidTLSConfigIsRejected(t *testing.T) {
 		"no file":         {edge.TLSConfig{CertFile: "/no/such", KeyFile: one.KeyFile}, "no such file"},
 		"empty authority": {edge.TLSConfig{CertFile: one.CertFile, KeyFile: one.KeyFile, ClientCAFile: empty}, "no certificate"},
 	} {
-		s, err := edge.New(edge.Config{TLS: c.cfg}, (&fake{}).service(t))
+		s, err := edgeserver.New(edge.Config{TLS: c.cfg}, (&fake{}).service(t))
 		if err == nil {
 			s.Close()
 		}

@@ -1,5 +1,10 @@
 // Package job declares backfills and other bulk jobs: functions that run once for every instance of a Concern.
 //
+//	interest := job.New("interest-2027", func(tx txn.Tx, a *bankv1.Account) error {
+//		bankv1.Accounts(tx).Deposit(a.Id, &bankv1.Amount{Value: a.Balance / 100})
+//		return nil
+//	}).Where("balance >= 100")
+//
 // List a job in platform.Application.Jobs, and start it with the command "instance job start". It then runs in the
 // processes that write to the primary database, in throttled batches and in key order. Each batch is one transaction,
 // which also advances the job's cursor, so the job survives crashes and can be paused for any time.
@@ -16,4 +21,6 @@
 //
 // The state of all jobs is in the built-in Concern rkcy_job. The first job adds it to the application, and then needs a
 // migration and "platform update" like any new Concern.
+//
+// Package txn gives the rules for the function. To test a job, use concerntest.Runner.RunJob.
 package job

@@ -67,15 +67,3 @@ func withString[M proto.Message](instance M, field protoreflect.FieldDescriptor,
 	out.Set(field, protoreflect.ValueOfString(value))
 	return out.Interface().(M) //nolint:forcetypeassert // New returns the receiver's type
 }
-
-// Payload copies each field of request to the field of payload with the same name, if there is one, and returns
-// payload. Fields of the same name must have the same type, which the code generator checks.
-func Payload[M proto.Message](payload M, request proto.Message) M {
-	to := payload.ProtoReflect()
-	for from, value := range request.ProtoReflect().Range {
-		if field := to.Descriptor().Fields().ByName(from.Name()); field != nil {
-			to.Set(field, value)
-		}
-	}
-	return payload
-}

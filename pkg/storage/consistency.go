@@ -1,7 +1,7 @@
 package storage
 
 // Consistency specifies how fresh the data of a query must be. At every level, a query sees each
-// transaction either completely or not at all, unless the database has a RejectedRow.
+// transaction either completely or not at all, unless the database has a rejected row.
 type Consistency int
 
 const (
@@ -11,7 +11,7 @@ const (
 	// query began.
 	Acknowledged
 	// Snapshot is like Acknowledged, but fails with errcode.FailedPrecondition while the database has a
-	// RejectedRow: a committed change that could not be written to its table, for example because it
+	// rejected row: a committed change that could not be written to its table, for example because it
 	// violates a constraint. The tables may then contain only part of a transaction.
 	Snapshot
 )

@@ -39,7 +39,7 @@ type Mapping struct {
 	Decode func([]any) (proto.Message, error)
 	// Children lists the tables that store parts of an instance.
 	Children []ChildTable
-	// Index is set only in the mappings that UniqueMapping and ListMapping return.
+	// Index is set only by the platform, in the mappings of its index tables.
 	Index *IndexSource
 }
 

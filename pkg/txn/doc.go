@@ -24,4 +24,7 @@
 //
 // Every error is an [Error], with a code from package errcode and details whose keys are in package
 // errdetail.
+//
+// Package concern explains how to write the commands that functions call, and package concerntest runs functions in
+// tests.
 package txn

@@ -6,11 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Error is the platform's error type.
@@ -34,64 +31,6 @@ func Errorf(code errcode.Code, format string, args ...any) *Error {
 		cause = errors.Join(several.Unwrap()...)
 	}
 	return &Error{Code: code, Message: err.Error(), cause: cause}
-}
-
-// Redact returns a version of err that is safe to send to a client.
-//
-// If a dependency of the platform has failed, the text of the cause may name servers, users and
-// tables. Redact then keeps the code, the details and the part of the message before the cause, and
-// adds a new id as errdetail.ErrorID. The caller should log err with that id. If id is empty,
-// nothing was removed.
-func Redact(err error) (redacted *Error, id string) {
-	e := AsError(err)
-	if e == nil || e.cause == nil || e.Details[errdetail.ErrorID] != "" {
-		return e, ""
-	}
-	switch e.Code {
-	case errcode.Unavailable, errcode.Internal, errcode.DataLoss, errcode.ResourceExhausted, errcode.PermissionDenied:
-	default:
-		return e, "" // the client needs the full message to correct its request
-	}
-	id = NewID().String()
-	redacted = e.With(errdetail.ErrorID, id)
-	redacted.cause = nil
-	redacted.Message = messageBeforeCause(e)
-	return redacted, id
-}
-
-// messageBeforeCause returns the part of e's message that precedes the text of its cause, or a generic
-// message if that part is empty.
-func messageBeforeCause(e *Error) string {
-	end := len(e.Message)
-	for _, cause := range causes(e.cause) {
-		if at := strings.Index(e.Message, cause.Error()); at >= 0 {
-			end = min(end, at)
-		}
-	}
-	if prefix := strings.TrimRight(e.Message[:end], " :;,(\""); prefix != "" {
-		return prefix
-	}
-	if inner, ok := errors.AsType[*Error](e.cause); ok && inner != nil {
-		return messageBeforeCause(inner)
-	}
-	switch e.Code {
-	case errcode.Unavailable:
-		return "a part of the platform is unavailable; try again later"
-	case errcode.PermissionDenied:
-		return `the platform lacks a permission; run "platform acls" to list the permissions that each role needs`
-	default:
-		return "internal error"
-	}
-}
-
-func causes(err error) []error {
-	if err == nil {
-		return nil
-	}
-	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // only the direct causes are wanted
-		return several.Unwrap()
-	}
-	return []error{err}
 }
 
 // With returns a copy of e with the detail key set to value.
@@ -154,39 +93,4 @@ func AsError(err error) *Error {
 		return &Error{Code: errcode.Internal, Message: "a nil *txn.Error was returned as an error; return a literal nil on success"}
 	}
 	return &Error{Code: errcode.Internal, Message: err.Error(), cause: err}
-}
-
-// Size limits of an error in a record. Without them, a handler that puts a whole document into its
-// error message could produce a record that the brokers reject.
-const (
-	maxErrorMessage = 8 << 10
-	maxErrorDetail  = 1 << 10
-	maxErrorDetails = 64
-)
-
-// ToProto converts e to the form stored in records. It replaces invalid UTF-8, truncates the
-// message to 8 KiB and each detail to 1 KiB, and keeps at most 64 details.
-func (e *Error) ToProto() *rkcyv1.Error {
-	p := &rkcyv1.Error{Code: e.Code, Message: truncate(e.Message, maxErrorMessage)}
-	for _, k := range slices.Sorted(maps.Keys(e.Details)) {
-		if p.Details == nil {
-			p.Details = map[string]string{}
-		}
-		if len(p.Details) == maxErrorDetails {
-			break
-		}
-		p.Details[truncate(k, maxErrorDetail)] = truncate(e.Details[k], maxErrorDetail)
-	}
-	return p
-}
-
-// truncate truncates s to n bytes plus an ellipsis if it is longer, and replaces invalid UTF-8.
-func truncate(s string, n int) string {
-	if len(s) > n {
-		for n > 0 && !utf8.RuneStart(s[n]) {
-			n--
-		}
-		s = s[:n] + "…"
-	}
-	return strings.ToValidUTF8(s, "\uFFFD")
 }

@@ -1,15 +1,10 @@
 package txn
 
 import (
-	"fmt"
-	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,12 +21,6 @@ const (
 	// CommandSchedule and CommandCancel are the commands of [ScheduleCall] and [CancelCall].
 	CommandSchedule = "rkcy.schedule"
 	CommandCancel   = "rkcy.cancel"
-)
-
-// Names of the commands that read a secondary index, and the owner of a unique value.
-const (
-	CommandScan   = "scan"
-	CommandLookup = "lookup"
 )
 
 // Step is a call of a command on one instance, or of a function. Programs use the generated constructors
@@ -97,7 +86,7 @@ type TypedStep[R proto.Message] struct {
 }
 
 // NewStep returns a step whose result is decoded into a message allocated by newResult. The create
-// and delete commands compensate each other by default.
+// and delete commands compensate each other by default. Only a Concern without generated code needs it.
 func NewStep[R proto.Message](
 	concern, key, command string, access rkcyv1.Access, payload proto.Message, newResult func() R,
 ) TypedStep[R] {
@@ -197,33 +186,3 @@ func (s TypedStep[R]) Result(r *Result) (R, error) { return decode(r.Value, nil,
 
 // AllFields is the update path that selects every field.
 const AllFields = "*"
-
-// UpdatePayload returns the payload of the built-in update and upsert commands, which copy the named fields
-// from the given message to the instance. Use [AllFields] to copy every field.
-//
-// The step fails if the message cannot be serialized or no path is given. An empty list
-// does not mean all fields, because the update would then clear every field that a client omitted.
-func UpdatePayload(in proto.Message, paths ...string) proto.Message {
-	if len(paths) == 0 {
-		return unserializable{fmt.Errorf("the update names no field; use %q to update every field", AllFields)}
-	}
-	if slices.Contains(paths, AllFields) {
-		paths = nil
-	}
-	value, err := codec.Marshal(txnlimit.ForPayload(in))
-	if err != nil {
-		return unserializable{err}
-	}
-	return &rkcyv1.UpdatePayload{Value: codec.Canonical(in.ProtoReflect().Type(), value), Paths: paths}
-}
-
-// unserializable stands in for an invalid payload. It carries the error to the point where the step is
-// called, so that step constructors need not return one.
-type unserializable struct{ err error }
-
-func (unserializable) ProtoReflect() protoreflect.Message {
-	return (*rkcyv1.Empty)(nil).ProtoReflect()
-}
-
-// PayloadError returns the reason why the payload is invalid.
-func (u unserializable) PayloadError() error { return u.err }

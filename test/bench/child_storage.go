@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -73,12 +73,12 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 // batch has been written. The interval thus excludes the time to join the consumer group and fetch
 // the first batch. Do not read the two times until all changes have been applied.
 type timedTarget struct {
-	storage.Target
+	sink.Target
 	first, last time.Time
 }
 
-// Apply implements storage.Target.
-func (t *timedTarget) Apply(ctx context.Context, u storage.Update) error {
+// Apply implements sink.Target.
+func (t *timedTarget) Apply(ctx context.Context, u sink.Update) error {
 	if len(u.Batches) == 0 { // the update only binds the database or moves its position
 		return t.Target.Apply(ctx, u)
 	}

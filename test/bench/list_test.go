@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -38,8 +39,8 @@ func BenchmarkList(b *testing.B) {
 		}
 		changes[i] = &rkcyv1.Change{Key: p.GetId(), After: &rkcyv1.Instance{Value: raw, Version: 1}}
 	}
-	partition := storage.Partition{Concern: rpgv1.PlayerConcern, Generation: 1}
-	if err := storagetest.Write(b.Context(), target, storage.Batch{Partition: partition, Changes: changes}); err != nil {
+	partition := sink.Partition{Concern: rpgv1.PlayerConcern, Generation: 1}
+	if err := storagetest.Write(b.Context(), target, sink.Batch{Partition: partition, Changes: changes}); err != nil {
 		b.Fatal(err)
 	}
 	b.Run("list", func(b *testing.B) {

@@ -35,8 +35,8 @@ var layers = [][]component{
 	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
 	{{"internal/protocol/access"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
-	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}},
-	{{"pkg/storage", "internal/storage/pgtype"}},
+	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}, {"pkg/rkcyimpl"}},
+	{{"pkg/storage", "internal/storage/pgtype", "internal/storage/sink"}},
 	{{"pkg/txn", "internal/protocol"}},
 	{{"internal/record"}},
 	{{"proto"}, {"internal/base"}},

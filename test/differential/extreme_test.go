@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -170,7 +171,7 @@ func (s *sender) send(ctx context.Context, what string, change func(protoreflect
 	change(after.ProtoReflect())
 	steps := []txn.TypedStep[proto.Message]{s.step(txn.CommandCreate, after, after)}
 	if _, err := proto.Marshal(after); err == nil && n%4 == 3 && s.def.KeyOf(after) == s.def.KeyOf(before) && !proto.Equal(after, before) {
-		steps = append(steps[:0], s.step(txn.CommandCreate, before, before), s.step(txn.CommandUpdate, after, txn.UpdatePayload(after, txn.AllFields)))
+		steps = append(steps[:0], s.step(txn.CommandCreate, before, before), s.step(txn.CommandUpdate, after, rkcyimpl.UpdatePayload(after, txn.AllFields)))
 	}
 	for _, step := range steps {
 		_, err := s.p.Run(ctx, step.Step)

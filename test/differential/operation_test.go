@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -107,7 +108,7 @@ func (op operation) step(d concern.Definition) txn.Step {
 	m.Set(m.Descriptor().Fields().Get(0), protoreflect.ValueOfString(step.Key))
 	switch op.command {
 	case txn.CommandUpdate:
-		step.Payload = txn.UpdatePayload(step.Payload, paths...)
+		step.Payload = rkcyimpl.UpdatePayload(step.Payload, paths...)
 	case txn.CommandDelete:
 		step.Payload = &rkcyv1.Empty{}
 	}

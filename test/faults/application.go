@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	generated "github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -219,7 +219,7 @@ func listOf(steps []step) txn.TypedStep[*rkcyv1.ResultList] {
 
 // transfer calls the function for a transfer, and returns its receipt.
 func (s service) transfer(ctx context.Context, in *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
-	return generated.Run(ctx, s.runner, transferStep, in)
+	return rkcyimpl.Run(ctx, s.runner, transferStep, in)
 }
 
 func transferStep(in *wrapperspb.BytesValue) (none txn.TypedStep[*wrapperspb.BytesValue], _ error) {
@@ -231,8 +231,8 @@ func transferStep(in *wrapperspb.BytesValue) (none txn.TypedStep[*wrapperspb.Byt
 }
 
 // RkcyMethods sends Transfer down the path of generated methods, so that the suite covers both paths of the edge.
-func (s service) RkcyMethods() (txn.Runner, map[string]generated.Method) {
-	return s.runner, map[string]generated.Method{"Transfer": generated.NewMethod(transferStep, false)}
+func (s service) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{"Transfer": rkcyimpl.NewMethod(transferStep, false)}
 }
 
 // describe registers the service's descriptor, as generated code would.

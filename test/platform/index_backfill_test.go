@@ -15,12 +15,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -215,7 +216,7 @@ func TestPublishedIndexCannotBeChanged(t *testing.T) {
 // A program that lacks an active unique field is refused before it serves anything, and the remedy works.
 func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	unique := func(field string, value func(*indexed.Ticket) string) platform.Application {
-		app := depotApplication(pg.Schema(storage.UniqueMapping("ticket_type", nil)))
+		app := depotApplication(pg.Schema(sink.UniqueMapping("ticket_type", nil)))
 		app.Concerns[1].Unique = []concern.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string { return value(m.(*indexed.Ticket)) }}}
 		return app
 	}
@@ -235,7 +236,7 @@ func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 
 	// This program satisfies the published platform with an ordinary Concern that has the name of the index.
 	disguised := depotApplication()
-	disguised.Concerns = append(disguised.Concerns, app.Concerns[1].Unique[0].Definition().WithMapping(storage.UniqueMapping("ticket_type", nil)))
+	disguised.Concerns = append(disguised.Concerns, model.UniqueConcern(app.Concerns[1].Unique[0]).WithMapping(sink.UniqueMapping("ticket_type", nil)))
 	w.wantError(w.publish(depotApplication()), remedy)
 	w.wantError(w.publish(exchanged), remedy)
 	for _, other := range []platform.Application{depotApplication(), exchanged, disguised} {

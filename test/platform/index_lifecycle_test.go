@@ -15,11 +15,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -138,7 +139,7 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 // withTicketIndexes returns a release in which the type of a ticket is unique, its tag orders an index, and its owner is
 // the key of another ticket, together with the release before it.
 func withTicketIndexes(statements ...string) (older, newer platform.Application) {
-	statements = append(statements, pg.Schema(storage.UniqueMapping("ticket_type", nil)), pg.Schema(storage.ListMapping("ticket_by_tag", nil)))
+	statements = append(statements, pg.Schema(sink.UniqueMapping("ticket_type", nil)), pg.Schema(sink.ListMapping("ticket_by_tag", nil)))
 	older, newer = depotApplication(statements...), depotApplication(statements...)
 	older.Concerns[1].Indexes = nil
 	ticket := func(m proto.Message) *indexed.Ticket { return m.(*indexed.Ticket) }
@@ -185,7 +186,7 @@ func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
 	w.awaitIndex("ticket_by_tag", hasFailed)
 	w.awaitIndex("ticket_by_owner", inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
 	w.wantOutput(newer, "status", true, "problem: index ticket_type cannot be built", duplicate, tooLong)
-	scan := concern.Scan("ticket_by_tag", "all", &rkcyv1.IndexScan{Limit: 10})
+	scan := indextree.Scan("ticket_by_tag", "all", &rkcyv1.IndexScan{Limit: 10})
 	if _, err := txn.Do(t.Context(), p, scan); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("a scan of the failed index: %v", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -93,8 +94,8 @@ func TestItems(t *testing.T) {
 			}
 			change.After = &rkcyv1.Instance{Value: value, Version: uint64(at + 1)} //nolint:gosec // small
 		}
-		err := storagetest.WriteAll(t.Context(), target, storage.Batch{
-			Partition: storage.Partition{Concern: rpgv1.CharacterConcern, Generation: 1}, Changes: []*rkcyv1.Change{change},
+		err := storagetest.WriteAll(t.Context(), target, sink.Batch{
+			Partition: sink.Partition{Concern: rpgv1.CharacterConcern, Generation: 1}, Changes: []*rkcyv1.Change{change},
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -65,7 +65,7 @@ func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Platfo
 	if err != nil || len(topics) == 0 {
 		return err
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "topic %s was deleted and created again, so it lacks records that the other topics depend on; %s", topics[0], storage.RecoverRemedy)
+	return txn.Errorf(errcode.FailedPrecondition, "topic %s was deleted and created again, so it lacks records that the other topics depend on; %s", topics[0], sink.RecoverRemedy)
 }
 
 // RecreatedTopics returns the sorted names of the irreplaceable topics (see topology.IsIrreplaceable) that

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -93,7 +93,7 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 		}
 		switch {
 		case !exists && have[spec.Name].Name != "" && topology.IsIrreplaceable(spec.Name):
-			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s", spec.Name, storage.RecoverRemedy))
+			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s", spec.Name, sink.RecoverRemedy))
 		case !exists:
 			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name))})
 		// A count of 0 means that the topic currently has no leader. Partitions that were added to a
@@ -122,7 +122,7 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 func partitionsRemedy(want kafka.TopicSpec, n int, published bool) string {
 	switch {
 	case published && topology.IsIrreplaceable(want.Name):
-		return storage.RecoverRemedy
+		return sink.RecoverRemedy
 	case n < want.Partitions:
 		return "add the missing partitions with kafka-topics --alter"
 	}

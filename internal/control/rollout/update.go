@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -182,7 +182,7 @@ func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, cur
 		return registry.Unavailable(err)
 	}
 	if ends[cutTopic] > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "the platform has run on these brokers, but topic %s or its records have been deleted; %s", names.PlatformTopic(), storage.RecoverRemedy)
+		return txn.Errorf(errcode.FailedPrecondition, "the platform has run on these brokers, but topic %s or its records have been deleted; %s", names.PlatformTopic(), sink.RecoverRemedy)
 	}
 	return nil
 }

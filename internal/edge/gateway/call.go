@@ -18,8 +18,14 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Call runs a request that the platform itself makes, for example for a schedule, with the same interceptors
-// and limits as a client's request. See edge.Server.Call for the arguments and results.
+// Call runs a request that originates in the platform, for example from a schedule. It passes the
+// same interceptors and limits as a client's request. caller is treated as authenticated even if
+// the edge has no Authenticator, so that an idempotency key has the same scope on every edge. The
+// body is JSON if asJSON is set, and binary protobuf otherwise.
+//
+// txnIDs is a comma-separated list of the transactions that the request ran; it may be set even if
+// err is not nil. err carries a gRPC status. The boolean result reports whether a retry with the
+// same idempotency key may succeed.
 func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
 	c := s.calls
 	ctx = auth.WithPrincipal(ctx, caller)

@@ -312,12 +312,17 @@ func (c *callers) describe(h http.Header, own *caller) {
 	h.Set(rateLimitHeader, h.Get(rateLimitHeader)+", "+left)
 }
 
-// CallerUse describes one caller's recent requests. See edge.CallerUse.
+// CallerUse describes one caller's recent use of a server.
 type CallerUse struct {
-	Caller   string
-	Limit    string
+	// Caller is the end user, tenant, principal or address, in the format of CallerLimit.caller.
+	Caller string
+	// Limit names the entry of Config.Callers that applies, or is empty if none does.
+	Limit string
+	// InFlight is the number of the caller's requests in progress.
 	InFlight int
+	// Requests is the number of requests admitted in about the last minute.
 	Requests int
+	// Rejected is the number of requests that the caller's limit rejected in about the last minute.
 	Rejected int
 }
 

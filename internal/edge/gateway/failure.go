@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -103,7 +104,7 @@ func (f *failures) report(s *Status) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s.Failed, s.Unclear = f.failed, f.unclear
-	if public, _ := txn.Redact(f.err); public != nil {
+	if public, _ := protocol.Redact(f.err); public != nil {
 		s.LastFailure = f.method[1:] + ": " + public.Message
 	}
 }

@@ -328,16 +328,23 @@ func (s *Gateway) Serving() bool {
 	return s.serving
 }
 
-// Status is a snapshot of the load. See edge.Status.
+// Status is a snapshot of a server's load.
 type Status struct {
-	InFlight   int
+	// InFlight is the number of requests in progress.
+	InFlight int
+	// WebSockets is the number of open WebSockets.
 	WebSockets int
-	Watches    int
-	Shed       uint64
-	Limited    map[string]uint64
-
+	// Watches is the number of open watches.
+	Watches int
+	// Shed counts the requests rejected because Config.MaxInFlight was reached.
+	Shed uint64
+	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
+	Limited map[string]uint64
+	// Failed counts the requests that have failed because of the platform. Unclear counts those whose error a client
+	// could also have provoked, such as a timeout.
 	Failed, Unclear uint64
-	LastFailure     string
+	// LastFailure is the method and the error message of the latest request in Failed.
+	LastFailure string
 }
 
 // Status returns the server's current load.

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -199,7 +200,7 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 	_, ours := errors.AsType[*txn.Error](err)
 	if _, other := errors.AsType[grpcStatus](err); ours || !other && st.Code() == codes.Internal {
 		var public *txn.Error
-		if public, id = txn.Redact(err); id != "" {
+		if public, id = protocol.Redact(err); id != "" {
 			st = StatusOf(public)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -30,14 +30,14 @@ type clientRunner interface {
 type straight struct {
 	calls  *calls
 	runner clientRunner
-	service.Method
+	rkcyimpl.Method
 	// step is the step of every request, without the payload, if the method is verbatim.
 	step txn.Step
 }
 
 // straightOf returns the straight path of a method, or nil if it has none.
 func (c *calls) straightOf(m *method) *straight {
-	generated, ok := m.impl.(service.Generated)
+	generated, ok := m.impl.(rkcyimpl.Service)
 	if !ok || len(c.cfg.Interceptors) > 0 || c.cfg.Wrap != nil { // both can add values to the context
 		return nil
 	}

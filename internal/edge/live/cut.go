@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -30,7 +30,7 @@ type cutter struct {
 }
 
 // newCutter returns a cutter that begins at the position of a database.
-func newCutter(concern *rkcyv1.ConcernConfig, at storage.Position) (*cutter, error) {
+func newCutter(concern *rkcyv1.ConcernConfig, at sink.Position) (*cutter, error) {
 	f, err := frontier.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
@@ -40,8 +40,8 @@ func newCutter(concern *rkcyv1.ConcernConfig, at storage.Position) (*cutter, err
 	return c, err
 }
 
-func (c *cutter) partition(p int32) storage.Partition {
-	return storage.Partition{Concern: c.concern.GetName(), Generation: c.concern.GetGeneration(), Partition: p}
+func (c *cutter) partition(p int32) sink.Partition {
+	return sink.Partition{Concern: c.concern.GetName(), Generation: c.concern.GetGeneration(), Partition: p}
 }
 
 func (c *cutter) addReport(r *record.Record) error { return c.frontier.Add(r.Value) }

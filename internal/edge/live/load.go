@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -25,7 +25,7 @@ type snapshot struct {
 	// entries holds the members up to bound, except for those in the tail. If bound is nil, there are no others.
 	entries []entry
 	bound   pgtype.SortKey
-	at      storage.Position
+	at      sink.Position
 	// floor is the tail's floor before the query.
 	floor cut
 }

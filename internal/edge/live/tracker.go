@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -203,7 +203,7 @@ func (t *tracker) errFollow(err error) error {
 	return txn.Errorf(errcode.Unavailable, "cannot follow the changes of %s; resume the list: %w", t.concern.GetName(), err)
 }
 
-func (t *tracker) position() (storage.Position, error) {
+func (t *tracker) position() (sink.Position, error) {
 	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout)
 	defer cancel()
 	at, err := t.hub.cfg.Database.Position(ctx)
@@ -214,7 +214,7 @@ func (t *tracker) position() (storage.Position, error) {
 }
 
 // cutOf returns the cut that a database has.
-func (t *tracker) cutOf(at storage.Position) (cut, error) {
+func (t *tracker) cutOf(at sink.Position) (cut, error) {
 	f, err := frontier.Decode(at.Frontier)
 	if err != nil {
 		return 0, t.errFollow(err)

@@ -25,9 +25,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -68,7 +68,7 @@ type world struct {
 	truth   map[string]*rkcyv1.Instance
 	// rows and position are the state of the database.
 	rows     map[string]*rkcyv1.Instance
-	position storage.Position
+	position sink.Position
 	down     bool
 	// afterQuery, if set, runs once when a query has read its snapshot.
 	afterQuery func()
@@ -188,19 +188,19 @@ func (w *world) apply() {
 		if err := errors.Join(err, encodeErr); err != nil {
 			w.t.Error(err)
 		}
-		w.position = storage.Position{CutNumber: f.CutNumber(), Frontier: state, Applied: map[storage.Partition]storage.AppliedOffset{}}
+		w.position = sink.Position{CutNumber: f.CutNumber(), Frontier: state, Applied: map[sink.Partition]sink.AppliedOffset{}}
 		for p := range int32(partitions) {
-			of := storage.Partition{Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p}
-			w.position.Applied[of] = storage.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}
+			of := sink.Partition{Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p}
+			w.position.Applied[of] = sink.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}
 		}
 	})
 }
 
-func (w *world) Position(context.Context) (storage.Position, error) {
+func (w *world) Position(context.Context) (sink.Position, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.down {
-		return storage.Position{}, errors.New("connection refused")
+		return sink.Position{}, errors.New("connection refused")
 	}
 	return w.position, nil
 }
@@ -220,7 +220,7 @@ func (w *world) Selection(concern, filter, orderBy string, _ *access.Rules, _ tx
 // Scan ignores the filter and the rule, so the hub must apply both. It treats the key "7" as a rejected change.
 func (w *world) Scan(
 	_ context.Context, s pgtype.Selection, _ int, _ *access.Rules, _ txn.Caller, each func(string, *rkcyv1.Instance, bool) bool,
-) (storage.Position, error) {
+) (sink.Position, error) {
 	w.mu.Lock()
 	rows, at, then, duration, down := w.rows, w.position, w.afterQuery, w.queryTime, w.down
 	w.afterQuery, w.queries = nil, w.queries+1

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -46,7 +47,7 @@ func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, err := edge.New(edge.Config{})
+	server, err := edgeserver.New(edge.Config{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,6 +5,8 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
@@ -12,7 +14,7 @@ import (
 // Serve an edge whose clients can subscribe to instances. Package kafkalog provides
 // the Log.
 func Example() {
-	_ = func(ctx context.Context, log push.Log, own edge.Service) error {
+	_ = func(ctx context.Context, log push.Log, own gateway.Service) error {
 		service := push.New(push.Config{
 			InstanceType: func(concern string) protoreflect.FullName {
 				return map[string]protoreflect.FullName{"character": "rpg.v1.Character"}[concern]
@@ -21,7 +23,7 @@ func Example() {
 				return 0, nil, nil // a real implementation reads the instance in a transaction
 			},
 		})
-		server, err := edge.New(edge.Config{}, own, service.Service())
+		server, err := edgeserver.New(edge.Config{}, own, service.Service())
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -25,8 +25,8 @@ import (
 // emptyDatabase has applied no change. If err is set, it is down.
 type emptyDatabase struct{ err error }
 
-func (d emptyDatabase) Position(context.Context) (storage.Position, error) {
-	return storage.Position{}, d.err
+func (d emptyDatabase) Position(context.Context) (sink.Position, error) {
+	return sink.Position{}, d.err
 }
 
 func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Caller) (s pgtype.Selection, err error) {
@@ -39,8 +39,8 @@ func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Call
 	return s, err
 }
 
-func (d emptyDatabase) Scan(context.Context, pgtype.Selection, int, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error) {
-	return storage.Position{}, d.err
+func (d emptyDatabase) Scan(context.Context, pgtype.Selection, int, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error) {
+	return sink.Position{}, d.err
 }
 
 // shared is a service with subscriptions and live lists of the Concern "a".

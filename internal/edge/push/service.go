@@ -10,11 +10,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -104,8 +104,8 @@ func (s *Service) started() (*hubs, error) {
 }
 
 // Service returns the description with which an edge registers s.
-func (s *Service) Service() edge.Service {
-	return edge.Service{
+func (s *Service) Service() gateway.Service {
+	return gateway.Service{
 		Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterPushServiceServer(r, s) },
 		OpenAPI:  edgev1.PushOpenAPI,
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -237,7 +238,7 @@ func ThroughLog(ctx context.Context, runner txn.Runner, concern, key string) (*r
 func (s *Service) fill(out *edgev1.ReadResult, concern string, a tunnel.Answer) {
 	switch {
 	case a.Err != nil:
-		out.Error = txn.AsError(a.Err).ToProto()
+		out.Error = protocol.ErrorToProto(txn.AsError(a.Err))
 	case a.Instance.GetVersion() > 0:
 		out.Version = a.Instance.GetVersion()
 		out.Instance = s.toAny(concern, a.Instance)

@@ -16,7 +16,7 @@ func (s *Service) visible(ctx context.Context, concern string, r *edgev1.ReadRes
 	out := &edgev1.ReadResult{Key: r.GetKey()}
 	switch {
 	case r.GetError() != nil:
-		out.Error = txn.AsError(s.withhold(ctx, concern, protocol.ErrorFromProto(r.GetError()))).ToProto()
+		out.Error = protocol.ErrorToProto(txn.AsError(s.withhold(ctx, concern, protocol.ErrorFromProto(r.GetError()))))
 	case r.GetVersion() > 0:
 		if value, level := s.cfg.Rules.ViewStored(access.CallerFrom(ctx), concern, r.GetInstance().GetValue()); level > access.None {
 			out.Version, out.Instance = r.GetVersion(), s.toAny(concern, &rkcyv1.Instance{Value: value})

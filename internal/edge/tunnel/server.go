@@ -152,7 +152,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 	}()
 	if err := next(srv, stream); err != nil {
 		if _, ok := errors.AsType[*txn.Error](err); ok { // the calling edge passes the error on to its client
-			told, id := txn.Redact(err)
+			told, id := protocol.Redact(err)
 			if id != "" {
 				s.cfg.Logger.Error("a call failed", "method", info.FullMethod, errdetail.ErrorID, id, "error", err)
 			}
@@ -192,7 +192,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 	for i, a := range answers {
 		t := &edgev1.TunnelReadResult{Index: uint32(i)} //nolint:gosec // the value is at most 1,000
 		if a.Err != nil {
-			t.Error = txn.AsError(a.Err).ToProto()
+			t.Error = protocol.ErrorToProto(txn.AsError(a.Err))
 		} else {
 			// Copy only the value and version. The instance is shared with other readers and has
 			// further fields.

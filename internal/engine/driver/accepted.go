@@ -28,7 +28,7 @@ func RetryTime(nowMs int64, n uint32) int64 {
 
 // MayRetry reports whether v is retried after a Transient failure with the given error.
 func MayRetry(v *rkcyv1.Visit, err *txn.Error) bool {
-	return protocol.IsAccepted(v) && protocol.MayRunAgain(err.ToProto())
+	return protocol.IsAccepted(v) && protocol.MayRunAgain(protocol.ErrorToProto(err))
 }
 
 // StartAt makes the attempt of v start at the Unix time ms, which turns its transaction into accepted work. The

@@ -56,7 +56,7 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 		return d.Isolated.Failed(p, v, Transient, txn.Errorf(errcode.Unavailable, "%s", err.Message))
 	}
 	t := codec.Clone(v.GetTxn())
-	t.Scheduled.Failure, t.Scheduled.Cancelled = err.ToProto(), cause == Rejected && err.Code == errcode.Cancelled
+	t.Scheduled.Failure, t.Scheduled.Cancelled = protocol.ErrorToProto(err), cause == Rejected && err.Code == errcode.Cancelled
 	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: protocol.Placement(v)}
 	// A cancelled call need not wait for its start time.
 	t.NotBeforeMs, t.EffectiveTimeMs = t.GetSubmitTimeMs(), min(t.GetEffectiveTimeMs(), p.Env().NowMs)

@@ -15,10 +15,11 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -44,7 +45,7 @@ type Client interface {
 // Config configures an inbox. All fields are required.
 type Config struct {
 	// Table is the inbox of the primary database.
-	Table storage.Inbox
+	Table sink.Inbox
 	// Concerns are the Concerns whose commands may be requested.
 	Concerns []concern.Definition
 	// Connect returns the client. It is called when the first command arrives, and again after an
@@ -80,7 +81,7 @@ func Run(ctx context.Context, cfg Config) {
 // poll runs one round: it reads requests from the inbox table, runs them, and writes their outcomes back. It
 // returns the number of requests that it finished.
 func (in *inbox) poll(ctx context.Context) int {
-	finished, err := in.cfg.Table.Serve(ctx, func(round context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
+	finished, err := in.cfg.Table.Serve(ctx, func(round context.Context, requests []sink.InboxRequest) []sink.InboxResponse {
 		if in.client == nil {
 			client, err := in.cfg.Connect(ctx)
 			if err != nil {
@@ -99,7 +100,7 @@ func (in *inbox) poll(ctx context.Context) int {
 
 // task is one transaction of a round.
 type task struct {
-	requests []storage.InboxRequest
+	requests []sink.InboxRequest
 	// predecessors holds, for each instance that this task uses, the most recent earlier task that
 	// uses it too.
 	predecessors []*task
@@ -110,7 +111,7 @@ type task struct {
 }
 
 // plan groups requests into tasks, in the order of their first requests.
-func plan(requests []storage.InboxRequest) (tasks []*task) {
+func plan(requests []sink.InboxRequest) (tasks []*task) {
 	byID := map[string]*task{}
 	for _, r := range requests {
 		t := byID[r.Transaction]
@@ -135,7 +136,7 @@ func plan(requests []storage.InboxRequest) (tasks []*task) {
 
 // runRound runs requests concurrently, except that a transaction starts only after the outcomes of
 // its predecessors are known.
-func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) (answers []storage.InboxResponse) {
+func (in *inbox) runRound(ctx context.Context, requests []sink.InboxRequest) (answers []sink.InboxResponse) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	permits := make(chan struct{}, maxConcurrent)
@@ -150,7 +151,7 @@ func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) 
 			}
 			permits <- struct{}{}
 			defer func() { <-permits }()
-			var out []storage.InboxResponse
+			var out []sink.InboxResponse
 			if blocked || time.Now().After(deadline) {
 				out = postpone(t.requests)
 			} else {
@@ -169,10 +170,10 @@ func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) 
 // postpone returns responses without a code, which record that the requests have had no effect and
 // must run later. It omits the requests that an earlier round started, because they may already
 // have taken effect.
-func postpone(requests []storage.InboxRequest) (out []storage.InboxResponse) {
+func postpone(requests []sink.InboxRequest) (out []sink.InboxResponse) {
 	for _, r := range requests {
 		if r.Begun.IsZero() {
-			out = append(out, storage.InboxResponse{Number: r.Number})
+			out = append(out, sink.InboxResponse{Number: r.Number})
 		}
 	}
 	return out
@@ -180,7 +181,7 @@ func postpone(requests []storage.InboxRequest) (out []storage.InboxResponse) {
 
 // runTransaction runs requests as one transaction. It returns no responses if the outcome is not
 // known yet.
-func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
+func (in *inbox) runTransaction(ctx context.Context, requests []sink.InboxRequest) []sink.InboxResponse {
 	// Stop retrying shortly before the idempotency key expires. The margin allows for the time that the
 	// transaction takes to reach the partition that checks its key.
 	window := in.cfg.IdempotencyWindow()
@@ -215,9 +216,9 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxReq
 	if err != nil || len(results.GetResults()) != len(requests) {
 		return in.fail(requests, txn.Errorf(errcode.Internal, "transaction %v took effect, but its response is not a list of %d results", result.ID, len(requests)))
 	}
-	out := make([]storage.InboxResponse, len(requests))
+	out := make([]sink.InboxResponse, len(requests))
 	for i, r := range requests {
-		out[i] = storage.InboxResponse{Number: r.Number, Code: "OK"}
+		out[i] = sink.InboxResponse{Number: r.Number, Code: "OK"}
 		m, err := steps[i].Result(&txn.Result{Value: results.GetResults()[i].GetValue()})
 		if err == nil {
 			out[i].Result, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
@@ -231,7 +232,7 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxReq
 
 // reject is like fail for the error of one attempt. Unless it comes from the transaction, it says nothing about an
 // attempt in an earlier round.
-func (in *inbox) reject(requests []storage.InboxRequest, err error) []storage.InboxResponse {
+func (in *inbox) reject(requests []sink.InboxRequest, err error) []sink.InboxResponse {
 	if e := txn.AsError(err); !requests[0].Begun.IsZero() && e.Details[errdetail.TxnID] == "" {
 		err = txn.Errorf(e.Code, "%s; the command was started earlier, so its outcome is unknown", e.Message)
 	}
@@ -240,14 +241,14 @@ func (in *inbox) reject(requests []storage.InboxRequest, err error) []storage.In
 
 // fail returns a response with err for every request. The details of an internal error are only
 // logged.
-func (in *inbox) fail(requests []storage.InboxRequest, err error) []storage.InboxResponse {
-	public, id := txn.Redact(err)
+func (in *inbox) fail(requests []sink.InboxRequest, err error) []sink.InboxResponse {
+	public, id := protocol.Redact(err)
 	if id != "" {
 		in.cfg.Logger.Error("an inbox command failed", errdetail.ErrorID, id, "error", err)
 	}
-	out := make([]storage.InboxResponse, len(requests))
+	out := make([]sink.InboxResponse, len(requests))
 	for i, r := range requests {
-		out[i] = storage.InboxResponse{Number: r.Number, Code: errcode.Name(public.Code), Error: public.Error()}
+		out[i] = sink.InboxResponse{Number: r.Number, Code: errcode.Name(public.Code), Error: public.Error()}
 	}
 	return out
 }

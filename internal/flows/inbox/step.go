@@ -8,15 +8,16 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // newStep converts a row of the inbox to a step.
-func newStep(concerns []concern.Definition, r storage.InboxRequest) (step txn.TypedStep[proto.Message], err error) {
+func newStep(concerns []concern.Definition, r sink.InboxRequest) (step txn.TypedStep[proto.Message], err error) {
 	i := slices.IndexFunc(concerns, func(d concern.Definition) bool { return d.Name == r.Concern })
 	if i < 0 {
 		return step, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", r.Concern)
@@ -46,7 +47,7 @@ func newStep(concerns []concern.Definition, r storage.InboxRequest) (step txn.Ty
 		return step, txn.Errorf(errcode.InvalidArgument, "payload of %s: %w", r.Command, err)
 	}
 	if r.Command == txn.CommandUpdate {
-		payload = txn.UpdatePayload(payload, httprule.Named(r.Payload, payload.ProtoReflect().Descriptor())...)
+		payload = rkcyimpl.UpdatePayload(payload, httprule.Named(r.Payload, payload.ProtoReflect().Descriptor())...)
 	}
 	if err := txnlimit.CheckKey(r.Key); err != nil {
 		return step, txn.Errorf(errcode.InvalidArgument, "%w", err)

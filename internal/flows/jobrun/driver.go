@@ -86,9 +86,9 @@ func (d *Driver) Drive(ctx context.Context, runner txn.Runner) error {
 	if err == nil || txn.AsError(err).Details[detailOvertaken] != "" {
 		return nil
 	}
-	if shown, _ := txn.Redact(err); shown.Message != p.state.GetProblem() {
+	if shown, _ := protocol.Redact(err); shown.Message != p.state.GetProblem() {
 		next := p.next(nil)
-		next.Problem = shown.ToProto().GetMessage()
+		next.Problem = protocol.ErrorToProto(shown).GetMessage()
 		_ = p.commit(ctx, &jobv1.Batch{Next: next}) // it only informs the operator, and may fail for the same reason
 	}
 	return err
@@ -217,7 +217,7 @@ func (p *pass) step(ctx context.Context) error {
 		next.State, next.Problem = jobv1.Job_STATE_PAUSED, fmt.Sprintf("%d instances in a row have failed", next.GetStreak())
 	}
 	p.rows = p.rows[n:]
-	failure := &jobv1.Failure{Key: keys[0], Code: errcode.Name(e.Code), Message: e.ToProto().GetMessage()}
+	failure := &jobv1.Failure{Key: keys[0], Code: errcode.Name(e.Code), Message: protocol.ErrorToProto(e).GetMessage()}
 	if p.dryFailure != nil {
 		p.dryFailure(failure)
 	}
@@ -229,7 +229,7 @@ func isTransient(e *txn.Error) bool {
 	if e.Details[detailInstance] != "" || e.Details[errdetail.LimitBytes] != "" {
 		return false
 	}
-	return protocol.MayRunAgain(e.ToProto()) || e.Code == errcode.Unimplemented || e.Code == errcode.DataLoss
+	return protocol.MayRunAgain(protocol.ErrorToProto(e)) || e.Code == errcode.Unimplemented || e.Code == errcode.DataLoss
 }
 
 // next returns the state after the given rows have had their turn.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,7 +45,7 @@ func readRecord(id string) txn.TypedStep[*jobv1.Record] {
 }
 
 func writeRecord(tx txn.Tx, r *jobv1.Record) {
-	payload := txn.UpdatePayload(r, txn.AllFields)
+	payload := rkcyimpl.UpdatePayload(r, txn.AllFields)
 	txn.Call(tx, txn.NewStep(ConcernName, r.GetId(), txn.CommandUpsert, rkcyv1.Access_ACCESS_WRITE, payload, newRecord))
 }
 

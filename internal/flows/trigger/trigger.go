@@ -14,10 +14,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -65,7 +65,7 @@ func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON boo
 
 // Runner calls the methods of one edge. All exported fields are required.
 type Runner struct {
-	Server *edge.Server
+	Server *edgeserver.Server
 	Log    kafka.Config
 	Names  topology.Names
 	// State returns the latest state of the platform topic.

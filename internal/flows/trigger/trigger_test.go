@@ -9,6 +9,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,7 +31,7 @@ func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
 		errs <- txn.Errorf(errcode.Unavailable, "lost").With(errdetail.Outcome, errdetail.OutcomeUnknown)
 		errs <- last
 		fail := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) { return nil, <-errs }
-		server, err := edge.New(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}}, edge.Service{Register: func(r grpc.ServiceRegistrar) {
+		server, err := edgeserver.New(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}}, gateway.Service{Register: func(r grpc.ServiceRegistrar) {
 			edgev1.RegisterReadServiceServer(r, edgev1.UnimplementedReadServiceServer{})
 		}})
 		if err != nil {

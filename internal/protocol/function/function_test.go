@@ -85,7 +85,7 @@ func (w *world) execute(s *rkcyv1.Step) *rkcyv1.StepResult {
 	}
 	sum := w.counters[s.GetKey()] + in.GetAttempt()
 	if sum > limit {
-		return &rkcyv1.StepResult{Error: txn.Errorf(errcode.FailedPrecondition, "%s is full", s.GetKey()).ToProto()}
+		return &rkcyv1.StepResult{Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "%s is full", s.GetKey()))}
 	}
 	w.counters[s.GetKey()] = sum
 	value, _ := proto.Marshal(num(sum))

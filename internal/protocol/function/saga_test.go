@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -161,7 +162,7 @@ func TestReplayComparesValuesInAny(t *testing.T) {
 	}
 	for name, payload := range map[string]func() proto.Message{
 		"command": packed,
-		"update":  func() proto.Message { return txn.UpdatePayload(packed(), txn.AllFields) },
+		"update":  func() proto.Message { return rkcyimpl.UpdatePayload(packed(), txn.AllFields) },
 	} {
 		w := newWorld(t, saga(func(s txn.Saga) error {
 			step := add("a", 1)

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -31,7 +31,7 @@ func (t *tx) Writes(concern string, skip int) (keys []string, calls int) {
 // listed instances. A replay that moves such a call from before the scan to after it, or vice versa, has therefore
 // diverged.
 func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
-	if !slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetCommand() == txn.CommandScan }) || t.isInOrder(steps) {
+	if !slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetCommand() == indextree.CommandScan }) || t.isInOrder(steps) {
 		return out
 	}
 	replayed := map[*rkcyv1.Step]int{} // the number of each call in this run, from 1
@@ -39,7 +39,7 @@ func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
 		replayed[c.step] = i + 1
 	}
 	for i, scan := range steps {
-		if scan.GetCommand() != txn.CommandScan || replayed[scan] == 0 {
+		if scan.GetCommand() != indextree.CommandScan || replayed[scan] == 0 {
 			continue
 		}
 		listed := map[string]bool{} // the instances whose entries in the scanned list have changed

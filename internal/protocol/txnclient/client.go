@@ -192,7 +192,7 @@ func (c *Client) address(ctx context.Context, t *rkcyv1.Transaction, caller txn.
 func sendError(id txn.ID, err error) error {
 	// With an id, clients would take a permanent error for the outcome of the idempotency key, and stop doubting
 	// their earlier attempts.
-	if !protocol.MayRunAgain(txn.AsError(err).ToProto()) {
+	if !protocol.MayRunAgain(protocol.ErrorToProto(txn.AsError(err))) {
 		return err
 	}
 	return txn.AsError(err).With(errdetail.TxnID, id.String())

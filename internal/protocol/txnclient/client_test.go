@@ -205,7 +205,7 @@ func TestClientRejectsInvalidTransactions(t *testing.T) {
 func TestClientReturnsErrorResponses(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
-		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: txn.Errorf(errcode.FailedPrecondition, "poor").With("a", "b").ToProto()})
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "poor").With("a", "b"))})
 		return nil
 	}
 	_, err := c.Run(t.Context(), oneStep())
@@ -403,7 +403,7 @@ func FuzzDeliver(f *testing.F) {
 		if proto.Unmarshal(raw, r) == nil {
 			if e := protocol.ErrorFromProto(r.GetError()); e != nil {
 				_ = e.Error()
-				if _, err := proto.Marshal(e.ToProto()); err != nil {
+				if _, err := proto.Marshal(protocol.ErrorToProto(e)); err != nil {
 					t.Error(err)
 				}
 			}

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,7 +33,7 @@ func explainedWith(t *testing.T, change func(*Config), step txn.Step, failure *t
 			t.Errorf("submitted a transaction that may commit, or is delayed: %v", v)
 		}
 		raw, err := proto.Marshal(&rkcyv1.StepList{Steps: calls})
-		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: failure.ToProto(), Calls: raw, Value: []byte("v")})
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: protocol.ErrorToProto(failure), Calls: raw, Value: []byte("v")})
 		return err
 	}
 	_, err := c.Submit(txn.WithExplain(t.Context()), step)

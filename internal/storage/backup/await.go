@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -32,7 +32,7 @@ type Client interface {
 
 // await waits until the database, which was at the given position, has all transactions that were
 // acknowledged before the call. It returns the position that the database has then.
-func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, at storage.Position) (storage.Position, error) {
+func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, at sink.Position) (sink.Position, error) {
 	cfg.Progress("waiting for the database to apply the acknowledged transactions")
 	limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
@@ -72,7 +72,7 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 // acknowledged transactions. It sends a position request to the owner of each partition, but takes the
 // numbers of idle partitions from the cut topic, so that a paused or stopped platform can be backed
 // up.
-func (cfg Config) acknowledged(ctx context.Context, published *rkcyv1.PlatformConfig, at storage.Position) (map[storage.Partition]uint64, error) {
+func (cfg Config) acknowledged(ctx context.Context, published *rkcyv1.PlatformConfig, at sink.Position) (map[sink.Partition]uint64, error) {
 	names := topology.NewNames(published)
 	f, err := writer.Reported(ctx, cfg.Log, published, at)
 	if err != nil {

@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -49,7 +49,7 @@ type manifest struct {
 	Environment string    `json:"environment"`
 	Log         string    `json:"log"`
 	CutNumber   uint64    `json:"cut_number"`
-	// Time is when CutNumber began, by the clock of a processor; see storage.Position.Time.
+	// Time is when CutNumber began, by the clock of a processor; see sink.Position.Time.
 	Time     time.Time `json:"time,omitzero"`
 	Diverged string    `json:"diverged,omitempty"`
 	// Warnings describes what the backup may lack.
@@ -62,7 +62,7 @@ type manifest struct {
 	Applied   []appliedOffset   `json:"applied"`
 }
 
-// appliedOffset is an entry of storage.Position.Applied.
+// appliedOffset is an entry of sink.Position.Applied.
 type appliedOffset struct {
 	Concern    string `json:"concern"`
 	Generation uint32 `json:"generation"`
@@ -71,10 +71,10 @@ type appliedOffset struct {
 	Number     uint64 `json:"number"`
 }
 
-func (m *manifest) setPosition(at storage.Position) {
+func (m *manifest) setPosition(at sink.Position) {
 	m.Platform, m.Environment, m.Log = at.Log.Platform, at.Log.Environment, at.Log.ID
 	m.CutNumber, m.Time, m.Diverged, m.Frontier = at.CutNumber, at.Time.UTC(), at.Diverged, at.Frontier
-	for _, p := range slices.SortedFunc(maps.Keys(at.Applied), storage.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(at.Applied), sink.Partition.Compare) {
 		m.Applied = append(m.Applied, appliedOffset{p.Concern, p.Generation, p.Partition, at.Applied[p].Next, at.Applied[p].Number})
 	}
 }
@@ -142,14 +142,14 @@ func checksum(path string) (string, error) {
 }
 
 // Position returns the position of the database in the backup.
-func (b *Backup) Position() storage.Position {
+func (b *Backup) Position() sink.Position {
 	m := &b.manifest
-	at := storage.Position{
-		Log: storage.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, CutNumber: m.CutNumber, Time: m.Time,
-		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[storage.Partition]storage.AppliedOffset{},
+	at := sink.Position{
+		Log: sink.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, CutNumber: m.CutNumber, Time: m.Time,
+		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[sink.Partition]sink.AppliedOffset{},
 	}
 	for _, a := range m.Applied {
-		at.Applied[storage.Partition{Concern: a.Concern, Generation: a.Generation, Partition: a.Partition}] = storage.AppliedOffset{Next: a.Next, Number: a.Number}
+		at.Applied[sink.Partition{Concern: a.Concern, Generation: a.Generation, Partition: a.Partition}] = sink.AppliedOffset{Next: a.Next, Number: a.Number}
 	}
 	return at
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -136,14 +136,14 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 }
 
 // position returns the position of the database, which must belong to the platform.
-func (cfg Config) position(ctx context.Context) (storage.Position, error) {
+func (cfg Config) position(ctx context.Context) (sink.Position, error) {
 	if err := cfg.Target.Ping(ctx); err != nil {
-		return storage.Position{}, txn.Errorf(errcode.Unavailable, "%w", err)
+		return sink.Position{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	at, err := cfg.Target.Position(ctx)
 	switch {
 	case err != nil:
-	case at.Log == storage.Log{}:
+	case at.Log == sink.Log{}:
 		err = txn.Errorf(errcode.FailedPrecondition, "no platform has written to the database, so there is nothing to back up; correct its address")
 	case at.Log.Platform != cfg.Platform.GetName() || at.Log.Environment != cfg.Platform.GetEnvironment():
 		err = txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to platform %s in %s; correct its address, or use that platform's file",
@@ -153,7 +153,7 @@ func (cfg Config) position(ctx context.Context) (storage.Position, error) {
 }
 
 // updateCopy brings the database's copy of the platform topic up to date, in case no storage process is running.
-func (cfg Config) updateCopy(ctx context.Context, log storage.Log, state *registry.State) error {
+func (cfg Config) updateCopy(ctx context.Context, log sink.Log, state *registry.State) error {
 	saved := pg.PlatformCopy{Target: cfg.Target}
 	if outdated, err := saved.Outdated(ctx, log.ID, state.Next); !outdated {
 		return err
@@ -163,7 +163,7 @@ func (cfg Config) updateCopy(ctx context.Context, log storage.Log, state *regist
 
 // readLog returns the state of the given log's platform topic, and the contents of the platform file
 // and the config Concern files, by file name. The database contains neither.
-func (cfg Config) readLog(ctx context.Context, log storage.Log) (*registry.State, map[string][]byte, error) {
+func (cfg Config) readLog(ctx context.Context, log sink.Log) (*registry.State, map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
 	state, err := registry.Read(ctx, cfg.Log, cfg.Platform.Names())

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -17,7 +17,7 @@ const expireInterval = 10 * time.Minute
 // Expire periodically deletes the expired outcome records and inbox commands of a storage target, except
 // while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database. history is the
 // retention of the history.
-func Expire(ctx context.Context, target storage.Target, history time.Duration, published func() *rkcyv1.PlatformConfig, paused func() bool, logger *slog.Logger) {
+func Expire(ctx context.Context, target sink.Target, history time.Duration, published func() *rkcyv1.PlatformConfig, paused func() bool, logger *slog.Logger) {
 	t, ok := target.(*pg.Target)
 	if !ok {
 		return

@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -85,7 +85,7 @@ func (d *driver) pass(ctx context.Context, x *rkcyv1.IndexState, runner txn.Runn
 }
 
 // awaitDatabase returns a position of the database that includes every change that has not maintained the index.
-func (d *driver) awaitDatabase(ctx context.Context, x *rkcyv1.IndexState) (at storage.Position, _ error) {
+func (d *driver) awaitDatabase(ctx context.Context, x *rkcyv1.IndexState) (at sink.Position, _ error) {
 	f, err := d.awaitPhase(ctx, x)
 	if err != nil {
 		return at, err

@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -44,7 +44,7 @@ type Config struct {
 	// State returns the latest state of the platform topic.
 	State func() *registry.State
 	// Position returns the last known position of the primary target, or nil.
-	Position func() *storage.Position
+	Position func() *sink.Position
 	// Target is the primary target. Connect returns a client that lasts until its context ends. Both are used only if the
 	// member builds indexes.
 	Target  *pg.Target

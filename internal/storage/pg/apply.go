@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -50,18 +50,18 @@ CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_conf
 const recordRemedy = `run "db migrate" or the storage workers of the newer program`
 
 // errRejected is wrapped by errors that a single row causes, such as a constraint violation.
-var errRejected = fmt.Errorf("%w: the database rejected a row", storage.ErrPermanent)
+var errRejected = fmt.Errorf("%w: the database rejected a row", sink.ErrPermanent)
 
 // batchChange is a change together with its partition.
 type batchChange struct {
-	partition storage.Partition
+	partition sink.Partition
 	change    *rkcyv1.Change
 	op        operation
 }
 
 // fail wraps err as a permanent error that fails the whole update. To blame only one row, use batchChange.reject.
 func (l batchChange) fail(err error) error {
-	return fmt.Errorf("%w: change of %s %q: %w", storage.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
+	return fmt.Errorf("%w: change of %s %q: %w", sink.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
 }
 
 // reject wraps err in errRejected, which blames this change alone. The change is then stored in the table of
@@ -79,8 +79,8 @@ type row struct {
 	bytes    int
 }
 
-// Apply implements storage.Target.
-func (t *Target) Apply(ctx context.Context, u storage.Update) error {
+// Apply implements sink.Target.
+func (t *Target) Apply(ctx context.Context, u sink.Update) error {
 	return writeRows(ctx, t, func(t *Target) error {
 		err := t.apply(ctx, &u, false)
 		if errors.Is(err, errRejected) {
@@ -107,7 +107,7 @@ func writeRows(ctx context.Context, t *Target, fn func(*Target) error) error {
 // apply writes an update in one transaction. If the argument sift is false, it writes the rows in bulk, and fails
 // if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
 // rows, and writes all others.
-func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error {
+func (t *Target) apply(ctx context.Context, u *sink.Update, sift bool) error {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return applyError(err)
@@ -177,7 +177,7 @@ func transactionTimeout(ctx context.Context) string {
 
 // lastChanges returns the last change of each instance, sorted by the given order of Concerns and
 // then by key. All writers thus lock rows in the same order.
-func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []batchChange, err error) {
+func (t *Target) lastChanges(batches []sink.Batch, order []string) (all []batchChange, err error) {
 	of, counts, total := map[string][]batchChange{}, map[string]int{}, 0
 	for _, b := range batches {
 		counts[b.Partition.Concern] += len(b.Changes)
@@ -185,7 +185,7 @@ func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []bat
 	for _, b := range batches {
 		name := b.Partition.Concern
 		if t.tables[name] == nil && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" }) {
-			return nil, fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, cmp.Or(t.conflicts[name],
+			return nil, fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, cmp.Or(t.conflicts[name],
 				fmt.Errorf("no mapping for the Concern %q, neither in this program nor among %w; %s", name, errModels, recordRemedy)))
 		}
 		changes := slices.Grow(of[name], counts[name]-len(of[name]))

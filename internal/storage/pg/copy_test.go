@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -41,13 +42,13 @@ func wantStatements(t *testing.T, target *Target, want string) {
 }
 
 // writeInBulk writes batches as the next cut number. It does not sift, which would hide a failure.
-func writeInBulk(t *testing.T, target *Target, batches ...storage.Batch) {
+func writeInBulk(t *testing.T, target *Target, batches ...sink.Batch) {
 	t.Helper()
 	at, err := target.Position(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := storage.Update{From: at.CutNumber, To: storage.Position{CutNumber: at.CutNumber + 1}, Batches: batches}
+	u := sink.Update{From: at.CutNumber, To: sink.Position{CutNumber: at.CutNumber + 1}, Batches: batches}
 	if err := target.apply(t.Context(), &u, false); err != nil {
 		t.Fatal(err)
 	}
@@ -173,10 +174,10 @@ func TestBulkUpdateIsAtomic(t *testing.T) {
 	changes := creations(numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))
 	last := changes[len(changes)-1].GetAfter()
 	last.Value = append(last.Value, 0xf8, 0x07, 1) // field 127, which only a newer program knows
-	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), "newer program") {
+	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), "newer program") {
 		t.Errorf("got %v, want a permanent error", err)
 	}
-	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, storage.ErrStale) {
+	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, sink.ErrStale) {
 		t.Errorf("an update from cut number 1 returned %v, want ErrStale", err)
 	}
 	wantRows(t, target, "", "")

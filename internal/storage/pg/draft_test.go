@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -74,8 +75,8 @@ func TestDraft(t *testing.T) {
 	}
 	put := func(o *pg.Target, h proto.Message) {
 		t.Helper()
-		if err := storagetest.WriteAll(t.Context(), o, storage.Batch{
-			Partition: storage.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
+		if err := storagetest.WriteAll(t.Context(), o, sink.Batch{
+			Partition: sink.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -140,8 +141,8 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 	if err := migrate(); err != nil {
 		t.Fatal(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), open(before), storage.Batch{
-		Partition: storage.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
+	if err := storagetest.WriteAll(t.Context(), open(before), sink.Batch{
+		Partition: sink.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -240,8 +241,8 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
-		Partition: storage.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
+	if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
+		Partition: sink.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
 	}); err != nil {
 		t.Fatal(err)
 	}

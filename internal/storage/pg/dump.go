@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -40,7 +40,7 @@ var ErrNotEmpty = errors.New("the database is not empty")
 
 // Dump writes the whole database to a file in pg_dump's custom format, and blocks no writer. It returns
 // the position that the file contains, and the major version of pg_dump.
-func Dump(ctx context.Context, t *Target, file string) (at storage.Position, version int, err error) {
+func Dump(ctx context.Context, t *Target, file string) (at sink.Position, version int, err error) {
 	if err := checkOwnSessions(ctx, t); err != nil {
 		return at, 0, err
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -52,8 +52,8 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 	dsn := g.at(url.User("owner"), passwordFile, g.file, "pool_max_conns", "3", "sslpassword", "unused")
 	must[[]string](t)(Migrate(t.Context(), dsn, nil, nil))
 	target := openBare(t, dsn)
-	want := storage.Position{Log: storage.Log{Platform: "game", Environment: "test", ID: "own"}, CutNumber: 7}
-	if err := target.Apply(t.Context(), storage.Update{To: want}); err != nil {
+	want := sink.Position{Log: sink.Log{Platform: "game", Environment: "test", ID: "own"}, CutNumber: 7}
+	if err := target.Apply(t.Context(), sink.Update{To: want}); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(t.TempDir(), "dump")

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -97,14 +97,14 @@ func Describe(err error) error {
 
 // applyError wraps an error from a write, marking it as permanent if a retry cannot succeed.
 func applyError(err error) error {
-	if errors.Is(err, storage.ErrStale) || errors.Is(err, storage.ErrPermanent) {
+	if errors.Is(err, sink.ErrStale) || errors.Is(err, sink.ErrPermanent) {
 		return err
 	}
 	switch classify(err) {
 	case classRow:
 		return fmt.Errorf("postgres: %w: %w", errRejected, Describe(err))
 	case classRejected:
-		return fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, Describe(err))
+		return fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, Describe(err))
 	case classUnavailable, classRetry, classSchema:
 	}
 	return fmt.Errorf("postgres: %w", Describe(err))

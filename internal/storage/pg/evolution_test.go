@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -84,8 +85,8 @@ func TestSchemaEvolution(t *testing.T) {
 	old, next := target(before), target(after)
 	put := func(o *pg.Target, version uint64, h proto.Message) {
 		t.Helper()
-		err := storagetest.WriteAll(t.Context(), o, storage.Batch{
-			Partition: storage.Partition{Concern: "hero", Generation: 1},
+		err := storagetest.WriteAll(t.Context(), o, sink.Batch{
+			Partition: sink.Partition{Concern: "hero", Generation: 1},
 			Changes:   []*rkcyv1.Change{storagetest.Put(h, version)},
 		})
 		if err != nil {
@@ -165,14 +166,14 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 		{`{"id":"h","trips":[{},{"zip":"53111"}]}`, "field 2 of Place"},
 		{`{"id":"h","friends":{"b":{"zip":"53111"}}}`, "field 2 of Place"},
 	} {
-		err := storagetest.WriteAll(t.Context(), old, storage.Batch{
-			Partition: storage.Partition{Concern: "hero", Generation: 1},
+		err := storagetest.WriteAll(t.Context(), old, sink.Batch{
+			Partition: sink.Partition{Concern: "hero", Generation: 1},
 			Changes:   []*rkcyv1.Change{storagetest.Put(parse(c.json), 1)},
 		})
 		switch {
 		case c.want == "" && err != nil:
 			t.Errorf("%s: %v", c.json, err)
-		case c.want != "" && (!errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), c.want)):
+		case c.want != "" && (!errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), c.want)):
 			t.Errorf("%s gave %v, want %q", c.json, err, c.want)
 		}
 	}

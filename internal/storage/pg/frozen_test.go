@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
 // A writer frozen in mid-transaction delays a takeover by only a few seconds, and writes nothing
@@ -31,12 +31,12 @@ func TestFrozenWriterLosesItsLocks(t *testing.T) {
 		t.Errorf("the next writer: %v", err)
 	}
 	close(wake)
-	if err := <-ended; err == nil || errors.Is(err, storage.ErrPermanent) {
+	if err := <-ended; err == nil || errors.Is(err, sink.ErrPermanent) {
 		t.Errorf("the frozen writer's commit gave %v, want a retryable error", err)
 	}
 	err := frozen.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
-	if !errors.Is(err, storage.ErrStale) {
-		t.Errorf("it tried again: %v, want %v", err, storage.ErrStale)
+	if !errors.Is(err, sink.ErrStale) {
+		t.Errorf("it tried again: %v, want %v", err, sink.ErrStale)
 	}
 	found, err := next.Load(t.Context(), storagetest.First, []string{"a"})
 	if err != nil || len(found) != 1 {

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 const (
@@ -31,8 +31,8 @@ FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[]) AS a(number, resul
 	InboxRetention = 7 * 24 * time.Hour
 )
 
-// Serve implements storage.Inbox.
-func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.InboxRequest) []storage.InboxResponse) (answered int, err error) {
+// Serve implements sink.Inbox.
+func (t *Target) Serve(ctx context.Context, run func(context.Context, []sink.InboxRequest) []sink.InboxResponse) (answered int, err error) {
 	err = t.transact(ctx, func(tx pgx.Tx) error {
 		var mine bool
 		if err := tx.QueryRow(ctx, "SELECT pg_try_advisory_xact_lock($1)", int64(inboxLock)).Scan(&mine); err != nil || !mine {
@@ -42,7 +42,7 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		if err != nil {
 			return err
 		}
-		requests, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r storage.InboxRequest, err error) {
+		requests, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r sink.InboxRequest, err error) {
 			err = row.Scan(&r.Number, &r.Transaction, &r.Concern, &r.Key, &r.Command, &r.Payload, &r.Begun)
 			if r.Begun.Equal(time.Unix(0, 0)) {
 				r.Begun = time.Time{}

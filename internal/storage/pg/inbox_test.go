@@ -4,15 +4,15 @@ import (
 	"context"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
 func TestInboxRecordsResponsesThatContainNUL(t *testing.T) {
 	target := ready(t, storagetest.Mappings(storagetest.NewKind()))
 	execute(t, target.cfg.DSN, `INSERT INTO rkcy_inbox (concern, key, command) VALUES ('first', 'a', 'read'), ('first', 'b', 'read')`)
-	_, err := target.Serve(t.Context(), func(_ context.Context, in []storage.InboxRequest) []storage.InboxResponse {
-		return []storage.InboxResponse{
+	_, err := target.Serve(t.Context(), func(_ context.Context, in []sink.InboxRequest) []sink.InboxResponse {
+		return []sink.InboxResponse{
 			{Number: in[0].Number, Code: "OK", Result: []byte(`{"text": "\u0000"}`)},
 			{Number: in[1].Number, Code: "INVALID_ARGUMENT", Error: "a\x00"},
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -52,7 +53,7 @@ func TestListAppliesVisibilityRule(t *testing.T) {
 		}), 1))
 	}
 	target := listable(t, things...)
-	target.Bind(storage.Log{ID: "random"})
+	target.Bind(sink.Log{ID: "random"})
 	ann, user, private := endUser("ann", "t1"), []string{"user"}, []string{"part"}
 	public := &rkcyv1.Visibility{Public: true, Owner: user, Private: private}
 	const denied = "denied"
@@ -148,7 +149,7 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
 		"CREATE EXTENSION citext; CREATE TABLE purse (id integer PRIMARY KEY, owner citext NOT NULL, gold integer NOT NULL);"+
 			"INSERT INTO purse VALUES (1, 'ANN', 1000), (2, 'ann', 50)", m)
-	target.Bind(storage.Log{ID: "random"})
+	target.Bind(sink.Log{ID: "random"})
 	rules, err := access.NewRules(concern.Definition{
 		Name: "purse", New: m.New, Visibility: &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"gold"}},
 	})
@@ -169,7 +170,7 @@ func TestListOfEndUserInLargeTable(t *testing.T) {
 	fillThings(t, target, dsn, map[string]string{
 		"id": "'HIDDEN' || lpad(i::text, 6, '0')", "left": "'u' || i % 5000", "maybe_text": "'u' || i % 4999", "flag": "i = 11000", "parts": "'{}'",
 	})
-	target.Bind(storage.Log{ID: "random"})
+	target.Bind(sink.Log{ID: "random"})
 
 	t.Run("the work of a predicate is bounded, and its tokens are sealed", func(t *testing.T) {
 		in := ruled(t, k, &rkcyv1.Visibility{Custom: true}, endUser("ann", ""))

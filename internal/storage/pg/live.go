@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -61,7 +61,7 @@ func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
 // instances are not masked, and may include invisible ones.
 func (t *Target) Scan(
 	ctx context.Context, in ListRequest, s pgtype.Selection, each func(key string, instance *rkcyv1.Instance, rejected bool) bool,
-) (at storage.Position, err error) {
+) (at sink.Position, err error) {
 	tbl, err := t.tableOf(in.Concern)
 	if err != nil {
 		return at, err

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
 func file(text string) *fstest.MapFile { return &fstest.MapFile{Data: []byte(text)} }
@@ -195,4 +195,4 @@ func TestCheckSchema(t *testing.T) {
 	}
 }
 
-var _ storage.Target = (*Target)(nil)
+var _ sink.Target = (*Target)(nil)

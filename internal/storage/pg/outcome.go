@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -49,7 +49,7 @@ type rowKind struct {
 }
 
 // queueOutcomes adds the statements that store the batches' outcome records.
-func queueOutcomes(work *pgx.Batch, batches []storage.Batch) error {
+func queueOutcomes(work *pgx.Batch, batches []sink.Batch) error {
 	var kinds []rowKind
 	blocks := map[rowKind][]*rkcyv1.OutcomeBlock{}
 	for _, b := range batches {
@@ -73,7 +73,7 @@ func queueOutcomes(work *pgx.Batch, batches []storage.Batch) error {
 		slices.SortStableFunc(blocks[kind], func(a, b *rkcyv1.OutcomeBlock) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
 		rows, err := history.Rows(blocks[kind])
 		if err != nil {
-			return fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, err)
+			return fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, err)
 		}
 		for _, r := range rows {
 			work.Queue(insertOutcomes, int64(kind.generation), kind.partition, kind.hashed, kind.history, r.First, r.Last,

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -23,7 +23,7 @@ ON CONFLICT (txn_id) DO UPDATE SET visit = EXCLUDED.visit`
 
 // queuePending adds the statements that store the batches' pending transactions, and delete those
 // that have ended.
-func queuePending(work *pgx.Batch, batches []storage.Batch) error {
+func queuePending(work *pgx.Batch, batches []sink.Batch) error {
 	var ids, visits, ended [][]byte
 	size := 0
 	flush := func() {
@@ -41,7 +41,7 @@ func queuePending(work *pgx.Batch, batches []storage.Batch) error {
 			default:
 				visit, err := proto.Marshal(p.GetNext())
 				if err != nil {
-					return fmt.Errorf("postgres: %w: pending transaction %x: %w", storage.ErrPermanent, p.GetTxnId(), err)
+					return fmt.Errorf("postgres: %w: pending transaction %x: %w", sink.ErrPermanent, p.GetTxnId(), err)
 				}
 				if ids, visits, size = append(ids, p.GetTxnId()), append(visits, visit), size+len(visit); size > maxStatementBytes {
 					flush()

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -25,7 +25,7 @@ const (
 	selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
 		modelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + positionTable + ` ON true`
 	// advancePosition is a compare-and-set. A missing row counts as cut number 0. As in
-	// storage.Position.Check, a missing row or an empty log identity matches any log.
+	// sink.Position.Check, a missing row or an empty log identity matches any log.
 	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, time, frontier, diverged)
 SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
@@ -42,23 +42,23 @@ SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[], $5::
 ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now()`
 )
 
-// Position implements storage.Target.
-func (t *Target) Position(ctx context.Context) (storage.Position, error) {
-	var p storage.Position
+// Position implements sink.Target.
+func (t *Target) Position(ctx context.Context) (sink.Position, error) {
+	var p sink.Position
 	work := &pgx.Batch{}
 	work.Queue(beginRead)
 	queueReadPosition(work, &p)
 	work.Queue("COMMIT")
 	// The pool closes the connection if it is released with an open transaction.
 	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
-		return storage.Position{}, fmt.Errorf("postgres: read the position: %w", Describe(err))
+		return sink.Position{}, fmt.Errorf("postgres: read the position: %w", Describe(err))
 	}
 	return p, nil
 }
 
 // queueReadPosition adds the statements that read the position into *p. They must share a snapshot.
-func queueReadPosition(work *pgx.Batch, p *storage.Position) {
-	p.Applied = map[storage.Partition]storage.AppliedOffset{}
+func queueReadPosition(work *pgx.Batch, p *sink.Position) {
+	p.Applied = map[sink.Partition]sink.AppliedOffset{}
 	work.Queue(selectPosition).Query(func(rows pgx.Rows) error {
 		var at *time.Time
 		_, err := pgx.ForEachRow(rows, []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &at, &p.Frontier, &p.Diverged}, func() error {
@@ -73,9 +73,9 @@ func queueReadPosition(work *pgx.Batch, p *storage.Position) {
 }
 
 // collectApplied adds the result of selectAppliedOffsets to a map.
-func collectApplied(rows pgx.Rows, applied map[storage.Partition]storage.AppliedOffset) error {
-	var of storage.Partition
-	var at storage.AppliedOffset
+func collectApplied(rows pgx.Rows, applied map[sink.Partition]sink.AppliedOffset) error {
+	var of sink.Partition
+	var at sink.AppliedOffset
 	_, err := pgx.ForEachRow(rows, []any{&of.Concern, &of.Generation, &of.Partition, &at.Next, &at.Number}, func() error {
 		applied[of] = at
 		return nil
@@ -84,8 +84,8 @@ func collectApplied(rows pgx.Rows, applied map[storage.Partition]storage.Applied
 }
 
 // queuePosition adds the statements that advance the position. Reading their results yields
-// storage.ErrStale if the database is not at the position that u expects.
-func queuePosition(work *pgx.Batch, u *storage.Update) {
+// sink.ErrStale if the database is not at the position that u expects.
+func queuePosition(work *pgx.Batch, u *sink.Update) {
 	to := &u.To
 	var at *time.Time
 	if !to.Time.IsZero() {
@@ -93,7 +93,7 @@ func queuePosition(work *pgx.Batch, u *storage.Update) {
 	}
 	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, at, to.Frontier, to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
 		if tag.RowsAffected() != 1 {
-			return storage.ErrStale
+			return sink.ErrStale
 		}
 		return nil
 	})
@@ -105,7 +105,7 @@ func queuePosition(work *pgx.Batch, u *storage.Update) {
 	var partitions []int32
 	var offsets []int64
 	var numbers []uint64
-	for _, p := range slices.SortedFunc(maps.Keys(to.Applied), storage.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(to.Applied), sink.Partition.Compare) {
 		concerns, generations, partitions = append(concerns, p.Concern), append(generations, p.Generation), append(partitions, p.Partition)
 		offsets, numbers = append(offsets, to.Applied[p].Next), append(numbers, to.Applied[p].Number)
 	}
@@ -114,7 +114,7 @@ func queuePosition(work *pgx.Batch, u *storage.Update) {
 
 // Bind makes all later reads fail with errcode.Unavailable if the database belongs to another
 // log, or has diverged from this one.
-func (t *Target) Bind(log storage.Log) { t.log.Store(&log) }
+func (t *Target) Bind(log sink.Log) { t.log.Store(&log) }
 
 // Require implements processor.Loader.
 func (t *Target) Require(cutNumber uint64) {
@@ -128,7 +128,7 @@ func (t *Target) Require(cutNumber uint64) {
 func (t *Target) queueCheck(work *pgx.Batch) {
 	log, required := t.log.Load(), t.required.Load()
 	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
-		var p storage.Position
+		var p sink.Position
 		var number int64
 		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number); err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -71,13 +72,13 @@ func execute(t *testing.T, dsn, sql string) {
 	}
 }
 
-func batch(concern string, changes ...*rkcyv1.Change) storage.Batch {
-	return storage.Batch{Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: changes}
+func batch(concern string, changes ...*rkcyv1.Change) sink.Batch {
+	return sink.Batch{Partition: sink.Partition{Concern: concern, Generation: 1}, Changes: changes}
 }
 
 // update returns an update that adds one cut number.
-func update(from uint64, concern string, changes ...*rkcyv1.Change) storage.Update {
-	return storage.Update{From: from, To: storage.Position{CutNumber: from + 1}, Batches: []storage.Batch{batch(concern, changes...)}}
+func update(from uint64, concern string, changes ...*rkcyv1.Change) sink.Update {
+	return sink.Update{From: from, To: sink.Position{CutNumber: from + 1}, Batches: []sink.Batch{batch(concern, changes...)}}
 }
 
 func TestConformance(t *testing.T) {
@@ -174,7 +175,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		if err := server.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		if err := put(round); err == nil || errors.Is(err, storage.ErrPermanent) || errors.Is(err, storage.ErrStale) {
+		if err := put(round); err == nil || errors.Is(err, sink.ErrPermanent) || errors.Is(err, sink.ErrStale) {
 			t.Errorf("got %v", err)
 		}
 		if _, err := target.Load(ctx, storagetest.First, []string{"0"}); txn.CodeOf(err) != errcode.Unavailable {
@@ -191,7 +192,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		}
 		// All pooled connections are dead, so retry as a writer does.
 		for err := put(round); err != nil; err = put(round) {
-			if errors.Is(err, storage.ErrPermanent) || errors.Is(err, storage.ErrStale) || ctx.Err() != nil {
+			if errors.Is(err, sink.ErrPermanent) || errors.Is(err, sink.ErrStale) || ctx.Err() != nil {
 				t.Fatal(err)
 			}
 		}

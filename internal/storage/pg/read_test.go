@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -85,10 +85,10 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 			}
 		}
 	}
-	own := storage.Log{Platform: "p", Environment: "test", ID: "own"}
+	own := sink.Log{Platform: "p", Environment: "test", ID: "own"}
 	move := func(from, to uint64, diverged string) {
 		t.Helper()
-		if err := target.Apply(ctx, storage.Update{From: from, To: storage.Position{Log: own, CutNumber: to, Diverged: diverged}}); err != nil {
+		if err := target.Apply(ctx, sink.Update{From: from, To: sink.Position{Log: own, CutNumber: to, Diverged: diverged}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -100,9 +100,9 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 	want("behind the log")
 	move(2, 3, "")
 	want("")
-	target.Bind(storage.Log{Platform: "p", Environment: "test", ID: "other"})
+	target.Bind(sink.Log{Platform: "p", Environment: "test", ID: "other"})
 	want("wrong cluster")
-	target.Bind(storage.Log{Platform: "p", Environment: "production", ID: "other"})
+	target.Bind(sink.Log{Platform: "p", Environment: "production", ID: "other"})
 	want("recover --clone")
 	target.Bind(own)
 	want("")

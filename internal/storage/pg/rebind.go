@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -121,9 +121,9 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 }
 
 // Detach changes the database's position by compare-and-set: if the database is at from, it stores to.Log,
-// to.CutNumber and to.Diverged, and otherwise it returns storage.ErrStale. If to.Diverged is not empty, no
+// to.CutNumber and to.Diverged, and otherwise it returns sink.ErrStale. If to.Diverged is not empty, no
 // process can use the database until Rebind is called.
-func (t *Target) Detach(ctx context.Context, from, to storage.Position) error {
+func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
 	if err != nil {
 		return fmt.Errorf("postgres: detach the database from its log: %w", Describe(err))
@@ -141,10 +141,10 @@ type Discard struct {
 
 // Rebind binds the database to the beginning of a new log, and keeps its instances. It fails the
 // started commands in the inbox, and repeats those whose success may be lost, if the idempotency window
-// allows that. It returns storage.ErrStale if the database is not at from.
-func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, window time.Duration, discard Discard) error {
+// allows that. It returns sink.ErrStale if the database is not at from.
+func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, window time.Duration, discard Discard) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error {
-		if err := setPosition(ctx, tx, from, storage.Position{Log: log}); err != nil {
+		if err := setPosition(ctx, tx, from, sink.Position{Log: log}); err != nil {
 			return err
 		}
 		if err := resetIndexes(ctx, tx, t.cfg.Mappings); err != nil {
@@ -173,11 +173,11 @@ func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.
 }
 
 // setPosition stores the log, cut number and Diverged field of to in the database's position, by compare-and-set.
-// It returns storage.ErrStale if the stored log ID or cut number differs from that in from.
-func setPosition(ctx context.Context, tx pgx.Tx, from, to storage.Position) error {
+// It returns sink.ErrStale if the stored log ID or cut number differs from that in from.
+func setPosition(ctx context.Context, tx pgx.Tx, from, to sink.Position) error {
 	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, to.Diverged, from.Log.ID, from.CutNumber)
 	if err == nil && tag.RowsAffected() != 1 {
-		return storage.ErrStale
+		return sink.ErrStale
 	}
 	return err
 }

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -144,7 +144,7 @@ func forEachChange(rows pgx.Rows, fn func(*rkcyv1.Change) error) error {
 	_, err := pgx.ForEachRow(rows, []any{&raw}, func() error {
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(raw, c); err != nil {
-			return fmt.Errorf("%w: a change in %s cannot be decoded: %w", storage.ErrPermanent, rejectedTable, err)
+			return fmt.Errorf("%w: a change in %s cannot be decoded: %w", sink.ErrPermanent, rejectedTable, err)
 		}
 		return fn(c)
 	})
@@ -187,14 +187,14 @@ func collectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	return out, err
 }
 
-// RejectedRows implements storage.Target.
-func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
+// RejectedRows implements sink.Target.
+func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 	rows, err := t.pool.Query(ctx, listRejected)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: list rejected rows: %w", Describe(err))
 	}
-	var out []storage.RejectedRow
-	var p storage.RejectedRow
+	var out []sink.RejectedRow
+	var p sink.RejectedRow
 	if _, err = pgx.ForEachRow(rows, []any{&p.Concern, &p.Key, &p.Reason, &p.Since}, func() error {
 		out = append(out, p)
 		return nil
@@ -204,8 +204,8 @@ func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error
 	return out, nil
 }
 
-// RetryRejected implements storage.Target.
-func (t *Target) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
+// RetryRejected implements sink.Target.
+func (t *Target) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
 	if err := writeRows(ctx, t, func(t *Target) error { return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) }) }); err != nil {
 		return nil, applyError(err)
 	}
@@ -225,8 +225,8 @@ func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 	if err != nil {
 		return err
 	}
-	var all []storage.Batch
-	var p storage.Partition
+	var all []sink.Batch
+	var p sink.Partition
 	var key string
 	var generation int64
 	var raw []byte
@@ -236,7 +236,7 @@ func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 		if err := proto.Unmarshal(raw, c); err != nil {
 			return fmt.Errorf("rejected change of %s %q: %w", p.Concern, key, err)
 		}
-		all = append(all, storage.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
+		all = append(all, sink.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
 		return nil
 	}); err != nil {
 		return err

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -37,7 +37,7 @@ func named(k storagetest.Kind, key, user string) *rkcyv1.Change {
 }
 
 // sift writes batches whose rows may be rejected.
-func sift(t *testing.T, target *Target, batches ...storage.Batch) {
+func sift(t *testing.T, target *Target, batches ...sink.Batch) {
 	t.Helper()
 	if err := storagetest.Write(t.Context(), target, batches...); err != nil {
 		t.Fatal(err)
@@ -153,8 +153,8 @@ func TestTooManyRejectedRowsFailTheUpdate(t *testing.T) {
 	execute(t, target.cfg.DSN, fmt.Sprintf(`INSERT INTO %s (concern, generation, partition, key, change, reason)
 SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, rejectedTable, maxRejected))
 	err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", "rude")))
-	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) || !strings.Contains(err.Error(), "decent") ||
-		!errors.Is(err, storage.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
+	if !errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) || !strings.Contains(err.Error(), "decent") ||
+		!errors.Is(err, sink.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
 		t.Errorf("one row beyond the limit gave %v", err)
 	}
 	wantRows(t, target, "", "")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -64,7 +65,7 @@ func readReleases(ctx context.Context, t *Target) (*releases, error) {
 	if _, err := pgx.ForEachRow(rows, []any{&raw, &number}, func() error {
 		m, err := decodeModel(raw)
 		if err != nil {
-			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", storage.ErrPermanent, modelTable, err)
+			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", sink.ErrPermanent, modelTable, err)
 		}
 		r.number = max(r.number, number)
 		if slices.Equal(raw, own[m.Concern]) {
@@ -93,7 +94,7 @@ func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err err
 	for _, m := range mappings {
 		models[m.Concern], err = modelOf(m).encode()
 		if err != nil {
-			return nil, txn.Errorf(errcode.Internal, "%w: the model of %s cannot be encoded: %w", storage.ErrPermanent, m.Concern, err)
+			return nil, txn.Errorf(errcode.Internal, "%w: the model of %s cannot be encoded: %w", sink.ErrPermanent, m.Concern, err)
 		}
 	}
 	return models, nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -84,8 +85,8 @@ func (d *sharedDatabase) want(target *pg.Target, concern, key string, want proto
 	}
 }
 
-func batchOf(concern string, changes ...*rkcyv1.Change) storage.Batch {
-	return storage.Batch{Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: changes}
+func batchOf(concern string, changes ...*rkcyv1.Change) sink.Batch {
+	return sink.Batch{Partition: sink.Partition{Concern: concern, Generation: 1}, Changes: changes}
 }
 
 // A running program learns the fields of two later releases, at any depth, although neither has all of them.
@@ -149,15 +150,15 @@ func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
 	first, parse := hero(t, "string id = 1; int64 gold = 2;")
 	d := newSharedDatabase(t, first)
 	accounts := account.AccountMapping()
-	unique := storage.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"})
+	unique := sink.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"})
 	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "ann", Owner: "a"})
 	d.must(err)
-	transfer := []storage.Batch{
+	transfer := []sink.Batch{
 		batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"-5"}`), 1)),
 		batchOf("account", storagetest.Put(&account.Account{Id: "a", Balance: 5}, 1)),
 		batchOf("account_name", &rkcyv1.Change{Key: "ann", After: &rkcyv1.Instance{Value: entry, Version: 1}}),
 	}
-	if err := storagetest.Write(t.Context(), d.first, transfer...); !errors.Is(err, storage.ErrPermanent) {
+	if err := storagetest.Write(t.Context(), d.first, transfer...); !errors.Is(err, sink.ErrPermanent) {
 		t.Fatalf("before the migration: %v", err)
 	}
 	next := d.release(first, accounts, unique)

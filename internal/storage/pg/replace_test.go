@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -97,7 +98,7 @@ func withTables(t *testing.T, dsn, script string, mappings ...storage.Mapping) *
 }
 
 // put returns a batch with the change that writes a row. An int stands for an int32.
-func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) storage.Batch {
+func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) sink.Batch {
 	t.Helper()
 	for i, v := range values {
 		if n, ok := v.(int); ok {
@@ -113,12 +114,12 @@ func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) s
 	return batch(m.Concern, c)
 }
 
-func remove(m storage.Mapping, key string) storage.Batch {
+func remove(m storage.Mapping, key string) sink.Batch {
 	return batch(m.Concern, storagetest.Delete(key))
 }
 
 // writeChanges applies an update, none of whose rows may be rejected.
-func writeChanges(t *testing.T, target *Target, batches ...storage.Batch) {
+func writeChanges(t *testing.T, target *Target, batches ...sink.Batch) {
 	t.Helper()
 	if err := storagetest.WriteAll(t.Context(), target, batches...); err != nil {
 		t.Fatal(err)
@@ -306,7 +307,7 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	t.Run("more rows than can be rejected", func(t *testing.T) {
 		const n = 2 * maxRejected
 		target := fresh(t, seats(n), seat)
-		var all []storage.Batch
+		var all []sink.Batch
 		for i := 1; i <= n; i++ {
 			all = append(all, put(t, seat, updated, strconv.Itoa(i), i%n+1))
 		}
@@ -344,7 +345,7 @@ CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int
 		action := "ON DELETE " + []string{"NO ACTION", "RESTRICT", "CASCADE", "SET NULL"}[seed%4]
 		target, rng := fresh(t, fmt.Sprintf(tables, "", action)+fmt.Sprintf(tables, "sql_", ""), mappings...), rand.New(rand.NewPCG(seed, 0))
 		for round := range 15 {
-			var batches []storage.Batch
+			var batches []sink.Batch
 			var log []string
 			for range 1 + rng.IntN(60) {
 				m, id, place := mappings[rng.IntN(2)], strconv.Itoa(rng.IntN(5)), rng.IntN(6)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 func TestChangedMissesNoChange(t *testing.T) {
@@ -39,7 +39,7 @@ INSERT INTO topic VALUES (1, 'a', 0, 0); INSERT INTO price VALUES (1, 100); INSE
 		changed()
 		for _, c := range []struct {
 			sql    string
-			change storage.Batch
+			change sink.Batch
 			want   string
 		}{
 			{change: put(t, post, created, "7", 1), want: "1"},

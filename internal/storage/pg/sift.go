@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 const (
@@ -143,7 +143,7 @@ func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error 
 	slices.Reverse(clears)
 	for _, step := range [][]batchChange{clears, updates, clears} {
 		s.failed = nil // a change that fails is tried again later
-		if err := s.bisect(ctx, step); err != nil && !errors.Is(err, storage.ErrTooManyRejected) {
+		if err := s.bisect(ctx, step); err != nil && !errors.Is(err, sink.ErrTooManyRejected) {
 			return err
 		}
 	}
@@ -279,5 +279,5 @@ func tooManyRejected(tables map[string]*table, rejected []rejection) error {
 	concern := example.partition.Concern
 	return fmt.Errorf("postgres: %w: more than %d rows are rejected, so no table is written until you change table %s, "+
 		"or delete or correct the instances that it rejects, such as %s %q: %s",
-		storage.ErrTooManyRejected, maxRejected, nameOf(tables[concern].mapping), concern, example.change.GetKey(), example.storableReason())
+		sink.ErrTooManyRejected, maxRejected, nameOf(tables[concern].mapping), concern, example.change.GetKey(), example.storableReason())
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -27,7 +28,7 @@ const (
 	pingTimeout = 2 * time.Second
 )
 
-// Target is a PostgreSQL database. It implements storage.Target and loads instances for processors.
+// Target is a PostgreSQL database. It implements sink.Target and loads instances for processors.
 // It is safe for concurrent use.
 type Target struct {
 	*database
@@ -52,7 +53,7 @@ type database struct {
 	keyScans *semaphore.Weighted
 	// log is the log to which the database must belong (see Target.Bind). required is the lowest cut number at
 	// which the database may be read (see Target.Require).
-	log      atomic.Pointer[storage.Log]
+	log      atomic.Pointer[sink.Log]
 	required atomic.Uint64
 	// extended is a copy of the Target whose mappings include those of other releases; see withReleases.
 	extended atomic.Pointer[Target]
@@ -61,7 +62,7 @@ type database struct {
 	recorded  atomic.Bool
 }
 
-var _ storage.Target = (*Target)(nil)
+var _ sink.Target = (*Target)(nil)
 
 // Open returns a Target without connecting. If the database is unavailable, calls fail until it is
 // back.

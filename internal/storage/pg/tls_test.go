@@ -19,8 +19,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -133,7 +133,7 @@ func TestRolesOverTLS(t *testing.T) {
 			t.Errorf("%s: %v, %v", role, got, err)
 		}
 	}
-	if err := storagetest.WriteAll(t.Context(), targets["reader"], batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, storage.ErrPermanent) {
+	if err := storagetest.WriteAll(t.Context(), targets["reader"], batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, sink.ErrPermanent) {
 		t.Errorf("the read-only role could write: %v", err)
 	}
 	for _, c := range []struct{ role, sql string }{

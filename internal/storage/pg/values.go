@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -40,11 +41,11 @@ VALUES ($1, 0, -1, $3, $2) ON CONFLICT DO NOTHING`
 //
 // Changes that were committed before an index existed do not update it, so they must be in the
 // rows before the backfill. The caller must therefore pass a position at which the database had caught up with
-// the log. If the database is no longer at or past that position, the error wraps storage.ErrStale.
+// the log. If the database is no longer at or past that position, the error wraps sink.ErrStale.
 //
 // indexes may give the states of the indexes. One that was added later gets all its entries from the log, so its table is
 // only marked. Any other one is skipped unless it is active, because its pages need not agree with the rows.
-func (t *Target) CompleteValues(ctx context.Context, at storage.Position, indexes ...*rkcyv1.IndexState) error {
+func (t *Target) CompleteValues(ctx context.Context, at sink.Position, indexes ...*rkcyv1.IndexState) error {
 	states := map[string]*rkcyv1.IndexState{}
 	for _, x := range indexes {
 		states[x.GetName()] = x
@@ -120,14 +121,14 @@ func (t *table) queueComplete(work *pgx.Batch) {
 }
 
 // checkRows returns an error unless the table of m has all changes up to the given position.
-func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at storage.Position) error {
-	var p storage.Position
+func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at sink.Position) error {
+	var p sink.Position
 	err := tx.QueryRow(ctx, selectBinding).Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
 	if p.Check(at.Log) != nil || p.CutNumber < at.CutNumber {
-		return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed yet: %w", m.Table, storage.ErrStale)
+		return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed yet: %w", m.Table, sink.ErrStale)
 	}
 	var rejected bool
 	if err := tx.QueryRow(ctx, hasRejected, m.Concern).Scan(&rejected); err != nil || !rejected {
@@ -138,7 +139,7 @@ func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at storage.Pos
 
 // takeValues backfills an index table. The table may already have entries from the log. These agree
 // with the rows, because the database holds whole transactions.
-func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, at storage.Position) error {
+func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, at sink.Position) error {
 	if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
 		return err
 	}

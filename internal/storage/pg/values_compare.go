@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -43,7 +44,7 @@ type Difference struct {
 // CompareIndex compares an index with the indexed rows in one snapshot, which is at or past the given position. It
 // passes the differences to fn in batches, with their total number. If the index cannot hold the rows, fn gets only the
 // stale entries, and the error names a row.
-func CompareIndex(ctx context.Context, t *Target, name string, at storage.Position, fn func(total int64, some []Difference) error) error {
+func CompareIndex(ctx context.Context, t *Target, name string, at sink.Position, fn func(total int64, some []Difference) error) error {
 	tbl, err := t.tableOf(name)
 	if err != nil {
 		return err

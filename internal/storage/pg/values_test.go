@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -19,7 +21,7 @@ import (
 // uniqueUsers returns mappings in which the user field is unique, ignoring case.
 func uniqueUsers(k storagetest.Kind) []storage.Mapping {
 	first := k.Mapping(storagetest.First, "first")
-	return []storage.Mapping{first, storage.UniqueMapping(storagetest.Names, &storage.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
+	return []storage.Mapping{first, sink.UniqueMapping(storagetest.Names, &storage.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
 		r := m.ProtoReflect()
 		return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
 	}})}
@@ -38,7 +40,7 @@ func owner(t *testing.T, target *Target, value string) string {
 	return e.GetOwner()
 }
 
-func positionOf(t *testing.T, target *Target) storage.Position {
+func positionOf(t *testing.T, target *Target) sink.Position {
 	t.Helper()
 	at, err := target.Position(t.Context())
 	if err != nil {
@@ -69,7 +71,7 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	put := func(key, user string) storage.Batch {
+	put := func(key, user string) sink.Batch {
 		return batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))
 	}
 	must(target.CompleteValues(t.Context(), positionOf(t, target)))
@@ -80,11 +82,11 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 	must(err)
 	reserve := batch(storagetest.Names, &rkcyv1.Change{Key: "bob", After: &rkcyv1.Instance{Value: entry, Version: 1}})
 	at := positionOf(t, target)
-	to := storage.Position{Log: at.Log, CutNumber: at.CutNumber + 1, Applied: map[storage.Partition]storage.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}}}
-	if err := target.CompleteValues(t.Context(), to); !errors.Is(err, storage.ErrStale) {
+	to := sink.Position{Log: at.Log, CutNumber: at.CutNumber + 1, Applied: map[sink.Partition]sink.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}}}
+	if err := target.CompleteValues(t.Context(), to); !errors.Is(err, sink.ErrStale) {
 		t.Errorf("a backfill of a database that is behind: %v", err)
 	}
-	must(target.Apply(t.Context(), storage.Update{From: at.CutNumber, To: to, Batches: []storage.Batch{put("b", "bob"), reserve}}))
+	must(target.Apply(t.Context(), sink.Update{From: at.CutNumber, To: to, Batches: []sink.Batch{put("b", "bob"), reserve}}))
 	checkIncomplete(t, target)
 
 	execute(t, cfg.DSN, "ALTER TABLE first ADD CONSTRAINT closed CHECK (false) NOT VALID")
@@ -155,7 +157,7 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 		checkIncomplete(t, target)
 		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
 			t.Errorf("CompleteValues: %v", err)
-		} else if told, _ := txn.Redact(e); strings.Contains(told.Error(), "zoe") {
+		} else if told, _ := protocol.Redact(e); strings.Contains(told.Error(), "zoe") {
 			t.Errorf("the caller's error exposes row data: %v", told)
 		}
 	}

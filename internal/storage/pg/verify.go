@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -108,7 +109,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 				out.fault(m.KeyOf(values), err)
 				continue
 			}
-			again = append(again, row{change: batchChange{partition: storage.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
+			again = append(again, row{change: batchChange{partition: sink.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
 		}
 		work := &pgx.Batch{}
 		table.queueUpsert(work, again)

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -36,7 +37,7 @@ const (
 )
 
 // positions maps each partition to the sequence number of its last change.
-type positions = map[storage.Partition]uint64
+type positions = map[sink.Partition]uint64
 
 // Database makes reads wait until the database has applied acknowledged transactions. It is safe
 // for concurrent use.
@@ -49,7 +50,7 @@ type Database struct {
 	Published func() (*rkcyv1.PlatformConfig, <-chan struct{})
 
 	// applied coalesces concurrent reads of the database's position, so that waiting callers share one query.
-	applied shared[storage.Position]
+	applied shared[sink.Position]
 
 	mu sync.Mutex
 	of map[string]*concernState
@@ -58,7 +59,7 @@ type Database struct {
 // Target is a database that can be queried.
 type Target interface {
 	// Position returns the position of the database.
-	Position(ctx context.Context) (storage.Position, error)
+	Position(ctx context.Context) (sink.Position, error)
 	// Require makes later reads fail while the database is behind the given cut number.
 	Require(cutNumber uint64)
 	// List returns a page of instances from the database's current state.
@@ -66,7 +67,7 @@ type Target interface {
 	// Selection parses the filter and the sort order of a live list.
 	Selection(in pg.ListRequest) (pgtype.Selection, error)
 	// Scan reads a live list from one state of the database, and returns the position of that state.
-	Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error)
+	Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error)
 	// Read calls fn in a read-only transaction. If complete is true, it fails if the database has
 	// rejected rows.
 	Read(ctx context.Context, complete bool, fn func(postgres.Tx) error) error
@@ -206,7 +207,7 @@ func ask(ctx context.Context, client *txnclient.Client, router *topology.Router,
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			out[storage.Partition{Concern: concern, Generation: names.Generation(concern), Partition: i}] = position.GetChanges()
+			out[sink.Partition{Concern: concern, Generation: names.Generation(concern), Partition: i}] = position.GetChanges()
 			return nil
 		})
 	}

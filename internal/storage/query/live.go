@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -31,7 +31,7 @@ func (l Live) Selection(concern, filter, orderBy string, rules *access.Rules, ca
 func (l Live) Scan(
 	ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
 	each func(string, *rkcyv1.Instance, bool) bool,
-) (storage.Position, error) {
+) (sink.Position, error) {
 	in := pg.ListRequest{Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Slow: l.Slow, Caller: caller, Rules: rules}
 	return l.Target.Scan(ctx, in, s, each)
 }

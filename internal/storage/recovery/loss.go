@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -65,7 +65,7 @@ type lossFinder struct {
 	names  topology.Names
 	topics map[string]int
 	// at is the database's position in this log; zero if it belongs to another one.
-	at  storage.Position
+	at  sink.Position
 	ids map[string]bool
 	// saved is the set of the database's pending transactions, by binary ID.
 	saved map[string]bool
@@ -75,7 +75,7 @@ type lossFinder struct {
 // findLosses compares the log on the brokers, whose platform topic has the given state, with a database
 // that has the given position and pending transactions.
 func findLosses(
-	ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State, at storage.Position, pending []*rkcyv1.SuspendedVisit,
+	ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State, at sink.Position, pending []*rkcyv1.SuspendedVisit,
 ) (Losses, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
@@ -188,7 +188,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	}
 	var changes, ended int64
 	for _, tp := range r.tps {
-		applied := f.at.Applied[storage.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
+		applied := f.at.Applied[sink.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
 		if applied.Next < r.low[tp] || applied.Next > r.end[tp] {
 			f.unknown("%s[%d] has the offsets %d to %d, but the database resumes at %d, so lost changes may be missing from the count",
 				topic, tp.Partition, r.low[tp], r.end[tp], applied.Next)

@@ -10,8 +10,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -55,15 +55,15 @@ var errUnused = txn.Errorf(errcode.FailedPrecondition,
 
 // primaryPosition returns the position of the primary database, which must have all migrations and
 // match the program.
-func (p *Plan) primaryPosition(ctx context.Context) (storage.Position, error) {
+func (p *Plan) primaryPosition(ctx context.Context) (sink.Position, error) {
 	target := p.cfg.Targets[p.primary()]
 	switch err := pg.CheckMigrated(ctx, target, p.cfg.Migrations); {
 	case errors.Is(err, pg.ErrNotMigrated) && p.cfg.Replay:
-		return storage.Position{}, fmt.Errorf("%w; run \"db migrate\"; %s", err, backup.MigrationWarning)
+		return sink.Position{}, fmt.Errorf("%w; run \"db migrate\"; %s", err, backup.MigrationWarning)
 	case errors.Is(err, pg.ErrNotMigrated):
-		return storage.Position{}, fmt.Errorf("%w; run \"db migrate\"", err)
+		return sink.Position{}, fmt.Errorf("%w; run \"db migrate\"", err)
 	case err != nil:
-		return storage.Position{}, err
+		return sink.Position{}, err
 	}
 	return target.Position(ctx)
 }
@@ -89,7 +89,7 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 	p.step = "reading the log"
 	p.Replay, err = writer.PlanReplay(ctx, writer.ReplayConfig{
 		Stream: p.cfg.Log, Published: published, From: p.Start, Until: p.cfg.Until,
-		Progress: func(at storage.Position) {
+		Progress: func(at sink.Position) {
 			if time.Since(last) > progressInterval {
 				last = time.Now()
 				p.cfg.Progress(p.step + ": " + writer.Moment(at))

@@ -29,14 +29,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// unfinished is the value of storage.Position.Diverged during a recovery.
+// unfinished is the value of sink.Position.Diverged during a recovery.
 const unfinished = `a recovery has not finished; run "log recover" again`
 
 // Config describes a recovery.
@@ -72,16 +72,16 @@ type Config struct {
 // Plan is a recovery that can be inspected before it is applied.
 type Plan struct {
 	// Start is the position of the primary database, or of the backup if Restores is true.
-	Start storage.Position
+	Start sink.Position
 	// Restores is true if the primary database is empty, and receives the backup.
 	Restores bool
 	// Replay is the planned replay of the old log, which advances the primary database from position Plan.Start to
 	// position Plan.From. It is nil if the old log is not replayed.
 	Replay *writer.Replay
 	// From is the position of the primary database from which the new log starts.
-	From storage.Position
+	From sink.Position
 	// Log is the new log.
-	Log storage.Log
+	Log sink.Log
 	// Removal lists the topics and groups to delete.
 	Removal *rollout.Removal
 	// Losses describes what only the old log has.
@@ -101,11 +101,11 @@ type Plan struct {
 	Warnings []string
 
 	cfg       Config
-	config    *rkcyv1.PlatformConfig      // of the new log
-	old       storage.Log                 // the log on the brokers; zero if there is none
-	positions map[string]storage.Position // by target
-	configs   map[string][]proto.Message  // the instances of Republished
-	step      string                      // the name of the running pass of the replay
+	config    *rkcyv1.PlatformConfig     // of the new log
+	old       sink.Log                   // the log on the brokers; zero if there is none
+	positions map[string]sink.Position   // by target
+	configs   map[string][]proto.Message // the instances of Republished
+	step      string                     // the name of the running pass of the replay
 }
 
 // Prepare plans a recovery without changing anything. It returns a FailedPrecondition error if a
@@ -116,7 +116,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 		return nil, err
 	}
 	defer admin.Close()
-	p := &Plan{cfg: cfg, positions: map[string]storage.Position{}}
+	p := &Plan{cfg: cfg, positions: map[string]sink.Position{}}
 	limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
 	p.config, err = rollout.FirstConfig(limited, admin, cfg.Platform)
@@ -178,12 +178,12 @@ func (p *Plan) primary() string { return p.cfg.Platform.Primary().GetName() }
 // A clone may be bound to the log of any platform.
 func (p *Plan) checkPrimary(ctx context.Context) error {
 	err := p.readPrimary(ctx)
-	if p.Start.Log == (storage.Log{}) && len(p.Start.Applied) > 0 { // the database has been written, but its position was deleted
-		p.Start.Log = storage.Log{Platform: p.Log.Platform, Environment: p.Log.Environment, ID: "unknown"}
+	if p.Start.Log == (sink.Log{}) && len(p.Start.Applied) > 0 { // the database has been written, but its position was deleted
+		p.Start.Log = sink.Log{Platform: p.Log.Platform, Environment: p.Log.Environment, ID: "unknown"}
 	}
 	switch own := p.Start.Log.Platform == p.Log.Platform && p.Start.Log.Environment == p.Log.Environment; {
 	case err != nil:
-	case p.Start.Log == storage.Log{}:
+	case p.Start.Log == sink.Log{}:
 		err = errUnused
 	case !own && !p.cfg.Clone:
 		err = p.Start.Check(p.Log)
@@ -256,7 +256,7 @@ func (p *Plan) checkStopped(ctx context.Context) error {
 
 // checkUnused returns an error if a database has other clients. It allows a few seconds for closed
 // sessions to end.
-func checkUnused(ctx context.Context, name string, target *pg.Target, log storage.Log) error {
+func checkUnused(ctx context.Context, name string, target *pg.Target, log sink.Log) error {
 	for end := time.Now().Add(3 * time.Second); ; {
 		n, err := target.OtherClients(ctx)
 		switch {
@@ -295,7 +295,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.checkStopped(ctx); err != nil { // check again, because the restore and the replay may have taken hours
 		return err
 	}
-	detached := storage.Position{Log: p.From.Log, CutNumber: p.From.CutNumber, Diverged: unfinished}
+	detached := sink.Position{Log: p.From.Log, CutNumber: p.From.CutNumber, Diverged: unfinished}
 	for _, name := range slices.Backward(p.Rebound) {
 		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached)
 		if err == nil { // if the recovery is interrupted, the next one may no longer find the old platform topic
@@ -443,7 +443,7 @@ func (p *Plan) write(ctx context.Context, records []record.Record) error {
 // rebind binds the databases in p.Rebound to the new log. They must be at the position given by detached, in which
 // they are marked as diverged. The primary comes last, and its database transaction is the commit point of the
 // recovery.
-func (p *Plan) rebind(ctx context.Context, detached storage.Position) error {
+func (p *Plan) rebind(ctx context.Context, detached sink.Position) error {
 	discard := pg.Discard{Inbox: p.cfg.Clone, Pending: p.discards()}
 	for _, name := range p.Rebound {
 		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, topology.IdempotencyWindow(p.config), discard); err != nil {

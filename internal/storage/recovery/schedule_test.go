@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -44,7 +44,7 @@ func TestScheduleRewindsToFirstLostRun(t *testing.T) {
 			Name: "hourly", Calendar: registry.CalendarText(schedule), Runs: c.runs, SinceMs: hour(c.since).UnixMilli(), StartedMs: hour(c.started).UnixMilli(),
 		}
 		p := &Plan{
-			From:    storage.Position{CutNumber: 5, Time: hour(5)},
+			From:    sink.Position{CutNumber: 5, Time: hour(5)},
 			Carried: &rkcyv1.PlatformSnapshot{Schedules: []*rkcyv1.ScheduleState{x}},
 			config:  &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{schedule}},
 		}

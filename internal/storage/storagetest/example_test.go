@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -20,11 +20,11 @@ func ExampleMemory() {
 		fmt.Println(err)
 		return
 	}
-	batch := storage.Batch{
-		Partition: storage.Partition{Concern: account.AccountConcern, Generation: 1},
+	batch := sink.Batch{
+		Partition: sink.Partition{Concern: account.AccountConcern, Generation: 1},
 		Changes:   []*rkcyv1.Change{{Key: "alice", After: &rkcyv1.Instance{Value: value, Version: 1}}},
 	}
-	update := storage.Update{To: storage.Position{CutNumber: 1}, Batches: []storage.Batch{batch}}
+	update := sink.Update{To: sink.Position{CutNumber: 1}, Batches: []sink.Batch{batch}}
 	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(len(target.Rows(account.AccountConcern)))

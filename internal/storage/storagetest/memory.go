@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -23,7 +24,7 @@ type Memory struct {
 	// Before, if set, is called before each Apply; an error fails the write. After, if set, is called
 	// after Apply has taken effect; an error is returned to the caller, as if the response had been
 	// lost. Set both before use.
-	Before, After func(storage.Update) error
+	Before, After func(sink.Update) error
 	// Reject, if set, is called for each row that is about to be written; an error rejects the row.
 	// Set it before use.
 	Reject func(concern string, c *rkcyv1.Change) error
@@ -36,10 +37,10 @@ type Memory struct {
 	mu       sync.Mutex
 	rows     map[string]map[string]memoryRow
 	deleted  map[string]record.DeletedVersions
-	position storage.Position
+	position sink.Position
 	// bound is the log to which the target must belong (see Memory.Bind). required is the lowest cut number at
 	// which loads succeed (see Memory.Require).
-	bound    *storage.Log
+	bound    *sink.Log
 	required uint64
 	log      []*rkcyv1.Change
 	keys     idempotency.Table
@@ -48,8 +49,8 @@ type Memory struct {
 }
 
 type rejectedChange struct {
-	storage.RejectedRow
-	partition storage.Partition
+	sink.RejectedRow
+	partition sink.Partition
 	change    *rkcyv1.Change
 }
 
@@ -67,7 +68,7 @@ func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
 		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, deleted: map[string]record.DeletedVersions{},
-		position: storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}},
+		position: sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{}},
 	}
 	for _, mapping := range mappings {
 		m.mappings[mapping.Concern] = mapping
@@ -76,8 +77,8 @@ func NewMemory(mappings ...storage.Mapping) *Memory {
 	return m
 }
 
-// Apply implements storage.Target.
-func (m *Memory) Apply(ctx context.Context, u storage.Update) error {
+// Apply implements sink.Target.
+func (m *Memory) Apply(ctx context.Context, u sink.Update) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -95,15 +96,15 @@ func (m *Memory) Apply(ctx context.Context, u storage.Update) error {
 	return nil
 }
 
-func (m *Memory) apply(u storage.Update) error {
+func (m *Memory) apply(u sink.Update) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.position.CutNumber != u.From || m.position.Diverged != "" || m.position.Check(u.To.Log) != nil {
-		return storage.ErrStale
+		return sink.ErrStale
 	}
 	for _, b := range u.Batches {
 		if _, ok := m.mappings[b.Partition.Concern]; !ok {
-			return fmt.Errorf("%w: no mapping for the Concern %q", storage.ErrPermanent, b.Partition.Concern)
+			return fmt.Errorf("%w: no mapping for the Concern %q", sink.ErrPermanent, b.Partition.Concern)
 		}
 	}
 	for _, b := range u.Batches {
@@ -127,29 +128,29 @@ func (m *Memory) apply(u storage.Update) error {
 	return nil
 }
 
-func (m *Memory) reject(p storage.Partition, c *rkcyv1.Change, reason string) {
+func (m *Memory) reject(p sink.Partition, c *rkcyv1.Change, reason string) {
 	for i := range m.rejected {
 		if o := &m.rejected[i]; o.Concern == p.Concern && o.Key == c.GetKey() {
 			o.partition, o.change = p, c
 			return
 		}
 	}
-	m.rejected = append(m.rejected, rejectedChange{storage.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
+	m.rejected = append(m.rejected, rejectedChange{sink.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
 }
 
-// RejectedRows implements storage.Target.
-func (m *Memory) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
+// RejectedRows implements sink.Target.
+func (m *Memory) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var out []storage.RejectedRow
+	var out []sink.RejectedRow
 	for _, p := range m.rejected {
 		out = append(out, p.RejectedRow)
 	}
 	return out, ctx.Err()
 }
 
-// RetryRejected implements storage.Target.
-func (m *Memory) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
+// RetryRejected implements sink.Target.
+func (m *Memory) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var left []rejectedChange
@@ -163,7 +164,7 @@ func (m *Memory) RetryRejected(ctx context.Context) ([]storage.RejectedRow, erro
 		m.write(p.Concern, p.change, rows)
 	}
 	m.rejected = left
-	var out []storage.RejectedRow
+	var out []sink.RejectedRow
 	for _, p := range left {
 		out = append(out, p.RejectedRow)
 	}
@@ -206,8 +207,8 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 	return &rkcyv1.Instance{Value: value, Version: r.version, Incarnation: r.incarnation}, err
 }
 
-// Position implements storage.Target.
-func (m *Memory) Position(context.Context) (storage.Position, error) {
+// Position implements sink.Target.
+func (m *Memory) Position(context.Context) (sink.Position, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.position
@@ -216,7 +217,7 @@ func (m *Memory) Position(context.Context) (storage.Position, error) {
 }
 
 // Bind makes all later loads fail if the target belongs to another log, or has diverged from this one.
-func (m *Memory) Bind(log storage.Log) {
+func (m *Memory) Bind(log sink.Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.bound = &log

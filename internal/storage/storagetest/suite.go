@@ -16,17 +16,18 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Target is a storage target that the suite can read back.
 type Target interface {
-	storage.Target
+	sink.Target
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
 	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
-	Bind(log storage.Log)
+	Bind(log sink.Log)
 	Require(cutNumber uint64)
 }
 
@@ -42,7 +43,7 @@ const (
 
 // Mappings returns the mappings of the suite's Concerns.
 func Mappings(k Kind) []storage.Mapping {
-	return []storage.Mapping{k.Mapping(First, "first"), k.Mapping(Second, "user"), storage.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
+	return []storage.Mapping{k.Mapping(First, "first"), k.Mapping(Second, "user"), sink.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
 }
 
 // Run runs the conformance suite. open must return a new, empty target for the given mappings.
@@ -82,15 +83,15 @@ type suite struct {
 	target Target
 }
 
-func part(concern string, n int32) storage.Partition {
-	return storage.Partition{Concern: concern, Generation: 1, Partition: n}
+func part(concern string, n int32) sink.Partition {
+	return sink.Partition{Concern: concern, Generation: 1, Partition: n}
 }
 
-func batch(concern string, changes ...*rkcyv1.Change) storage.Batch {
-	return storage.Batch{Partition: part(concern, 0), Changes: changes}
+func batch(concern string, changes ...*rkcyv1.Change) sink.Batch {
+	return sink.Batch{Partition: part(concern, 0), Changes: changes}
 }
 
-func (s *suite) write(batches ...storage.Batch) {
+func (s *suite) write(batches ...sink.Batch) {
 	s.Helper()
 	if err := WriteAll(s.Context(), s.target, batches...); err != nil {
 		s.Fatal(err)
@@ -199,7 +200,7 @@ func (s *suite) everyKind() {
 	for _, c := range changes {
 		c.After.Version = max(c.GetAfter().GetVersion(), 100)
 	}
-	s.write(storage.Batch{Partition: part(Second, 3), Changes: changes}, batch(First, changes...))
+	s.write(sink.Batch{Partition: part(Second, 3), Changes: changes}, batch(First, changes...))
 	for _, c := range changes {
 		s.want(First, c.GetKey(), c)
 		s.want(Second, c.GetKey(), c)
@@ -215,7 +216,7 @@ func (s *suite) lastVersionWins() {
 	s.want(First, "c", nil)
 	// A change of a later generation follows those of an earlier one, whatever its version.
 	again := s.k.number("a", 1)
-	s.write(batch(First, s.k.number("a", 4)), storage.Batch{Partition: storage.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again}})
+	s.write(batch(First, s.k.number("a", 4)), sink.Batch{Partition: sink.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again}})
 	s.want(First, "a", again)
 }
 
@@ -232,17 +233,17 @@ func (s *suite) deleteAndRecreate() {
 
 // unknownConcern checks that an update with a Concern that has no mapping fails as a whole.
 func (s *suite) unknownConcern() {
-	if err := Write(s.Context(), s.target, batch(First, s.k.number("a", 1)), batch("unknown", s.k.number("a", 1))); !errors.Is(err, storage.ErrPermanent) {
+	if err := Write(s.Context(), s.target, batch(First, s.k.number("a", 1)), batch("unknown", s.k.number("a", 1))); !errors.Is(err, sink.ErrPermanent) {
 		s.Errorf("Apply returned %v, want ErrPermanent", err)
 	}
 	s.want(First, "a", nil)
-	s.wantPosition(storage.Position{})
+	s.wantPosition(sink.Position{})
 }
 
 // rejected checks that the target sets an invalid change aside and applies the rest of the update.
 // Until a later change is written, loading the instance must return the rejected change, not the old row.
 func (s *suite) rejected() {
-	want := func(list func(context.Context) ([]storage.RejectedRow, error), want ...string) {
+	want := func(list func(context.Context) ([]sink.RejectedRow, error), want ...string) {
 		s.Helper()
 		rows, err := list(s.Context())
 		if err != nil {
@@ -298,7 +299,7 @@ func (s *suite) twoWriters() {
 				}
 				err := s.target.Apply(s.Context(), step(round, round+1, batch(First, changes...)))
 				won[w] = err == nil
-				if errors.Is(err, storage.ErrStale) {
+				if errors.Is(err, sink.ErrStale) {
 					return nil
 				}
 				return err
@@ -343,7 +344,7 @@ func (s *suite) manyRows() {
 		if err == nil {
 			break
 		}
-		if errors.Is(err, storage.ErrPermanent) || attempt == 5 {
+		if errors.Is(err, sink.ErrPermanent) || attempt == 5 {
 			s.Fatal(err)
 		}
 		s.Logf("attempt %d: %v", attempt, err)

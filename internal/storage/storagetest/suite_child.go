@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -72,7 +72,7 @@ func (s *suite) children() {
 	s.want(WithChildren, "k0", again)
 	// A stale update leaves no child rows.
 	late := Put(s.k.withChildren("k0", texts, texts, "late"), 10)
-	s.wantStale(storage.Update{From: 1, To: storage.Position{CutNumber: 2}, Batches: []storage.Batch{batch(WithChildren, late)}})
+	s.wantStale(sink.Update{From: 1, To: sink.Position{CutNumber: 2}, Batches: []sink.Batch{batch(WithChildren, late)}})
 	s.want(WithChildren, "k0", again)
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -154,7 +154,7 @@ type logReader struct {
 
 // cut reads all retained changes of the selected instances. The position must have been read before the
 // call. The progress callback receives the fraction that has been read.
-func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage.Position, of selection, progress func(float64)) (*logCut, error) {
+func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at sink.Position, of selection, progress func(float64)) (*logCut, error) {
 	limited, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	topics, err := l.admin.Topics(limited)
@@ -170,7 +170,7 @@ func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage
 	out := &logCut{partitioner: topology.PartitionerOf(c)}
 	var tps []record.TopicPartition
 	var parts []*partitionCut
-	var applied []storage.AppliedOffset
+	var applied []sink.AppliedOffset
 	for g := c.GetGeneration(); counts[g] > 0; g-- {
 		partitions := make([]*partitionCut, counts[g])
 		for i := range counts[g] {
@@ -178,7 +178,7 @@ func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage
 				partitions[i] = &partitionCut{last: map[string]loggedState{}}
 				tps = append(tps, record.TopicPartition{Topic: l.names.Of(c.GetName(), topology.KindStorage, g), Partition: i})
 				parts = append(parts, partitions[i])
-				applied = append(applied, at.Applied[storage.Partition{Concern: c.GetName(), Generation: g, Partition: i}])
+				applied = append(applied, at.Applied[sink.Partition{Concern: c.GetName(), Generation: g, Partition: i}])
 			}
 		}
 		out.generations, out.complete = append(out.generations, partitions), g == 1
@@ -234,7 +234,7 @@ func (l *logReader) read(ctx context.Context, tp record.TopicPartition, from, en
 // tail returns the last change after the applied offset from for each key in until, which maps the key
 // to the highest sequence number to consider. tail waits until the log has all changes up to these
 // numbers.
-func (l *logReader) tail(ctx context.Context, tp record.TopicPartition, from storage.AppliedOffset, until map[string]uint64) (map[string]*rkcyv1.Change, error) {
+func (l *logReader) tail(ctx context.Context, tp record.TopicPartition, from sink.AppliedOffset, until map[string]uint64) (map[string]*rkcyv1.Change, error) {
 	var highest uint64
 	for _, n := range until {
 		highest = max(highest, n)

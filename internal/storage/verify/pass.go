@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -57,7 +57,7 @@ type pass struct {
 	// observe receives each instance once.
 	observe func(*observation)
 
-	at  storage.Position
+	at  sink.Position
 	cut *logCut
 	// state is the state of the platform topic, which is used to skip paused partitions. It is nil if
 	// the caches are not read.
@@ -250,7 +250,7 @@ func (p *pass) readLater(ctx context.Context, partition int32) error {
 		until[o.key] = o.changes
 	}
 	name := p.concern.GetName()
-	applied := p.at.Applied[storage.Partition{Concern: name, Generation: p.concern.GetGeneration(), Partition: partition}]
+	applied := p.at.Applied[sink.Partition{Concern: name, Generation: p.concern.GetGeneration(), Partition: partition}]
 	last, err := p.log.tail(ctx, record.TopicPartition{Topic: p.log.names.StorageTopic(name), Partition: partition}, applied, until)
 	if err != nil {
 		return err

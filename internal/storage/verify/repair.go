@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -246,7 +247,7 @@ func (r *Repair) awaitTargets(ctx context.Context, id txn.ID) error {
 	if err != nil {
 		return fmt.Errorf("transaction %v has committed, but its position is unknown: %w", id, err)
 	}
-	of := storage.Partition{Concern: r.concern, Generation: v.log.names.Generation(r.concern), Partition: partition}
+	of := sink.Partition{Concern: r.concern, Generation: v.log.names.Generation(r.concern), Partition: partition}
 	for _, target := range slices.Sorted(maps.Keys(v.cfg.Targets)) {
 		err := await(ctx, "the change has not arrived", func(ctx context.Context) (bool, error) {
 			at, err := v.cfg.Targets[target].Position(ctx)

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -34,7 +34,7 @@ const shortChecks = 3
 // continue with the published log: it belongs to another log, contains records that the log has
 // lost, or needs records that the log has deleted (ErrTrimmed). Any other error means that the
 // brokers did not respond. The position must have been read before the call.
-func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storage.Position) error {
+func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at sink.Position) error {
 	reader, err := kafka.NewReader(log)
 	if err != nil {
 		return err
@@ -44,7 +44,7 @@ func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig,
 }
 
 // Reported returns the frontier after all reports in the cut topic, starting from a database's position.
-func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storage.Position) (*frontier.Frontier, error) {
+func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at sink.Position) (*frontier.Frontier, error) {
 	f, err := frontier.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 
 // CheckDrained is like Check, but also requires that no partition has an owner or a lock, and that the database
 // has all changes of every partition.
-func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storage.Position) error {
+func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at sink.Position) error {
 	if err := Check(ctx, log, config, at); err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.Platform
 // check is like Check, but reuses the connections of reader. If the check fails, it closes reader,
 // whose cached metadata may describe brokers that have since been replaced. The reader reconnects on
 // its next use.
-func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformConfig, at storage.Position) (err error) {
+func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformConfig, at sink.Position) (err error) {
 	defer func() {
 		if err != nil {
 			reader.Close()
@@ -119,8 +119,8 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 }
 
 // checkBinding is the part of Check that needs no brokers.
-func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
-	if config.GetRecovered() && at.Log == (storage.Log{}) {
+func checkBinding(config *rkcyv1.PlatformConfig, at sink.Position) error {
+	if config.GetRecovered() && at.Log == (sink.Log{}) {
 		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, and cannot be filled from a log that was started by \"log recover\" or ended by \"eject\"; "+
 			"replace the database with one that has no tables, and fill it with \"db restore\" from a backup of this log; "+
 			"to use an ejected database again, delete the platform's topics and consumer groups, or the data directory of --embedded")
@@ -130,7 +130,7 @@ func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 
 // checkOffsets checks that the offsets at which a database resumes are in the log. It skips the
 // retired partitions that the database has finished, because their topics may have been deleted.
-func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at storage.Position, f *frontier.Frontier) error {
+func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at sink.Position, f *frontier.Frontier) error {
 	names := topology.NewNames(config)
 	tps := []record.TopicPartition{{Topic: names.CutTopic()}}
 	next := []int64{f.Next()}
@@ -139,11 +139,11 @@ func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.
 	for _, c := range config.GetConcerns() {
 		for i := range c.GetPartitions() {
 			tps = append(tps, record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: i})
-			next = append(next, at.Applied[storage.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
+			next = append(next, at.Applied[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
 		}
 		for _, r := range c.GetRetired() {
 			for i, end := range r.GetStorageEnds() {
-				p := storage.Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)} //nolint:gosec // the value is below the partition count
+				p := sink.Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)} //nolint:gosec // the value is below the partition count
 				if applied := at.Applied[p].Next; applied < end {
 					tp := record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
 					retired, from[tp] = append(retired, tp), applied
@@ -191,10 +191,10 @@ func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.Topi
 		switch {
 		case next[i] > end[tp]:
 			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
-				"bring back the brokers that have the records, or %s", errShort, tp.Topic, tp.Partition, next[i], end[tp], storage.RecoverRemedy)
+				"bring back the brokers that have the records, or %s", errShort, tp.Topic, tp.Partition, next[i], end[tp], sink.RecoverRemedy)
 		case next[i] < low[tp]:
 			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; %s; if the primary has no such backup, %s",
-				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy, storage.RecoverRemedy)
+				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy, sink.RecoverRemedy)
 		}
 	}
 	return nil
@@ -207,7 +207,7 @@ func checkLastReport(ctx context.Context, reader *kafka.Reader, names topology.N
 			return nil
 		}
 		return txn.Errorf(errcode.FailedPrecondition, "%w: the record at offset %d of %s is not the one that the database has applied; %s",
-			frontier.ErrDiverged, r.Offset, r.Topic, storage.RecoverRemedy)
+			frontier.ErrDiverged, r.Offset, r.Topic, sink.RecoverRemedy)
 	})
 	return err
 }

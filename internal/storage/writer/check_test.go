@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,7 +22,7 @@ import (
 
 // beforeTruncation returns the position of a database that has applied a report at offset 0, which
 // the cut topic has since lost and replaced with another one.
-func beforeTruncation(r *rig) storage.Position {
+func beforeTruncation(r *rig) sink.Position {
 	r.Helper()
 	f, err := frontier.Decode(nil)
 	if err != nil {
@@ -35,7 +35,7 @@ func beforeTruncation(r *rig) storage.Position {
 	if err != nil {
 		r.Fatal(err)
 	}
-	return storage.Position{Log: r.log(), CutNumber: f.CutNumber(), Frontier: state}
+	return sink.Position{Log: r.log(), CutNumber: f.CutNumber(), Frontier: state}
 }
 
 // trim deletes the first records of partition 0.
@@ -50,7 +50,7 @@ func trim(r *rig) {
 type mismatch struct {
 	name string
 	// position returns the position of the database. It may also damage the log.
-	position func(*rig) storage.Position
+	position func(*rig) sink.Position
 	reason   string
 	// diverged is true if the writer must mark the database, and fatal if a Guard must fail.
 	diverged, fatal bool
@@ -58,21 +58,21 @@ type mismatch struct {
 
 func mismatches() []mismatch {
 	return []mismatch{
-		{name: "another platform", reason: "recover --clone", fatal: true, position: func(*rig) storage.Position {
-			return storage.Position{Log: storage.Log{Platform: "other", Environment: "test", ID: "other"}, CutNumber: 1}
+		{name: "another platform", reason: "recover --clone", fatal: true, position: func(*rig) sink.Position {
+			return sink.Position{Log: sink.Log{Platform: "other", Environment: "test", ID: "other"}, CutNumber: 1}
 		}},
-		{name: "wiped brokers", reason: "they were wiped", fatal: true, position: func(r *rig) storage.Position {
+		{name: "wiped brokers", reason: "they were wiped", fatal: true, position: func(r *rig) sink.Position {
 			log := r.log()
 			log.ID = "former"
-			return storage.Position{Log: log, CutNumber: 1}
+			return sink.Position{Log: log, CutNumber: 1}
 		}},
 		{name: "truncated and regrown cut topic", reason: "is not the one that the database has applied", diverged: true, fatal: true, position: beforeTruncation},
-		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) storage.Position {
-			return storage.Position{Log: r.log(), CutNumber: 1, Applied: map[storage.Partition]storage.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}}}
+		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) sink.Position {
+			return sink.Position{Log: r.log(), CutNumber: 1, Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}}}
 		}},
-		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) storage.Position {
+		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) sink.Position {
 			trim(r)
-			return storage.Position{Log: r.log(), CutNumber: 1}
+			return sink.Position{Log: r.log(), CutNumber: 1}
 		}},
 	}
 }
@@ -91,7 +91,7 @@ func TestWriterRefusesMismatchedDatabase(t *testing.T) {
 			if at.Log != before.Log || at.CutNumber != before.CutNumber || len(target.Applied()) > 0 {
 				t.Errorf("the target has moved from %+v to %+v", before, at)
 			}
-			if (at.Diverged != "") != c.diverged || c.diverged && strings.Count(at.Diverged, storage.RecoverRemedy) != 1 {
+			if (at.Diverged != "") != c.diverged || c.diverged && strings.Count(at.Diverged, sink.RecoverRemedy) != 1 {
 				t.Errorf("the mark is %q; want one that names the remedy: %v", at.Diverged, c.diverged)
 			}
 		})
@@ -110,7 +110,7 @@ func TestChecksReuseTheirClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	client := func(at storage.Position, want error) kafka.OffsetLister {
+	client := func(at sink.Position, want error) kafka.OffsetLister {
 		t.Helper()
 		if err := writer.CheckWith(t.Context(), reader, r.published, at); !errors.Is(err, want) {
 			t.Fatalf("the check returned %v, want %v", err, want)
@@ -143,7 +143,7 @@ func TestContradictoryReportMarksTheDatabase(t *testing.T) {
 	takeover.CutNumber, p.Epoch, p.Start, p.Changes = 0, 2, 49, 49
 	r.writeReport(takeover)
 	r.awaitStopped(w, "the database has diverged from the log")
-	if at := r.position(target); at.CutNumber != r.cutNumber || !strings.Contains(at.Diverged, "resumed after change 49") || !strings.Contains(at.Diverged, storage.RecoverRemedy) {
+	if at := r.position(target); at.CutNumber != r.cutNumber || !strings.Contains(at.Diverged, "resumed after change 49") || !strings.Contains(at.Diverged, sink.RecoverRemedy) {
 		t.Errorf("the target is at %+v", at)
 	}
 	r.check(target)
@@ -170,14 +170,14 @@ func TestGuardStopsOnlyIfTheLogCannotCatchUp(t *testing.T) {
 func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
 	r := newRig(t, 1)
 	config := proto.CloneOf(r.config())
-	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{}); err != nil {
+	if err := writer.Check(t.Context(), r.cfg, config, sink.Position{}); err != nil {
 		t.Fatalf("a log with all changes: %v", err)
 	}
 	config.Recovered = true
-	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{}); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if err := writer.Check(t.Context(), r.cfg, config, sink.Position{}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("an empty database: got %v, want FAILED_PRECONDITION", err)
 	}
-	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{Log: r.log()}); err != nil {
+	if err := writer.Check(t.Context(), r.cfg, config, sink.Position{Log: r.log()}); err != nil {
 		t.Errorf("the recovered database: %v", err)
 	}
 }
@@ -193,7 +193,7 @@ func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 	}
 	check := func(next int64, want error) {
 		t.Helper()
-		at := storage.Position{Log: r.log(), Applied: map[storage.Partition]storage.AppliedOffset{stored(0): {Next: next}}}
+		at := sink.Position{Log: r.log(), Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: next}}}
 		if err := writer.Check(t.Context(), r.cfg, r.published, at); !errors.Is(err, want) || err != nil && txn.CodeOf(err) != errcode.FailedPrecondition {
 			t.Errorf("at offset %d of %d: error %v, want %v", next, end, err, want)
 		}
@@ -213,10 +213,10 @@ func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 }
 
 // unreachable is a target that does not reveal its position.
-type unreachable struct{ storage.Target }
+type unreachable struct{ sink.Target }
 
-func (unreachable) Position(context.Context) (storage.Position, error) {
-	return storage.Position{}, errors.New("connection refused")
+func (unreachable) Position(context.Context) (sink.Position, error) {
+	return sink.Position{}, errors.New("connection refused")
 }
 
 func TestGuardFollowsTheTargetUntilItIsMarked(t *testing.T) {
@@ -239,7 +239,7 @@ func TestGuardFollowsTheTargetUntilItIsMarked(t *testing.T) {
 	}
 	at := r.position(target)
 	at.Diverged = "records were lost"
-	if err := target.Apply(t.Context(), storage.Update{From: at.CutNumber, To: at}); err != nil {
+	if err := target.Apply(t.Context(), sink.Update{From: at.CutNumber, To: at}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -22,10 +22,10 @@ func TestStaleWriterIsFenced(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, switched off: %v", name, off), func(t *testing.T) {
 				r := &rig{T: t, kind: storagetest.NewKind()}
 				target := open(r)
-				update := func(version uint64) storage.Update {
-					return storage.Update{
-						From: version - 1, To: storage.Position{CutNumber: version},
-						Batches: []storage.Batch{{Partition: stored(0), Changes: []*rkcyv1.Change{r.thing("k", version)}}},
+				update := func(version uint64) sink.Update {
+					return sink.Update{
+						From: version - 1, To: sink.Position{CutNumber: version},
+						Batches: []sink.Batch{{Partition: stored(0), Changes: []*rkcyv1.Change{r.thing("k", version)}}},
 					}
 				}
 				for version := uint64(1); version <= 3; version++ {
@@ -33,7 +33,7 @@ func TestStaleWriterIsFenced(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				stale, wantErr, want := update(2), storage.ErrStale, uint64(3)
+				stale, wantErr, want := update(2), sink.ErrStale, uint64(3)
 				if off { // expect whatever position the target has
 					stale.From, wantErr, want = r.position(target).CutNumber, nil, 2
 				}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,9 +19,9 @@ type Guard struct {
 	Log kafka.Config
 	// Published returns the current configuration of the platform.
 	Published func() *rkcyv1.PlatformConfig
-	Target    storage.Target
+	Target    sink.Target
 
-	position atomic.Pointer[storage.Position]
+	position atomic.Pointer[sink.Position]
 	// checked is true once the position has been compared with the records in the log. The Guard does that only
 	// once. Later comparisons are left to the storage worker, which marks the database as diverged if the log has
 	// lost records.
@@ -29,7 +29,7 @@ type Guard struct {
 }
 
 // Position returns the position that the target had when it was last reached, or nil.
-func (g *Guard) Position() *storage.Position { return g.position.Load() }
+func (g *Guard) Position() *sink.Position { return g.position.Load() }
 
 // Poll reads the target's position. It returns an error, with errcode.FailedPrecondition, only if the
 // process must stop: the database belongs to another log, or has changes that the log has lost. A

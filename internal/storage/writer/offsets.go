@@ -6,11 +6,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 // stage queues applied offsets, and the position in the cut topic, for the next offset commit.
-func (w *Writer) stage(applied map[storage.Partition]storage.AppliedOffset) {
+func (w *Writer) stage(applied map[sink.Partition]sink.AppliedOffset) {
 	s := w.session
 	for p, at := range applied {
 		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(record.AppliedOffset(at), s.position.CutNumber)
@@ -28,10 +28,10 @@ func (w *Writer) stageAll(ctx context.Context) error {
 		return err
 	}
 	s := w.session
-	all := map[storage.Partition]storage.AppliedOffset{}
+	all := map[sink.Partition]sink.AppliedOffset{}
 	add := func(concern string, generation uint32, partitions int32) {
 		for i := range partitions {
-			p := storage.Partition{Concern: concern, Generation: generation, Partition: i}
+			p := sink.Partition{Concern: concern, Generation: generation, Partition: i}
 			if _, exists := topics[s.topicPartition(p).Topic]; exists {
 				all[p] = s.position.Applied[p]
 			}

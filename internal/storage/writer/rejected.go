@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 const (
@@ -17,7 +17,7 @@ const (
 // watchRejected reports the target's rejected rows and retries them with a growing interval, for as
 // long as the writer is active. It runs on its own goroutine until ctx ends.
 func (w *Writer) watchRejected(ctx context.Context) {
-	var known []storage.RejectedRow
+	var known []sink.RejectedRow
 	var retry time.Time
 	pause := rejectedInterval
 	tick := time.NewTicker(rejectedInterval)
@@ -32,7 +32,7 @@ func (w *Writer) watchRejected(ctx context.Context) {
 		if len(known) > 0 && time.Now().After(retry) {
 			read, retry, pause = w.cfg.Target.RetryRejected, time.Now().Add(pause), min(2*pause, maxRetryInterval)
 		}
-		var rows []storage.RejectedRow
+		var rows []sink.RejectedRow
 		if w.active.Load() {
 			limited, cancel := context.WithTimeout(ctx, maxRetryInterval)
 			var err error

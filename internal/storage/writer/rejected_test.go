@@ -12,9 +12,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -126,11 +126,11 @@ func TestReplayPassesStall(t *testing.T) {
 	r.put(bad...)
 	r.put(storagetest.Delete("bad"), r.thing("good", 1))
 	target := boundMemory(r)
-	target.Before = func(u storage.Update) error {
+	target.Before = func(u sink.Update) error {
 		for _, b := range u.Batches {
 			for _, c := range b.Changes {
 				if c.GetKey() == "bad" && c.GetAfter().GetVersion() > 0 {
-					return storage.ErrTooManyRejected
+					return sink.ErrTooManyRejected
 				}
 			}
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -47,19 +47,19 @@ type ReplayConfig struct {
 	// Published is the current version of the platform's configuration.
 	Published *rkcyv1.PlatformVersion
 	// From is the position of the database.
-	From storage.Position
+	From sink.Position
 	// Until is the time after which reports are ignored, by the clocks of the processors. If it is
 	// zero, the replay continues until the log ends or is damaged.
 	Until time.Time
 	// Progress, if set, is called with each position that is reached.
-	Progress func(storage.Position)
+	Progress func(sink.Position)
 }
 
 // Replay advances a database to a chosen cut, for point-in-time recovery. It needs no running platform
 // process, and no process may write to the log or the database during the replay.
 type Replay struct {
 	// To is the position that the replay leads to.
-	To storage.Position
+	To sink.Position
 	// Damage, if not nil, explains why the replay stops before the end of the log, or before ReplayConfig.Until.
 	Damage error
 
@@ -114,7 +114,7 @@ func (p *Replay) Pending(before []*rkcyv1.SuspendedVisit) (after []*rkcyv1.Suspe
 
 // Apply performs the replay on a target at ReplayConfig.From. After a failure, the target is at a
 // consistent cut between ReplayConfig.From and To.
-func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
+func (p *Replay) Apply(ctx context.Context, target sink.Target) error {
 	f, err := frontier.Decode(p.To.Frontier)
 	if err != nil {
 		return err
@@ -134,7 +134,7 @@ func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
 }
 
 // Moment formats a position for messages: its cut number and, if known, its time.
-func Moment(at storage.Position) string {
+func Moment(at sink.Position) string {
 	if at.Time.IsZero() {
 		return fmt.Sprintf("cut number %d", at.CutNumber)
 	}
@@ -147,14 +147,14 @@ func isDamage(err error) bool {
 
 // preview is the target of a replay that is being planned. A replay calls only Apply.
 type preview struct {
-	storage.Target
+	sink.Target
 	// pending has an entry, by transaction ID, for each pending transaction that began, advanced or ended during
 	// the replay. The value is the transaction's next visit, or nil if it has ended.
 	pending map[string]*rkcyv1.SuspendedVisit
 }
 
-// Apply implements storage.Target.
-func (v preview) Apply(_ context.Context, u storage.Update) error {
+// Apply implements sink.Target.
+func (v preview) Apply(_ context.Context, u sink.Update) error {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
 			if p := c.GetPending(); p != nil {
@@ -171,14 +171,14 @@ type replayer struct {
 	w      *Writer
 	reader *kafka.Reader
 	// at is the target's position.
-	at storage.Position
+	at sink.Position
 	// reach is the session.reach of the next session.
 	reach int64
 	// recreated lists the topics that were deleted and created again, which count as deleted.
 	recreated []string
 }
 
-func newReplayer(ctx context.Context, cfg ReplayConfig, target storage.Target) (*replayer, error) {
+func newReplayer(ctx context.Context, cfg ReplayConfig, target sink.Target) (*replayer, error) {
 	w, err := New(Config{Stream: cfg.Stream, Published: cfg.Published.GetConfig, Target: target, TargetName: "replay"})
 	if err != nil {
 		return nil, err
@@ -318,10 +318,10 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 			return err
 		}
 		missing := s.collector.Missing()
-		switch blocked := slices.IndexFunc(missing, func(p storage.Partition) bool { return s.unreadable[p] != nil }); {
+		switch blocked := slices.IndexFunc(missing, func(p sink.Partition) bool { return s.unreadable[p] != nil }); {
 		case s.update != nil:
 			err := r.apply(ctx, s)
-			if errors.Is(err, storage.ErrTooManyRejected) && r.reach < end { // see session.stalled
+			if errors.Is(err, sink.ErrTooManyRejected) && r.reach < end { // see session.stalled
 				r.reach = end
 				return errRestart
 			}
@@ -356,12 +356,12 @@ func tearError(tear *frontier.Tear) error {
 // recreatedPartitions returns an error for each partition of a storage topic that was deleted and created again.
 // The result initializes session.unreadable: such partitions must not be read, because their offsets are unrelated
 // to the database's applied offsets.
-func (r *replayer) recreatedPartitions() map[storage.Partition]error {
-	all := map[storage.Partition]error{}
+func (r *replayer) recreatedPartitions() map[sink.Partition]error {
+	all := map[sink.Partition]error{}
 	for _, c := range r.cfg.Published.GetConfig().GetConcerns() {
 		if topic := r.w.names.StorageTopic(c.GetName()); slices.Contains(r.recreated, topic) {
 			for i := range c.GetPartitions() {
-				all[storage.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf("topic %s was deleted and created again", topic)
+				all[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf("topic %s was deleted and created again", topic)
 			}
 		}
 	}
@@ -396,7 +396,7 @@ func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []
 
 // search returns an error that wraps errMissing unless a storage partition has the change that follows
 // the given position. No process is running, so an absent change will never arrive.
-func (r *replayer) search(ctx context.Context, tp record.TopicPartition, read storage.AppliedOffset) error {
+func (r *replayer) search(ctx context.Context, tp record.TopicPartition, read sink.AppliedOffset) error {
 	limited, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()
 	topics, err := r.w.admin.Topics(limited)

@@ -8,9 +8,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,14 +35,14 @@ func (r *rig) closeAt(at time.Time) {
 	}
 }
 
-func (r *rig) planReplay(target storage.Target, until time.Time) (*writer.Replay, error) {
+func (r *rig) planReplay(target sink.Target, until time.Time) (*writer.Replay, error) {
 	r.Helper()
 	version := &rkcyv1.PlatformVersion{Config: r.published, TopicIds: r.topicIDs}
 	return writer.PlanReplay(r.Context(), writer.ReplayConfig{Stream: r.cfg, Published: version, From: r.position(target), Until: until})
 }
 
 // replay plans and applies a replay, and requires that it leads to the given cut number.
-func (r *rig) replay(target storage.Target, until time.Time, cutNumber uint64) *writer.Replay {
+func (r *rig) replay(target sink.Target, until time.Time, cutNumber uint64) *writer.Replay {
 	r.Helper()
 	plan, err := r.planReplay(target, until)
 	if err == nil {
@@ -57,14 +57,14 @@ func (r *rig) replay(target storage.Target, until time.Time, cutNumber uint64) *
 	return plan
 }
 
-func (r *rig) wantRefusal(target storage.Target, until time.Time, text string) {
+func (r *rig) wantRefusal(target sink.Target, until time.Time, text string) {
 	r.Helper()
 	if _, err := r.planReplay(target, until); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), text) {
 		r.Errorf("replay until %v: error %v, want a refusal with %q", until, err, text)
 	}
 }
 
-func boundMemory(r *rig) *storagetest.Memory { return memoryAt(r, storage.Position{Log: r.log()}) }
+func boundMemory(r *rig) *storagetest.Memory { return memoryAt(r, sink.Position{Log: r.log()}) }
 
 func TestReplayStopsBeforeFirstLaterReport(t *testing.T) {
 	r := newRig(t, 3)

@@ -22,9 +22,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -95,13 +95,13 @@ func (r *rig) tp(partition int32) record.TopicPartition {
 
 func (r *rig) group() string { return topology.NewNames(r.published).TargetGroup(r.targetName) }
 
-func (r *rig) log() storage.Log { return topology.LogOf(r.published) }
+func (r *rig) log() sink.Log { return topology.LogOf(r.published) }
 
 func (r *rig) config() *rkcyv1.PlatformConfig { return r.published }
 
 // stored returns the name of a partition in a target.
-func stored(partition int32) storage.Partition {
-	return storage.Partition{Concern: storagetest.First, Generation: 1, Partition: partition}
+func stored(partition int32) sink.Partition {
+	return sink.Partition{Concern: storagetest.First, Generation: 1, Partition: partition}
 }
 
 func (r *rig) marshal(m proto.Message) []byte {
@@ -266,7 +266,7 @@ func (r *rig) random(n int) {
 }
 
 // start runs a writer until the test ends or stop is called.
-func (r *rig) start(target storage.Target, change func(*writer.Config)) (w *writer.Writer, stop func()) {
+func (r *rig) start(target sink.Target, change func(*writer.Config)) (w *writer.Writer, stop func()) {
 	r.Helper()
 	cfg := writer.Config{
 		Stream: r.cfg, Published: r.config, Target: target, TargetName: r.targetName, Logger: r.cfg.Logger,
@@ -321,7 +321,7 @@ func (r *rig) awaitHealthy(w *writer.Writer) {
 	r.await("a status without failures", func() bool { return w.Status(storagetest.First).Failing == "" })
 }
 
-func (r *rig) position(target storage.Target) storage.Position {
+func (r *rig) position(target sink.Target) sink.Position {
 	r.Helper()
 	at, err := target.Position(r.Context())
 	if err != nil {
@@ -331,7 +331,7 @@ func (r *rig) position(target storage.Target) storage.Position {
 }
 
 // awaitCut waits until a target has all complete cut numbers.
-func (r *rig) awaitCut(target storage.Target) {
+func (r *rig) awaitCut(target sink.Target) {
 	r.Helper()
 	r.await("the cut number", func() bool { return r.position(target).CutNumber == r.cutNumber })
 }
@@ -435,10 +435,10 @@ func database(r *rig, dsn string) *pg.Target {
 }
 
 // memoryAt returns a target without rows at the given position.
-func memoryAt(r *rig, at storage.Position) *storagetest.Memory {
+func memoryAt(r *rig, at sink.Position) *storagetest.Memory {
 	r.Helper()
 	target := memory(r)
-	if err := target.Apply(r.Context(), storage.Update{To: at}); err != nil {
+	if err := target.Apply(r.Context(), sink.Update{To: at}); err != nil {
 		r.Fatal(err)
 	}
 	return target

@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -35,16 +35,16 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 		7, 8,
 		8, 1,
 	)...)
-	end := storage.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
+	end := sink.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
 	// run starts a writer on a target that has the given updates, and returns the writer's updates.
-	run := func(earlier []storage.Update) (updates []storage.Update) {
+	run := func(earlier []sink.Update) (updates []sink.Update) {
 		target := memory(r)
 		for _, u := range earlier {
 			if err := target.Apply(t.Context(), u); err != nil {
 				t.Fatal(err)
 			}
 		}
-		target.After = func(u storage.Update) error {
+		target.After = func(u sink.Update) error {
 			updates = append(updates, u)
 			return nil
 		}
@@ -88,7 +88,7 @@ func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 	_, stop := r.start(target, nil)
 	r.awaitCut(target)
 	stop()
-	if at := r.position(target).Applied[stored(0)]; at != (storage.AppliedOffset{Number: 2}) || len(target.Applied()) != 2 {
+	if at := r.position(target).Applied[stored(0)]; at != (sink.AppliedOffset{Number: 2}) || len(target.Applied()) != 2 {
 		t.Fatalf("the target has %d changes at %v, want 2 at offset 0", len(target.Applied()), at)
 	}
 	r.closeCut()

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 const (
@@ -44,7 +44,7 @@ type session struct {
 	names topology.Names
 	began time.Time
 	// position is the target's position after the last update.
-	position storage.Position
+	position sink.Position
 	// nextReport is the offset in the cut topic at which position.Frontier resumes.
 	nextReport int64
 	// checker is the client for the periodic checks of the log.
@@ -57,29 +57,29 @@ type session struct {
 	collector *frontier.Collector
 	follower  *kafka.Follower
 	// partitions maps the storage partitions that the session knows to their names in the target.
-	partitions map[record.TopicPartition]storage.Partition
+	partitions map[record.TopicPartition]sink.Partition
 	// polled is a reusable buffer for the storage records that s.follower returns.
 	polled []record.Record
 	// readErr is the error of readAhead. The session cannot collect another cut after it.
 	readErr error
 	// unreadable holds the reasons why partitions cannot be read any further. It is nil except in a
 	// replay, where such damage matters only to the cuts that need the rest of the partition.
-	unreadable map[storage.Partition]error
+	unreadable map[sink.Partition]error
 
 	// cut is the position that the target will have once the cut that is being collected has been applied, or nil
 	// if no cut is being collected. s.frontier has consumed the reports up to exactly this position, unless the cut
 	// is torn.
-	cut *storage.Position
+	cut *sink.Position
 	// horizon is the offset in the cut topic up to which reports are added to the current cut. The
 	// cut ends earlier if it fills a batch.
 	horizon int64
 	// reach is the offset in the cut topic that the first cut must reach, however large it becomes.
 	reach int64
-	// stalled is true if the target has refused s.update with storage.ErrTooManyRejected. Later changes may delete or
+	// stalled is true if the target has refused s.update with sink.ErrTooManyRejected. Later changes may delete or
 	// correct those instances, so the next attempt uses a new session whose first cut reaches the end of the log.
 	stalled bool
 	// update is the finished cut that has yet to be applied, or nil.
-	update *storage.Update
+	update *sink.Update
 	// nextCut is the time until which changes accumulate, unless they fill a batch.
 	nextCut time.Time
 	// progress is when the session last read a change of the current cut, or had nothing to wait for.
@@ -87,7 +87,7 @@ type session struct {
 	backlog  backlog
 }
 
-func newSession(w *Writer, at storage.Position) (*session, error) {
+func newSession(w *Writer, at sink.Position) (*session, error) {
 	f, err := frontier.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
@@ -101,15 +101,15 @@ func newSession(w *Writer, at storage.Position) (*session, error) {
 		return nil, err
 	}
 	if at.Applied == nil {
-		at.Applied = map[storage.Partition]storage.AppliedOffset{}
+		at.Applied = map[sink.Partition]sink.AppliedOffset{}
 	}
 	return &session{
 		w: w, names: w.names, began: time.Now(), position: at, frontier: f, collector: frontier.NewCollector(at, maxPostponed), follower: follower,
-		partitions: map[record.TopicPartition]storage.Partition{}, progress: time.Now(), nextReport: f.Next(), checker: checker,
+		partitions: map[record.TopicPartition]sink.Partition{}, progress: time.Now(), nextReport: f.Next(), checker: checker,
 	}, nil
 }
 
-func (s *session) topicPartition(p storage.Partition) record.TopicPartition {
+func (s *session) topicPartition(p sink.Partition) record.TopicPartition {
 	return record.TopicPartition{Topic: s.names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
 }
 
@@ -159,7 +159,7 @@ func (s *session) prepare(ctx context.Context) error {
 	if err := cmp.Or(s.read(), s.collector.Err()); err != nil || len(s.collector.Missing()) > 0 || s.collector.Tear() != nil || !s.isDue() {
 		return err
 	}
-	u := storage.Update{From: s.position.CutNumber, To: s.position}
+	u := sink.Update{From: s.position.CutNumber, To: s.position}
 	if s.cut != nil {
 		u.To = *s.cut
 	}
@@ -243,7 +243,7 @@ func (s *session) beginCut() error {
 	if err != nil {
 		return err
 	}
-	s.cut = &storage.Position{Log: s.position.Log, CutNumber: s.frontier.CutNumber(), Frontier: state}
+	s.cut = &sink.Position{Log: s.position.Log, CutNumber: s.frontier.CutNumber(), Frontier: state}
 	if ms := s.frontier.TimeMs(); ms != 0 {
 		s.cut.Time = time.UnixMilli(ms)
 	}
@@ -389,7 +389,7 @@ func (s *session) applied() error {
 // maxLingers is the longest interval between updates, as a multiple of Config.Linger.
 const maxLingers = 4
 
-func countChanges(u *storage.Update) (n int) {
+func countChanges(u *sink.Update) (n int) {
 	for _, b := range u.Batches {
 		n += len(b.Changes)
 	}
@@ -397,7 +397,7 @@ func countChanges(u *storage.Update) (n int) {
 }
 
 // countBytes returns the size of the instances in an update.
-func countBytes(u *storage.Update) (n int) {
+func countBytes(u *sink.Update) (n int) {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
 			n += len(c.GetAfter().GetValue())

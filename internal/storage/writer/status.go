@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
 // Status is a snapshot of a writer's progress and failures, as they affect one Concern.
@@ -41,7 +41,7 @@ type statusBoard struct {
 	stopped string
 	// values is the current failure to backfill an index, or "".
 	values   string
-	rejected []storage.RejectedRow
+	rejected []sink.RejectedRow
 }
 
 // Status returns the writer's current status for a Concern. It is safe for concurrent use.
@@ -52,7 +52,7 @@ func (w *Writer) Status(concern string) Status {
 	s := b.counts[concern]
 	s.Outage, s.Stopped, s.Oldest = b.outage.err, b.stopped, b.oldest[concern]
 	reasons := []string{b.outage.reason, b.stopped, b.values}
-	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r storage.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
+	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r sink.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(rows), concern, rows[0].Key, rows[0].Reason))
 	}
 	s.Failing = strings.Join(slices.DeleteFunc(reasons, func(r string) bool { return r == "" }), "; ")
@@ -61,7 +61,7 @@ func (w *Writer) Status(concern string) Status {
 
 // count adds the successful update u to each Concern's Batches and Changes. before holds the target's applied
 // offsets from before u.
-func (b *statusBoard) count(before map[storage.Partition]storage.AppliedOffset, u *storage.Update) {
+func (b *statusBoard) count(before map[sink.Partition]sink.AppliedOffset, u *sink.Update) {
 	changes := map[string]uint64{}
 	for p, at := range u.To.Applied {
 		changes[p.Concern] += at.Number - before[p].Number

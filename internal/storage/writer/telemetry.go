@@ -12,8 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
 // maxTraced limits the unwritten changes for which spans are created.
@@ -24,7 +24,7 @@ const maxTraced = 1024
 type backlog struct {
 	// times lists, for each partition, the timestamps of its changes in order. Once a list is full,
 	// further changes share its last timestamp, which overstates their age.
-	times  map[storage.Partition][]timedChange
+	times  map[sink.Partition][]timedChange
 	traced []tracedChange
 }
 
@@ -40,7 +40,7 @@ type timedChange struct {
 // tracedChange is an unwritten change that belongs to a trace.
 type tracedChange struct {
 	parent    trace.SpanContext
-	partition storage.Partition
+	partition sink.Partition
 	topic     string
 	offset    int64
 	number    uint64
@@ -48,9 +48,9 @@ type tracedChange struct {
 }
 
 // add records a change that has just been read.
-func (b *backlog) add(p storage.Partition, r *record.Record, t *instruments) {
+func (b *backlog) add(p sink.Partition, r *record.Record, t *instruments) {
 	if b.times == nil {
-		b.times = map[storage.Partition][]timedChange{}
+		b.times = map[sink.Partition][]timedChange{}
 	}
 	if times := b.times[p]; len(times) > 0 && (len(times) == maxTimes || !r.Time.After(times[len(times)-1].time)) {
 		times[len(times)-1].last = r.Sequence
@@ -66,7 +66,7 @@ func (b *backlog) add(p storage.Partition, r *record.Record, t *instruments) {
 }
 
 // drop forgets the changes before the applied offsets.
-func (b *backlog) drop(applied map[storage.Partition]storage.AppliedOffset) {
+func (b *backlog) drop(applied map[sink.Partition]sink.AppliedOffset) {
 	for p, times := range b.times {
 		b.times[p] = slices.DeleteFunc(times, func(c timedChange) bool { return c.last <= applied[p].Number })
 	}
@@ -111,7 +111,7 @@ func newInstruments(cfg Config, group string) (*instruments, error) {
 }
 
 // recordUpdate records an attempt to write u that has just ended, once for each Concern in u.
-func (t *instruments) recordUpdate(u *storage.Update, b *backlog, began time.Time, failure error) {
+func (t *instruments) recordUpdate(u *sink.Update, b *backlog, began time.Time, failure error) {
 	if t == nil {
 		return
 	}
@@ -125,7 +125,7 @@ func (t *instruments) recordUpdate(u *storage.Update, b *backlog, began time.Tim
 		outcome = attribute.String(telemetry.LabelOutcome, telemetry.OutcomeFailed)
 	}
 	for name, oldest := range b.oldest() {
-		if !slices.ContainsFunc(u.Batches, func(b storage.Batch) bool { return b.Partition.Concern == name }) {
+		if !slices.ContainsFunc(u.Batches, func(b sink.Batch) bool { return b.Partition.Concern == name }) {
 			continue
 		}
 		concern := attribute.String(telemetry.LabelConcern, name)

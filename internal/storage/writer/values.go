@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -16,12 +16,12 @@ import (
 
 // IndexedTarget is a target that has tables for unique fields and secondary indexes.
 type IndexedTarget interface {
-	storage.Target
+	sink.Target
 	// CompleteValues backfills the index tables that are not complete from the rows. The target must
 	// have caught up with the log at the given position. The call may take a long time. Its error has
 	// errcode.Unavailable if the database is unreachable, is no longer at or past the position, or has
 	// rejected some of the rows. It backfills none of the given indexes that was added later, or is not active.
-	CompleteValues(ctx context.Context, at storage.Position, indexes ...*rkcyv1.IndexState) error
+	CompleteValues(ctx context.Context, at sink.Position, indexes ...*rkcyv1.IndexState) error
 }
 
 // CompleteValues backfills the index tables if the target has consumed the whole cut topic, as
@@ -39,11 +39,11 @@ func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.Platfo
 	if !current {
 		return nil
 	}
-	return target.CompleteValues(ctx, storage.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, indexes...)
+	return target.CompleteValues(ctx, sink.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, indexes...)
 }
 
 // isCurrent returns the position of a target, and reports whether it is at the end of the log.
-func isCurrent(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target storage.Target) (at storage.Position, current bool, err error) {
+func isCurrent(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target sink.Target) (at sink.Position, current bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	if at, err = target.Position(ctx); err != nil || checkBinding(config, at) != nil {
@@ -76,7 +76,7 @@ func (w *Writer) noteCaughtUp() {
 	if w.caughtUp.Load() != nil || !w.isIdle() {
 		return
 	}
-	w.caughtUp.Store(&storage.Position{Log: w.session.position.Log, CutNumber: w.session.position.CutNumber})
+	w.caughtUp.Store(&sink.Position{Log: w.session.position.Log, CutNumber: w.session.position.CutNumber})
 	select {
 	case w.wakeValues <- struct{}{}:
 	default:

@@ -7,19 +7,19 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // indexed is a target whose backfill is a function.
 type indexed struct {
-	storage.Target
-	complete func(storage.Position) error
+	sink.Target
+	complete func(sink.Position) error
 }
 
-func (x indexed) CompleteValues(_ context.Context, at storage.Position, _ ...*rkcyv1.IndexState) error {
+func (x indexed) CompleteValues(_ context.Context, at sink.Position, _ ...*rkcyv1.IndexState) error {
 	return x.complete(at)
 }
 
@@ -32,7 +32,7 @@ func TestBackfillWaitsForCatchUp(t *testing.T) {
 	end, rows := r.cutNumber, memory(r)
 	errDuplicate := errors.New("two rows have the same value")
 	var fixed atomic.Bool
-	target := indexed{rows, func(at storage.Position) error {
+	target := indexed{rows, func(at sink.Position) error {
 		if at.CutNumber < end {
 			t.Errorf("a backfill at cut number %d, but the log had reached %d", at.CutNumber, end)
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -31,7 +31,7 @@ type Config struct {
 	// Indexes returns the current states of the indexes. Default: all have always been active.
 	Indexes func() []*rkcyv1.IndexState
 	// Target is the database to write to. If it is an IndexedTarget, the writer also backfills it.
-	Target storage.Target
+	Target sink.Target
 	// TargetName is the name of the target in the platform file.
 	TargetName string
 	// TracerProvider and MeterProvider, if set, receive the spans and metrics of updates.
@@ -124,7 +124,7 @@ type Writer struct {
 	// active is true while the group has assigned the cut topic to this writer.
 	active atomic.Bool
 	// caughtUp is the position at which the session has caught up with the log, or nil if it has not.
-	caughtUp atomic.Pointer[storage.Position]
+	caughtUp atomic.Pointer[sink.Position]
 	// wakeValues tells watchValues that caughtUp has been set.
 	wakeValues chan struct{}
 
@@ -280,7 +280,7 @@ func (w *Writer) work(ctx context.Context) error {
 		return nil
 	}
 	if err := w.apply(ctx, s.update); err != nil {
-		s.stalled = errors.Is(err, storage.ErrTooManyRejected)
+		s.stalled = errors.Is(err, sink.ErrTooManyRejected)
 		return targetError{err}
 	}
 	w.recovered()
@@ -310,9 +310,9 @@ func (w *Writer) startSession(ctx context.Context) error {
 	if err := check(ctx, w.session.checker, config, at); err != nil {
 		return err
 	}
-	if at.Log == (storage.Log{}) {
+	if at.Log == (sink.Log{}) {
 		w.session.position.Log = topology.LogOf(config)
-		if err := w.cfg.Target.Apply(ctx, storage.Update{To: storage.Position{Log: topology.LogOf(config)}}); err != nil {
+		if err := w.cfg.Target.Apply(ctx, sink.Update{To: sink.Position{Log: topology.LogOf(config)}}); err != nil {
 			w.endSession()
 			return targetError{err}
 		}
@@ -350,7 +350,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 			return targetError{err}
 		}
 		if at.Log != s.position.Log || at.CutNumber != s.position.CutNumber || at.Diverged != "" {
-			return storage.ErrStale
+			return sink.ErrStale
 		}
 		w.nextPosition = time.Now().Add(positionInterval)
 	}
@@ -374,7 +374,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 }
 
 // apply writes an update. After ctx ends, it lets the transaction finish for up to StopTimeout.
-func (w *Writer) apply(ctx context.Context, u *storage.Update) error {
+func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 	timeout := w.cfg.ApplyTimeout * time.Duration(max(countChanges(u)/w.cfg.BatchMax, countBytes(u)/w.cfg.BatchBytes, 1))
 	applyCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
@@ -401,10 +401,10 @@ func (w *Writer) handle(ctx context.Context, err error) {
 	case err == nil, ctx.Err() != nil:
 	case errors.Is(err, errRestart):
 		w.endSession()
-	case errors.Is(err, storage.ErrStale):
+	case errors.Is(err, sink.ErrStale):
 		w.cfg.Logger.Warn("the position of the database has changed, because it was restored or another writer has advanced it; resuming from there")
 		w.endSession()
-	case ofTarget && !errors.Is(err, storage.ErrPermanent):
+	case ofTarget && !errors.Is(err, sink.ErrPermanent):
 		if w.outage.fail(w.cfg.RetryMax, err) {
 			w.cfg.Logger.Warn("the storage target is unavailable; retrying", "error", err)
 		}
@@ -433,9 +433,9 @@ func (w *Writer) markDiverged(ctx context.Context, evidence error) {
 	if e, ok := errors.AsType[*txn.Error](evidence); ok { // it comes from Check, and names the remedy
 		at.Diverged = e.Message
 	} else {
-		at.Diverged += "; " + storage.RecoverRemedy
+		at.Diverged += "; " + sink.RecoverRemedy
 	}
-	if err := w.cfg.Target.Apply(ctx, storage.Update{From: at.CutNumber, To: at}); err != nil {
+	if err := w.cfg.Target.Apply(ctx, sink.Update{From: at.CutNumber, To: at}); err != nil {
 		w.cfg.Logger.Warn("cannot mark the database as diverged", "error", err)
 	}
 }

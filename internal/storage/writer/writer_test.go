@@ -13,9 +13,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -50,7 +50,7 @@ func TestUnacknowledgedCommitIsAppliedOnce(t *testing.T) {
 	r := newRig(t, 3)
 	target := memory(r)
 	var lost atomic.Int64
-	target.After = func(storage.Update) error {
+	target.After = func(sink.Update) error {
 		if lost.Add(1)%2 == 1 {
 			return errors.New("connection lost")
 		}
@@ -127,7 +127,7 @@ func TestLaterCutNumberIsPostponed(t *testing.T) {
 	_, stop := r.start(target, nil)
 	r.awaitCut(target)
 	stop()
-	if rows, at := target.Rows(storagetest.First), r.position(target); len(rows) != 1 || rows["late"] == nil || at.Applied[stored(0)] != (storage.AppliedOffset{}) {
+	if rows, at := target.Rows(storagetest.First), r.position(target); len(rows) != 1 || rows["late"] == nil || at.Applied[stored(0)] != (sink.AppliedOffset{}) {
 		t.Fatalf("the target has the rows %v at %v, want only the late one at offset 0", rows, at.Applied)
 	}
 	r.closeCut()
@@ -146,7 +146,7 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 	var away atomic.Bool
 	var attempts atomic.Int64
 	var largest atomic.Uint64
-	target.Before = func(u storage.Update) error {
+	target.Before = func(u sink.Update) error {
 		at, err := target.Position(context.Background())
 		var n uint64
 		for p, to := range u.To.Applied {
@@ -192,7 +192,7 @@ func TestUpdatesAreBoundedInBytes(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	var largest atomic.Int64
-	target.Before = func(u storage.Update) error {
+	target.Before = func(u sink.Update) error {
 		var size int64
 		for _, b := range u.Batches {
 			for _, c := range b.Changes {
@@ -221,7 +221,7 @@ func TestCorruptRecordIsFoundWhileReadingAhead(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
 	var attempts atomic.Int64
-	target.Before = func(u storage.Update) error {
+	target.Before = func(u sink.Update) error {
 		if len(u.Batches) > 0 && attempts.Add(1) <= 3 {
 			time.Sleep(100 * time.Millisecond)
 			return errors.New("connection refused")
@@ -263,10 +263,10 @@ func TestPermanentErrorBlocksTheTarget(t *testing.T) {
 	r := newRig(t, 4)
 	target := memory(r)
 	var repaired atomic.Bool
-	target.Before = func(u storage.Update) error {
+	target.Before = func(u sink.Update) error {
 		for _, b := range u.Batches {
 			if !repaired.Load() && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() == "bad" }) {
-				return fmt.Errorf("%w: too odd", storage.ErrPermanent)
+				return fmt.Errorf("%w: too odd", sink.ErrPermanent)
 			}
 		}
 		return nil
@@ -327,7 +327,7 @@ func TestEmptyDatabase(t *testing.T) {
 	r.awaitOffsets()
 	stop()
 	empty := memory(r)
-	empty.Before = func(u storage.Update) error {
+	empty.Before = func(u sink.Update) error {
 		if u.To.CutNumber == 0 { // the writer binds the database
 			return nil
 		}
@@ -353,19 +353,19 @@ type restorable struct {
 	current atomic.Pointer[storagetest.Memory]
 }
 
-func (d *restorable) Apply(ctx context.Context, u storage.Update) error {
+func (d *restorable) Apply(ctx context.Context, u sink.Update) error {
 	return d.current.Load().Apply(ctx, u)
 }
 
-func (d *restorable) Position(ctx context.Context) (storage.Position, error) {
+func (d *restorable) Position(ctx context.Context) (sink.Position, error) {
 	return d.current.Load().Position(ctx)
 }
 
-func (d *restorable) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
+func (d *restorable) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 	return d.current.Load().RejectedRows(ctx)
 }
 
-func (d *restorable) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
+func (d *restorable) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
 	return d.current.Load().RetryRejected(ctx)
 }
 
@@ -451,7 +451,7 @@ func TestPostgresFaults(t *testing.T) {
 	r.check(target)
 	at := r.position(target)
 	for p := range r.partitions {
-		if want := (storage.AppliedOffset{Next: r.ends[r.tp(p)], Number: uint64(len(r.sent[p]))}); at.Applied[stored(p)] != want {
+		if want := (sink.AppliedOffset{Next: r.ends[r.tp(p)], Number: uint64(len(r.sent[p]))}); at.Applied[stored(p)] != want {
 			t.Errorf("the applied offset of partition %d is %v, want %v", p, at.Applied[stored(p)], want)
 		}
 	}
@@ -473,7 +473,7 @@ type hanging struct {
 	inside chan struct{}
 }
 
-func (h *hanging) Apply(ctx context.Context, u storage.Update) error {
+func (h *hanging) Apply(ctx context.Context, u sink.Update) error {
 	if len(u.Batches) == 0 {
 		return h.Memory.Apply(ctx, u)
 	}

@@ -12,10 +12,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -37,7 +37,7 @@ type Config struct {
 	EdgeStalls func() []*rkcyv1.Stall
 	// Edge returns the counters of the local edge, and Probe tries what its requests depend on. Only WatchRequests
 	// needs them.
-	Edge  func() edge.Status
+	Edge  func() gateway.Status
 	Probe func(context.Context) Diagnosis
 	// Publish receives the current stalls once a second.
 	Publish func([]*rkcyv1.Stall)

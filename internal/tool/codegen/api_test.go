@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
@@ -213,7 +214,7 @@ func TestInternalFunctionIsOnlyForSagas(t *testing.T) {
 // Schedules and sources use Server.Call.
 func TestPlatformCallsGeneratedMethod(t *testing.T) {
 	b := newBranch(t)
-	server, err := edge.New(edge.Config{}, edge.ServicesOf(gateway.Runner{Runner: b.runner}, teller.NewTeller(clerk{}))...)
+	server, err := edgeserver.New(edge.Config{}, edgeserver.ServicesOf(gateway.Runner{Runner: b.runner}, teller.NewTeller(clerk{}))...)
 	if err != nil {
 		t.Fatal(err)
 	}

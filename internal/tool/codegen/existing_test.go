@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
@@ -99,8 +100,8 @@ func TestExistingTables(t *testing.T) {
 			}
 			c.After = &rkcyv1.Instance{Value: value, Version: version}
 		}
-		if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
-			Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: []*rkcyv1.Change{c},
+		if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
+			Partition: sink.Partition{Concern: concern, Generation: 1}, Changes: []*rkcyv1.Change{c},
 		}); err != nil {
 			t.Fatal(err)
 		}

@@ -17,7 +17,7 @@ const module = "github.com/rocketcycle/rocketcycle/"
 const (
 	txnPackage     = protogen.GoImportPath(module + "pkg/txn")
 	concernPackage = protogen.GoImportPath(module + "pkg/concern")
-	handlerPackage = protogen.GoImportPath(module + "pkg/concern/handler")
+	implPackage    = protogen.GoImportPath(module + "pkg/rkcyimpl")
 	storagePackage = protogen.GoImportPath(module + "pkg/storage")
 	columnPackage  = protogen.GoImportPath(module + "pkg/storage/column")
 	rkcyPackage    = protogen.GoImportPath(module + "proto/rkcy/v1")
@@ -147,10 +147,10 @@ func (p *goPrinter) provided() {
 	p.doc(t+"Update returns a step that copies the fields named by paths from in. At least one path is required;", "")
 	p.P("// ", "txn.AllFields selects every field. The step's result is the updated ", t, ".")
 	step("Update", "in *"+t+", paths ...string", key, "Update", write,
-		p.QualifiedGoIdent(txnPackage.Ident("UpdatePayload"))+"(in, paths...)")
+		p.QualifiedGoIdent(implPackage.Ident("UpdatePayload"))+"(in, paths...)")
 	p.doc(t+"Upsert returns a step that creates in if it does not exist, and is otherwise like "+t+"Update.", "")
 	step("Upsert", "in *"+t+", paths ...string", key, "Upsert", write,
-		p.QualifiedGoIdent(txnPackage.Ident("UpdatePayload"))+"(in, paths...)")
+		p.QualifiedGoIdent(implPackage.Ident("UpdatePayload"))+"(in, paths...)")
 	p.doc(t+"Ensure returns a step that creates in if it does not exist. Its result is the new or the existing instance.", "")
 	step("Ensure", "in *"+t, key, "Ensure", write, "in")
 	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+". Its result is the deleted instance.", "")
@@ -183,7 +183,7 @@ func (p *goPrinter) accessor() {
 	p.doc(p.accessorName+" returns the "+t+" instances as a function sees them.", "")
 	p.P("func ", p.accessorName, "(tx ", tx, ") ", calls, " { return ", calls, "{tx} }")
 	p.doc("AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.", "")
-	p.P("func (", c, " ", calls, ") AsCaller() ", calls, " { return ", calls, "{", handlerPackage.Ident("AsCaller"), "(", c, ".tx)} }")
+	p.P("func (", c, " ", calls, ") AsCaller() ", calls, " { return ", calls, "{", implPackage.Ident("AsCaller"), "(", c, ".tx)} }")
 	method := func(name, parameters, arguments, result string, comment protogen.Comments) {
 		p.doc(name+" calls the step "+t+name+".", comment)
 		p.P("func (", c, " ", calls, ") ", name, "(", parameters, ") ", txnPackage.Ident("Future"), "[*", result, "] {")
@@ -387,7 +387,7 @@ func (p *goPrinter) rule(h, d, name string, parameters ...string) {
 	for _, a := range parameters {
 		arguments = append(arguments, a+".(*"+p.typ+")")
 	}
-	p.P("if v, ok := ", handlerPackage.Ident("Optional"), "[interface {")
+	p.P("if v, ok := ", implPackage.Ident("Optional"), "[interface {")
 	p.P(name, "(", p.context, ", ", types, ") error")
 	p.P("}](", h, "); ok {")
 	p.P(d, ".", name, " = func(ctx ", p.context, ", ", strings.Join(parameters, ", "), " ", p.message, ") error {")

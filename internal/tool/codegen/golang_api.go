@@ -222,7 +222,7 @@ func (p *apiPrinter) edgeMethod(r *rpcModel) {
 		return
 	}
 	in := p.local("in")
-	p.P("return ", servicePackage.Ident("Run"), "(", p.local("ctx"), ", ", s, ".runner, ", s, ".step", r.GoName, ", ", in, ")")
+	p.P("return ", implPackage.Ident("Run"), "(", p.local("ctx"), ", ", s, ".runner, ", s, ".step", r.GoName, ", ", in, ")")
 	p.P("}")
 	p.P()
 	p.P("func (*", p.server, ") step", r.GoName, "(", in, " *", r.Input.GoIdent, ") (", p.local("none"), " ",
@@ -241,16 +241,16 @@ func (p *apiPrinter) edgeMethod(r *rpcModel) {
 // generated reports whether the gRPC method of r is a single transaction, and needs no handler in the edge.
 func (r *rpcModel) generated() bool { return r.function != nil || r.direct != nil }
 
-// generatedMethods prints the implementation of service.Generated.
+// generatedMethods prints the implementation of rkcyimpl.Service.
 func (p *apiPrinter) generatedMethods() {
-	s, method := p.local("s"), servicePackage.Ident("Method")
-	p.doc("RkcyMethods implements service.Generated.", "")
+	s, method := p.local("s"), implPackage.Ident("Method")
+	p.doc("RkcyMethods implements rkcyimpl.Service.", "")
 	p.P("func (", s, " *", p.server, ") RkcyMethods() (", txnPackage.Ident("Runner"), ", map[string]", method, ") {")
 	p.P("return ", s, ".runner, map[string]", method, "{")
 	for _, r := range p.rpcs {
 		if r.generated() && !r.internal {
 			verbatim := r.function != nil && r.partitionKey == nil || r.function == nil && r.direct.generatesKey()
-			p.P(quoteGo(string(r.Desc.Name())), ": ", servicePackage.Ident("NewMethod"), "(", s, ".step", r.GoName, ", ", verbatim, "),")
+			p.P(quoteGo(string(r.Desc.Name())), ": ", implPackage.Ident("NewMethod"), "(", s, ".step", r.GoName, ", ", verbatim, "),")
 		}
 	}
 	p.P("}")
@@ -289,7 +289,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 		p.do(d.step("Update"), "(", body, ", ", paths, "...).AsCaller()")
 	default:
 		if d.body == nil {
-			body = p.QualifiedGoIdent(servicePackage.Ident("Payload")) + "(new(" + p.QualifiedGoIdent(d.command.method.Input.GoIdent) + "), " + in + ")"
+			body = p.QualifiedGoIdent(implPackage.Ident("Payload")) + "(new(" + p.QualifiedGoIdent(d.command.method.Input.GoIdent) + "), " + in + ")"
 		}
 		p.do(d.step(d.command.method.GoName), "(", key, ", ", body, ").AsCaller()")
 	}

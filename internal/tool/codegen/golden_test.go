@@ -12,7 +12,9 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign/payload"
@@ -25,6 +27,7 @@ import (
 	renamedpb "github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/renamed"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -117,18 +120,18 @@ func definitions() []concern.Definition {
 		nested.NewTree(struct{}{}), foreign.NewCounter(counters{}), readonly.NewShelf(shelves{}),
 		renamedpb.NewUser(nil), renamedpb.NewThing(nil), saga.NewStock(stocks{}),
 		relation.NewCompany(nil), relation.NewEmployee(nil), relation.NewSubsidiary(nil),
-		awkward.NewPlace(nil), opaque.NewViolin(nil), opaque.NewViolin(nil).Unique[0].Definition(),
-		relation.NewCompany(nil).Unique[0].Definition(), relation.NewCompany(nil).Unique[1].Definition(),
-		relation.NewEmployee(nil).Indexes[0].Definition(relation.NewEmployee(nil)),
-		relation.NewEmployee(nil).Indexes[1].Definition(relation.NewEmployee(nil)),
-		relation.NewSubsidiary(nil).Indexes[0].Definition(relation.NewSubsidiary(nil)), opaque.NewViolin(nil).Indexes[0].Definition(opaque.NewViolin(nil)),
+		awkward.NewPlace(nil), opaque.NewViolin(nil), model.UniqueConcern(opaque.NewViolin(nil).Unique[0]),
+		model.UniqueConcern(relation.NewCompany(nil).Unique[0]), model.UniqueConcern(relation.NewCompany(nil).Unique[1]),
+		model.IndexConcern(relation.NewEmployee(nil).Indexes[0], relation.NewEmployee(nil)),
+		model.IndexConcern(relation.NewEmployee(nil).Indexes[1], relation.NewEmployee(nil)),
+		model.IndexConcern(relation.NewSubsidiary(nil).Indexes[0], relation.NewSubsidiary(nil)), model.IndexConcern(opaque.NewViolin(nil).Indexes[0], opaque.NewViolin(nil)),
 	}
 }
 
 func mappings() map[string][]storage.Mapping {
 	return map[string][]storage.Mapping{
 		"awkward":  {awkward.PlaceMapping()},
-		"opaque":   {opaque.ViolinMapping(), storage.UniqueMapping("violin_reset", nil), storage.ListMapping("violin_by_descriptor", nil)},
+		"opaque":   {opaque.ViolinMapping(), sink.UniqueMapping("violin_reset", nil), sink.ListMapping("violin_by_descriptor", nil)},
 		"plain":    {plain.WalletMapping(), plain.HTTPLog2EntryMapping()},
 		"kinds":    {kinds.EverythingMapping(), kinds.IndexedMapping()},
 		"nested":   {nested.TreeMapping()},
@@ -136,9 +139,9 @@ func mappings() map[string][]storage.Mapping {
 		"readonly": {readonly.ShelfMapping()},
 		"saga":     {saga.StockMapping()},
 		"relation": {
-			relation.CompanyMapping(), storage.UniqueMapping("firm_name", nil), storage.UniqueMapping("firm_tax_number", nil),
-			relation.EmployeeMapping(), storage.ListMapping("employee_by_company_id", nil), storage.ListMapping("employee_by_boss", nil),
-			relation.SubsidiaryMapping(), storage.ListMapping("subsidiary_by_id", nil),
+			relation.CompanyMapping(), sink.UniqueMapping("firm_name", nil), sink.UniqueMapping("firm_tax_number", nil),
+			relation.EmployeeMapping(), sink.ListMapping("employee_by_company_id", nil), sink.ListMapping("employee_by_boss", nil),
+			relation.SubsidiaryMapping(), sink.ListMapping("subsidiary_by_id", nil),
 		},
 		"renamed": {renamedpb.UserMapping(), renamedpb.ThingMapping()},
 	}
@@ -210,7 +213,7 @@ func TestSteps(t *testing.T) {
 	}{
 		"create":     {plain.WalletCreate(wallet).Step, txn.Step{Concern: "wallet", Key: "w1", Command: "create", Access: write, Payload: wallet, Compensation: "delete"}},
 		"read":       {plain.WalletRead("w2").Step, txn.Step{Concern: "wallet", Key: "w2", Command: "read", Access: read, Payload: &rkcyv1.Empty{}}},
-		"update":     {plain.WalletUpdate(wallet, "owner").Step, txn.Step{Concern: "wallet", Key: "w1", Command: "update", Access: write, Payload: txn.UpdatePayload(wallet, "owner")}},
+		"update":     {plain.WalletUpdate(wallet, "owner").Step, txn.Step{Concern: "wallet", Key: "w1", Command: "update", Access: write, Payload: rkcyimpl.UpdatePayload(wallet, "owner")}},
 		"delete":     {plain.WalletDelete("w3").Step, txn.Step{Concern: "wallet", Key: "w3", Command: "delete", Access: write, Payload: &rkcyv1.Empty{}, Compensation: "create", CompensateWithResult: true}},
 		"own":        {plain.WalletDeposit("w4", amount).Step, txn.Step{Concern: "wallet", Key: "w4", Command: "Deposit", Access: write, Payload: amount}},
 		"rpc name":   {plain.WalletTakeOut("w5", amount).Step, txn.Step{Concern: "wallet", Key: "w5", Command: "take_out", Access: write, Payload: amount}},

@@ -181,7 +181,7 @@ func (p *goPrinter) lookupMethods() {
 		}
 		p.doc(u.method()+" reads the "+p.typ+" that has the given "+u.label+". If there is none, the error has errcode.NotFound.", "")
 		p.P("func (c ", p.typ, "Calls) ", u.method(), "(value string) (*", p.typ, ", error) {")
-		p.P("return ", concernPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"), ", ", p.typ, "Read, ", p.uniqueValue(u), ")")
+		p.P("return ", implPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"), ", ", p.typ, "Read, ", p.uniqueValue(u), ")")
 		p.P("}")
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -59,7 +60,7 @@ func TestIndexSchemaMatchesMapping(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := pg.Schema(storage.ListMapping("shipment_unsent", &storage.IndexSource{Of: storage.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
+	if want := pg.Schema(sink.ListMapping("shipment_unsent", &storage.IndexSource{Of: storage.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
 		t.Errorf("the generated schema lacks\n%s", want)
 	}
 }

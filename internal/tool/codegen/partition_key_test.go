@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
@@ -33,11 +34,11 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 		}{
 			{realm.NewRealm(nil), name},
 			{purses, purse.GetId()},
-			{purses.Indexes[0].Definition(purses), purses.Indexes[0].Value(purse)},
-			{purses.Indexes[1].Definition(purses), purses.Indexes[1].Value(purse)},
-			{purses.Unique[1].Definition(), purses.Unique[1].Value(purse)},
+			{model.IndexConcern(purses.Indexes[0], purses), purses.Indexes[0].Value(purse)},
+			{model.IndexConcern(purses.Indexes[1], purses), purses.Indexes[1].Value(purse)},
+			{model.UniqueConcern(purses.Unique[1]), purses.Unique[1].Value(purse)},
 			{guilds, guild.GetId()},
-			{guilds.Unique[0].Definition(), guilds.Unique[0].Value(guild)},
+			{model.UniqueConcern(guilds.Unique[0]), guilds.Unique[0].Value(guild)},
 		} {
 			if got, want := record.Partitioner(c.PartitionKey).Partition(c.key, partitions), record.WholeKey.Partition(name, partitions); got != want {
 				t.Errorf("%s %q is in partition %d, want %d", c.Name, c.key, got, want)

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/random"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -96,8 +97,8 @@ func TestRowsOnPostgreSQL(t *testing.T) {
 					want[key], keys = message, append(keys, key)
 					changes = append(changes, &rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Value: value, Version: 1}})
 				}
-				if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
-					Partition: storage.Partition{Concern: m.Concern, Generation: 1}, Changes: changes,
+				if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
+					Partition: sink.Partition{Concern: m.Concern, Generation: 1}, Changes: changes,
 				}); err != nil {
 					t.Fatal(err)
 				}

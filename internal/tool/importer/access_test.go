@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -71,7 +72,7 @@ func TestInsertOnlyAndReadOnlyTables(t *testing.T) {
 		must(err)
 		changes = append(changes, &rkcyv1.Change{Key: row[0], After: &rkcyv1.Instance{Version: 1, Value: value}})
 	}
-	err = storagetest.WriteAll(ctx, target, storage.Batch{Partition: storage.Partition{Concern: "history", Generation: 1}, Changes: changes})
+	err = storagetest.WriteAll(ctx, target, sink.Batch{Partition: sink.Partition{Concern: "history", Generation: 1}, Changes: changes})
 	if err == nil || !strings.Contains(err.Error(), `rejected 1 rows, for example history "b"`) {
 		t.Fatalf("got %v, want one rejected row", err)
 	}

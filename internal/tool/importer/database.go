@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -104,7 +105,7 @@ func allMappings(concerns []Mapped) (mappings []storage.Mapping) {
 	for _, m := range concerns {
 		mappings = append(mappings, m.Mapping)
 		for _, values := range m.Values {
-			mappings = append(mappings, storage.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
+			mappings = append(mappings, sink.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
 		}
 	}
 	return mappings

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -135,8 +136,8 @@ func testSharedTables(t *testing.T, dsn, direct string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := storagetest.Write(t.Context(), target, storage.Batch{
-			Partition: storage.Partition{Concern: "seat", Generation: 1},
+		if err := storagetest.Write(t.Context(), target, sink.Batch{
+			Partition: sink.Partition{Concern: "seat", Generation: 1},
 			Changes:   []*rkcyv1.Change{{Key: seat, After: &rkcyv1.Instance{Value: value, Version: 2}}},
 		}); err != nil {
 			t.Fatal(err)

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -366,8 +367,8 @@ func change(t *testing.T, conn *pgx.Conn, target *pg.Target, c Mapped, m Message
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
-		Partition: storage.Partition{Concern: name, Generation: 1},
+	if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
+		Partition: sink.Partition{Concern: name, Generation: 1},
 		Changes:   []*rkcyv1.Change{{Key: to, After: &rkcyv1.Instance{Value: value, Version: 2}}, {Key: from}},
 	}); err != nil {
 		t.Errorf("%s: %v", name, err)

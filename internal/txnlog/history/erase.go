@@ -196,8 +196,9 @@ func erasedReply(r *rkcyv1.Response) *rkcyv1.Response {
 	r = txnlog.Erased(r)
 	r.EndedMs = 0
 	if r.GetError() == nil {
-		r.Error = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").
-			With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()
+		r.Error = protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").
+			With(errdetail.Outcome, errdetail.OutcomeKept))
+
 	}
 	return r
 }

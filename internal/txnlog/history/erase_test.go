@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
@@ -22,7 +23,7 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	table, pool := open(t)
 	now := time.Now()
 	paid, failed, retry, other := history.IDAt(now, 1), history.IDAt(now, 2), history.IDAt(now, 3), history.IDAt(now, 4)
-	failure := txn.Errorf(errcode.FailedPrecondition, "secret is overdrawn").With(errdetail.Key, "secret").With(errdetail.Saga, errdetail.SagaCompensated).ToProto()
+	failure := protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "secret is overdrawn").With(errdetail.Key, "secret").With(errdetail.Saga, errdetail.SagaCompensated))
 	records := []record.Record{
 		trade(t, paid, "secret's account", "secret", "bert", nil), trade(t, failed, "", "bert", "secret", failure), trade(t, other, "", "bert", "carl", nil),
 	}

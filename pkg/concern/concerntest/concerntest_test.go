@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
@@ -438,7 +439,7 @@ func TestRunnerRelations(t *testing.T) {
 	r.Put(&relation.Employee{Id: "e", CompanyId: "c", Name: "eve"}, &relation.Company{Id: "c", Name: "one"},
 		&relation.Employee{Id: "d", CompanyId: "c", Name: "dan"})
 	names := func() string {
-		children, err := txn.Do(t.Context(), r, concern.Scan("employee_by_company_id", "c", &rkcyv1.IndexScan{Limit: 100}))
+		children, err := txn.Do(t.Context(), r, indextree.Scan("employee_by_company_id", "c", &rkcyv1.IndexScan{Limit: 100}))
 		if err != nil {
 			t.Fatal(err)
 		}

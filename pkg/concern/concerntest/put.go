@@ -3,6 +3,7 @@ package concerntest
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -42,7 +43,7 @@ func (r *Runner) put(m proto.Message) {
 // editList inserts or removes the entry of an instance in a secondary index.
 func (r *Runner) editList(x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error)) {
 	r.t.Helper()
-	value, order := x.Position(m)
+	value, order := model.IndexPosition(x, m)
 	if value == "" {
 		return
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -92,13 +93,13 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	r := &Runner{t: t, now: cfg.Now, submitted: map[txn.ID]*submission{}}
 	var checked []concern.Definition
 	for _, d := range cfg.Concerns {
-		d = d.WithReferrers(cfg.Concerns)
+		d = model.WithReferrers(d, cfg.Concerns)
 		r.concerns = append(r.concerns, d)
 		for _, u := range d.Unique {
-			r.concerns = append(r.concerns, u.Definition())
+			r.concerns = append(r.concerns, model.UniqueConcern(u))
 		}
 		for _, x := range d.Indexes {
-			r.concerns = append(r.concerns, x.Definition(d))
+			r.concerns = append(r.concerns, model.IndexConcern(x, d))
 		}
 		if !cfg.Impure {
 			d = pure(t, d)

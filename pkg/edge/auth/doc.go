@@ -1,4 +1,11 @@
-// Package auth identifies the callers of an edge and assigns their roles.
+// Package auth identifies the callers of an edge and assigns their roles. A hand-written method or an interceptor
+// finds its caller with [PrincipalFrom]:
+//
+//	if who, ok := auth.PrincipalFrom(ctx); ok && who.EndUser() {
+//		slog.InfoContext(ctx, "export requested", "user", who.Name)
+//	}
+//
+// A transaction function or a command handler uses the Caller method of its txn.Tx or concern.Context instead.
 //
 // A caller presents a JWT from a configured Issuer, an API key whose hash is in
 // the key file, or a client certificate whose name is in the key file. The result is a Principal
@@ -14,13 +21,10 @@
 // This package only authenticates. A method declares the role it requires with the option
 // rkcy.edge.v1.method.role, and admits end users with the option end_users. Package edge enforces both.
 //
-//	a, err := auth.New(auth.Config{KeyFile: "keys.txt", Issuers: []auth.Issuer{{URL: "https://id.example", Audience: "rpg"}}})
-//	defer a.Close()
-//	server, err := edge.New(edge.Config{Authenticator: a}, services...)
+// The platform creates its [Authenticator] from the section edge.auth of the platform file. In tests, packages edgetest
+// and platformtest issue tokens for any [Principal].
 //
 // Files are reloaded when they change. Errors have the code errcode.Unauthenticated, or
 // errcode.Unavailable if a token cannot be checked because its issuer's keys cannot be fetched. They
 // never contain the key or token.
-//
-// The package imports txn, and must not depend on Kafka or gRPC.
 package auth

@@ -20,6 +20,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -115,7 +117,7 @@ func (g *game) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.ServerStr
 }
 
 type running struct {
-	*edge.Server
+	*edgeserver.Server
 	stop func()
 }
 
@@ -136,7 +138,7 @@ func services(g *game) func(grpc.ServiceRegistrar) {
 func serveServices(t testing.TB, cfg edge.Config, register func(grpc.ServiceRegistrar)) *running {
 	t.Helper()
 	cfg.DrainTimeout = 2 * time.Second
-	s, err := edge.New(cfg, edge.Service{Register: register})
+	s, err := edgeserver.New(cfg, gateway.Service{Register: register})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,5 +17,6 @@
 // A slow stream receiver does not block other calls. If the edge ends its stream for being slow,
 // Subscribe and SubscribeList resume it. The client fails over from an edge that stops responding.
 //
-// The package must not depend on the server.
+// Package edge defines the headers that a request can carry, and package errreason the reasons of its errors. In tests,
+// edgetest.Client returns a Client for edges that can be made to fail.
 package client

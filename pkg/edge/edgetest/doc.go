@@ -18,5 +18,5 @@
 //	                  ┌── Disconnect     ┌── Inject: Reject, LoseResponse, Block
 //	test ► GRPC, HTTP, WebSocket ► edge ─┴► Runner: concerntest, platformtest, your own
 //
-// The package imports edge, its client, and txn. It must not depend on a particular runner.
+// To test functions and handlers without an edge, use package concerntest.
 package edgetest

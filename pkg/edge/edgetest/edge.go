@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -44,7 +45,7 @@ func Start(t testing.TB, cfg Config) *Edge {
 		e.tokens = devtoken.New()
 		cfg.Edge.Authenticator = e.tokens
 	}
-	server, err := edge.New(cfg.Edge, edge.ServicesOf(gateway.Runner{Runner: e.faults}, cfg.Services...)...)
+	server, err := edgeserver.New(cfg.Edge, edgeserver.ServicesOf(gateway.Runner{Runner: e.faults}, cfg.Services...)...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,6 @@
 // must handle misses. Writes are asynchronous and take no part in transactions. A corrupt database is moved aside
 // and replaced by an empty one.
 //
-// The platform keeps nothing in a store, and erasure does not reach it. The package knows nothing about
-// transactions, gossip or gRPC.
+// The platform keeps nothing in a store, and erasure does not reach it. Keep data that must not be lost in a
+// Concern instead; see package concern.
 package store

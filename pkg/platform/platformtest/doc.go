@@ -23,6 +23,4 @@
 //	test ► Clients, Conn ► edge ► processors ► storage ► memory, or PostgreSQL
 //	       Run ────────────┘└─ broker ─┘           └── StopStorage
 //	                             └── PauseBroker
-//
-// The package imports internal/node and, like it, may depend on all the components.
 package platformtest

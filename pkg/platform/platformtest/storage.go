@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -27,7 +27,7 @@ func (memory) LockedTables(context.Context) ([]string, error) { return nil, nil 
 
 // CompleteValues implements node.Target. A real target backfills the index tables of unique fields from existing
 // rows. The in-memory target has no rows that another program wrote, so there is nothing to backfill.
-func (memory) CompleteValues(context.Context, storage.Position, ...*rkcyv1.IndexState) error {
+func (memory) CompleteValues(context.Context, sink.Position, ...*rkcyv1.IndexState) error {
 	return nil
 }
 
@@ -44,8 +44,8 @@ func (memory) Selection(pg.ListRequest) (pgtype.Selection, error) {
 }
 
 // Scan implements node.Target.
-func (memory) Scan(context.Context, pg.ListRequest, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error) {
-	return storage.Position{}, errLists()
+func (memory) Scan(context.Context, pg.ListRequest, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error) {
+	return sink.Position{}, errLists()
 }
 
 // Changed implements processor.Follower.
@@ -58,8 +58,8 @@ func (memory) Read(context.Context, bool, func(postgres.Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL; set Config.DSN to platformtest.Database(t)")
 }
 
-// Serve implements storage.Inbox. The in-memory target never has requests.
-func (memory) Serve(context.Context, func(context.Context, []storage.InboxRequest) []storage.InboxResponse) (int, error) {
+// Serve implements sink.Inbox. The in-memory target never has requests.
+func (memory) Serve(context.Context, func(context.Context, []sink.InboxRequest) []sink.InboxResponse) (int, error) {
 	return 0, nil
 }
 
@@ -79,18 +79,18 @@ func (o outage) check() error {
 	return nil
 }
 
-// Apply implements storage.Target.
-func (o outage) Apply(ctx context.Context, u storage.Update) error {
+// Apply implements sink.Target.
+func (o outage) Apply(ctx context.Context, u sink.Update) error {
 	if err := o.check(); err != nil {
 		return err
 	}
 	return o.Target.Apply(ctx, u)
 }
 
-// Position implements storage.Target.
-func (o outage) Position(ctx context.Context) (storage.Position, error) {
+// Position implements sink.Target.
+func (o outage) Position(ctx context.Context) (sink.Position, error) {
 	if err := o.check(); err != nil {
-		return storage.Position{}, err
+		return sink.Position{}, err
 	}
 	return o.Target.Position(ctx)
 }
@@ -104,9 +104,9 @@ func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 }
 
 // Scan implements node.Target.
-func (o outage) Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (storage.Position, error) {
+func (o outage) Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error) {
 	if err := o.check(); err != nil {
-		return storage.Position{}, err
+		return sink.Position{}, err
 	}
 	return o.Target.Scan(ctx, in, s, each)
 }
@@ -172,8 +172,8 @@ func (o outage) Changed(ctx context.Context, since string) (map[string][]string,
 	return o.Target.Changed(ctx, since)
 }
 
-// Serve implements storage.Inbox.
-func (o outage) Serve(ctx context.Context, run func(context.Context, []storage.InboxRequest) []storage.InboxResponse) (int, error) {
+// Serve implements sink.Inbox.
+func (o outage) Serve(ctx context.Context, run func(context.Context, []sink.InboxRequest) []sink.InboxResponse) (int, error) {
 	if err := o.check(); err != nil {
 		return 0, err
 	}
@@ -189,7 +189,7 @@ func (o outage) CheckSchema(ctx context.Context) error {
 }
 
 // CompleteValues implements node.Target.
-func (o outage) CompleteValues(ctx context.Context, at storage.Position, indexes ...*rkcyv1.IndexState) error {
+func (o outage) CompleteValues(ctx context.Context, at sink.Position, indexes ...*rkcyv1.IndexState) error {
 	if err := o.check(); err != nil {
 		return err
 	}

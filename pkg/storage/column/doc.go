@@ -1,6 +1,5 @@
 // Package column converts the fields of a protobuf message to and from the values of a row.
-// Generated storage mappings are built on it, and hand-written mappings can use it for fields that
-// need no special treatment.
+// It supports generated code. An application needs only [Codec], and only for a hand-written storage.Mapping:
 //
 //	codec := column.NewCodec(func() proto.Message { return new(rpgv1.Player) }, 1, 2, 3, 4)
 //	row, err := codec.Encode(player)  // []any{"p1", "brock01", true, ""}

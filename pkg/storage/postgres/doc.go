@@ -7,7 +7,8 @@
 //		return tx.QueryRow(ctx, "SELECT sum(balance)::bigint FROM account").Scan(&total)
 //	})
 //
-// [Choose] runs a transaction on the instances that a query selects, and a [Sequence] allocates keys
-// from a database sequence. A program that runs outside the platform, such as a checker, reads
-// instances through a [Database].
+// A [Sequence] allocates keys from a database sequence. A program that runs outside the platform, such as a checker,
+// reads instances through a [Database].
+//
+// Package storage defines the levels of consistency. To test queries, use package platformtest with a database.
 package postgres

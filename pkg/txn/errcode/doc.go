@@ -2,4 +2,6 @@
 // the same name.
 //
 //	return txn.Errorf(errcode.FailedPrecondition, "account %s is closed", id)
+//
+// txn.CodeOf returns the code of an error. Package errdetail describes the details that come with it.
 package errcode

@@ -2,4 +2,7 @@
 // txn.Error.
 //
 //	unsure := txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown
+//
+// A client of an edge finds the same details in the metadata of the error's google.rpc.ErrorInfo; see package
+// errreason.
 package errdetail

@@ -28,7 +28,7 @@ const (
 	// LimitBytes is the size limit that was exceeded, in bytes. If it accompanies
 	// errcode.ResourceExhausted, a retry will fail too.
 	LimitBytes = "limit_bytes"
-	// ErrorID is the id under which the cause of the error was logged. See txn.Redact.
+	// ErrorID is the id under which the cause of the error was logged. Clients do not see the cause itself.
 	ErrorID = "error_id"
 	// Constraint is the name of the violated constraint.
 	Constraint = "constraint"

@@ -5,7 +5,7 @@
 // source: rkcy/v1/cut.proto
 
 // The records on the cut topic, from which storage workers learn which changes form complete
-// transactions. docs/design/cuts.md describes the protocol.
+// transactions. docs/design/storage.md describes the protocol.
 
 package rkcyv1
 

@@ -933,7 +933,7 @@ func (*PlatformRecord_Index) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_Takeover) isPlatformRecord_Kind() {}
 
-// IndexState is the state of a unique field or a secondary index; see docs/design/index-lifecycle.md.
+// IndexState is the state of a unique field or a secondary index; see docs/design/indexes.md.
 type IndexState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the index Concern.

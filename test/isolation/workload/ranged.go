@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -41,7 +42,7 @@ func definitions() (all []concern.Definition) {
 		list, _, _ := strings.Cut(d.KeyOf(m), "/")
 		return list
 	}}}
-	return append(all, d, d.Indexes[0].Definition(d))
+	return append(all, d, model.IndexConcern(d.Indexes[0], d))
 }
 
 // accessRanged makes a step on a ranged list, and sets its result.

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/job/v1/job.proto
 
-// The state of bulk jobs, and the requests of their functions. See docs/design/jobs.md.
+// The state of bulk jobs, and the requests of their functions. See docs/design/flows.md.
 
 package jobv1
 

@@ -6,7 +6,7 @@ package exchangev1
 import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -35,12 +35,12 @@ func AccountRead(id string) txn.TypedStep[*Account] {
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -77,7 +77,7 @@ type AccountCalls struct{ tx txn.Tx }
 func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{handler.AsCaller(c.tx)} }
+func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
@@ -189,21 +189,21 @@ func NewAccount(h AccountHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Account) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Account))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Account, *Account) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Account), after.(*Account))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Account) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -252,12 +252,12 @@ func MarketRead(id string) txn.TypedStep[*Market] {
 // MarketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Market.
 func MarketUpdate(in *Market, paths ...string) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Market { return new(Market) })
+	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
 }
 
 // MarketUpsert returns a step that creates in if it does not exist, and is otherwise like MarketUpdate.
 func MarketUpsert(in *Market, paths ...string) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Market { return new(Market) })
+	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
 }
 
 // MarketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -284,7 +284,7 @@ type MarketCalls struct{ tx txn.Tx }
 func Markets(tx txn.Tx) MarketCalls { return MarketCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c MarketCalls) AsCaller() MarketCalls { return MarketCalls{handler.AsCaller(c.tx)} }
+func (c MarketCalls) AsCaller() MarketCalls { return MarketCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step MarketCreate.
 func (c MarketCalls) Create(in *Market) txn.Future[*Market] {
@@ -368,21 +368,21 @@ func NewMarket(h MarketHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Market) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Market))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Market, *Market) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Market), after.(*Market))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Market) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -428,12 +428,12 @@ func OrderRead(id string) txn.TypedStep[*Order] {
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -453,7 +453,7 @@ type OrderCalls struct{ tx txn.Tx }
 func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{handler.AsCaller(c.tx)} }
+func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
@@ -537,21 +537,21 @@ func NewOrder(h OrderHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Order)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Order, *Order) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Order), after.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -607,12 +607,12 @@ func TradeRead(id string) txn.TypedStep[*Trade] {
 // TradeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Trade.
 func TradeUpdate(in *Trade, paths ...string) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
+	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
 }
 
 // TradeUpsert returns a step that creates in if it does not exist, and is otherwise like TradeUpdate.
 func TradeUpsert(in *Trade, paths ...string) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
+	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
 }
 
 // TradeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -632,7 +632,7 @@ type TradeCalls struct{ tx txn.Tx }
 func Trades(tx txn.Tx) TradeCalls { return TradeCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c TradeCalls) AsCaller() TradeCalls { return TradeCalls{handler.AsCaller(c.tx)} }
+func (c TradeCalls) AsCaller() TradeCalls { return TradeCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step TradeCreate.
 func (c TradeCalls) Create(in *Trade) txn.Future[*Trade] {
@@ -692,21 +692,21 @@ func NewTrade(h TradeHandler) concern.Definition {
 		Mapping: TradeMapping(),
 		Fit:     column.Fit(new(Trade)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Trade) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Trade))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Trade, *Trade) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Trade), after.(*Trade))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Trade) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -763,12 +763,12 @@ func WithdrawalRead(id string) txn.TypedStep[*Withdrawal] {
 // WithdrawalUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Withdrawal.
 func WithdrawalUpdate(in *Withdrawal, paths ...string) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
+	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalUpsert returns a step that creates in if it does not exist, and is otherwise like WithdrawalUpdate.
 func WithdrawalUpsert(in *Withdrawal, paths ...string) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
+	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -795,7 +795,7 @@ type WithdrawalCalls struct{ tx txn.Tx }
 func Withdrawals(tx txn.Tx) WithdrawalCalls { return WithdrawalCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c WithdrawalCalls) AsCaller() WithdrawalCalls { return WithdrawalCalls{handler.AsCaller(c.tx)} }
+func (c WithdrawalCalls) AsCaller() WithdrawalCalls { return WithdrawalCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step WithdrawalCreate.
 func (c WithdrawalCalls) Create(in *Withdrawal) txn.Future[*Withdrawal] {
@@ -884,21 +884,21 @@ func NewWithdrawal(h WithdrawalHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Withdrawal)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Withdrawal) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Withdrawal))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Withdrawal, *Withdrawal) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Withdrawal), after.(*Withdrawal))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Withdrawal) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -1004,7 +1004,7 @@ type exchangeEdge struct {
 }
 
 func (s *exchangeEdge) CreateMarket(ctx context.Context, in *Market) (*Market, error) {
-	return service.Run(ctx, s.runner, s.stepCreateMarket, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateMarket, in)
 }
 
 func (*exchangeEdge) stepCreateMarket(in *Market) (none txn.TypedStep[*Market], _ error) {
@@ -1012,7 +1012,7 @@ func (*exchangeEdge) stepCreateMarket(in *Market) (none txn.TypedStep[*Market], 
 }
 
 func (s *exchangeEdge) Deposit(ctx context.Context, in *DepositRequest) (*Account, error) {
-	return service.Run(ctx, s.runner, s.stepDeposit, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeposit, in)
 }
 
 func (*exchangeEdge) stepDeposit(in *DepositRequest) (none txn.TypedStep[*Account], _ error) {
@@ -1020,7 +1020,7 @@ func (*exchangeEdge) stepDeposit(in *DepositRequest) (none txn.TypedStep[*Accoun
 }
 
 func (s *exchangeEdge) PlaceOrder(ctx context.Context, in *PlaceOrderRequest) (*Order, error) {
-	return service.Run(ctx, s.runner, s.stepPlaceOrder, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepPlaceOrder, in)
 }
 
 func (*exchangeEdge) stepPlaceOrder(in *PlaceOrderRequest) (none txn.TypedStep[*Order], _ error) {
@@ -1028,7 +1028,7 @@ func (*exchangeEdge) stepPlaceOrder(in *PlaceOrderRequest) (none txn.TypedStep[*
 }
 
 func (s *exchangeEdge) CancelOrder(ctx context.Context, in *CancelOrderRequest) (*Order, error) {
-	return service.Run(ctx, s.runner, s.stepCancelOrder, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCancelOrder, in)
 }
 
 func (*exchangeEdge) stepCancelOrder(in *CancelOrderRequest) (none txn.TypedStep[*Order], _ error) {
@@ -1036,20 +1036,20 @@ func (*exchangeEdge) stepCancelOrder(in *CancelOrderRequest) (none txn.TypedStep
 }
 
 func (s *exchangeEdge) Withdraw(ctx context.Context, in *Withdrawal) (*Withdrawal, error) {
-	return service.Run(ctx, s.runner, s.stepWithdraw, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepWithdraw, in)
 }
 
 func (*exchangeEdge) stepWithdraw(in *Withdrawal) (none txn.TypedStep[*Withdrawal], _ error) {
 	return ExchangeWithdraw(in), nil
 }
 
-// RkcyMethods implements service.Generated.
-func (s *exchangeEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreateMarket": service.NewMethod(s.stepCreateMarket, true),
-		"Deposit":      service.NewMethod(s.stepDeposit, true),
-		"PlaceOrder":   service.NewMethod(s.stepPlaceOrder, true),
-		"CancelOrder":  service.NewMethod(s.stepCancelOrder, true),
-		"Withdraw":     service.NewMethod(s.stepWithdraw, true),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *exchangeEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreateMarket": rkcyimpl.NewMethod(s.stepCreateMarket, true),
+		"Deposit":      rkcyimpl.NewMethod(s.stepDeposit, true),
+		"PlaceOrder":   rkcyimpl.NewMethod(s.stepPlaceOrder, true),
+		"CancelOrder":  rkcyimpl.NewMethod(s.stepCancelOrder, true),
+		"Withdraw":     rkcyimpl.NewMethod(s.stepWithdraw, true),
 	}
 }

@@ -6,6 +6,7 @@ package rpgv1
 import (
 	context "context"
 	_ "embed"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	grpc "google.golang.org/grpc"
@@ -139,7 +140,7 @@ type rpgServiceEdge struct {
 }
 
 func (s *rpgServiceEdge) CreatePlayer(ctx context.Context, in *CreatePlayerRequest) (*Player, error) {
-	return service.Run(ctx, s.runner, s.stepCreatePlayer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreatePlayer, in)
 }
 
 func (*rpgServiceEdge) stepCreatePlayer(in *CreatePlayerRequest) (none txn.TypedStep[*Player], _ error) {
@@ -147,7 +148,7 @@ func (*rpgServiceEdge) stepCreatePlayer(in *CreatePlayerRequest) (none txn.Typed
 }
 
 func (s *rpgServiceEdge) ReadPlayer(ctx context.Context, in *ReadPlayerRequest) (*PlayerView, error) {
-	return service.Run(ctx, s.runner, s.stepReadPlayer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadPlayer, in)
 }
 
 func (*rpgServiceEdge) stepReadPlayer(in *ReadPlayerRequest) (none txn.TypedStep[*PlayerView], _ error) {
@@ -155,7 +156,7 @@ func (*rpgServiceEdge) stepReadPlayer(in *ReadPlayerRequest) (none txn.TypedStep
 }
 
 func (s *rpgServiceEdge) UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest) (*Player, error) {
-	return service.Run(ctx, s.runner, s.stepUpdatePlayer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepUpdatePlayer, in)
 }
 
 func (*rpgServiceEdge) stepUpdatePlayer(in *UpdatePlayerRequest) (none txn.TypedStep[*Player], _ error) {
@@ -163,7 +164,7 @@ func (*rpgServiceEdge) stepUpdatePlayer(in *UpdatePlayerRequest) (none txn.Typed
 }
 
 func (s *rpgServiceEdge) DeletePlayer(ctx context.Context, in *DeletePlayerRequest) (*Player, error) {
-	return service.Run(ctx, s.runner, s.stepDeletePlayer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeletePlayer, in)
 }
 
 func (*rpgServiceEdge) stepDeletePlayer(in *DeletePlayerRequest) (none txn.TypedStep[*Player], _ error) {
@@ -174,7 +175,7 @@ func (*rpgServiceEdge) stepDeletePlayer(in *DeletePlayerRequest) (none txn.Typed
 }
 
 func (s *rpgServiceEdge) CreateCharacter(ctx context.Context, in *CreateCharacterRequest) (*Character, error) {
-	return service.Run(ctx, s.runner, s.stepCreateCharacter, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateCharacter, in)
 }
 
 func (*rpgServiceEdge) stepCreateCharacter(in *CreateCharacterRequest) (none txn.TypedStep[*Character], _ error) {
@@ -182,7 +183,7 @@ func (*rpgServiceEdge) stepCreateCharacter(in *CreateCharacterRequest) (none txn
 }
 
 func (s *rpgServiceEdge) ReadCharacter(ctx context.Context, in *ReadCharacterRequest) (*Character, error) {
-	return service.Run(ctx, s.runner, s.stepReadCharacter, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadCharacter, in)
 }
 
 func (*rpgServiceEdge) stepReadCharacter(in *ReadCharacterRequest) (none txn.TypedStep[*Character], _ error) {
@@ -193,7 +194,7 @@ func (*rpgServiceEdge) stepReadCharacter(in *ReadCharacterRequest) (none txn.Typ
 }
 
 func (s *rpgServiceEdge) UpdateCharacter(ctx context.Context, in *UpdateCharacterRequest) (*Character, error) {
-	return service.Run(ctx, s.runner, s.stepUpdateCharacter, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepUpdateCharacter, in)
 }
 
 func (*rpgServiceEdge) stepUpdateCharacter(in *UpdateCharacterRequest) (none txn.TypedStep[*Character], _ error) {
@@ -201,7 +202,7 @@ func (*rpgServiceEdge) stepUpdateCharacter(in *UpdateCharacterRequest) (none txn
 }
 
 func (s *rpgServiceEdge) DeleteCharacter(ctx context.Context, in *DeleteCharacterRequest) (*Character, error) {
-	return service.Run(ctx, s.runner, s.stepDeleteCharacter, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeleteCharacter, in)
 }
 
 func (*rpgServiceEdge) stepDeleteCharacter(in *DeleteCharacterRequest) (none txn.TypedStep[*Character], _ error) {
@@ -212,18 +213,18 @@ func (*rpgServiceEdge) stepDeleteCharacter(in *DeleteCharacterRequest) (none txn
 }
 
 func (s *rpgServiceEdge) FundCharacter(ctx context.Context, in *FundCharacterRequest) (*Character, error) {
-	return service.Run(ctx, s.runner, s.stepFundCharacter, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepFundCharacter, in)
 }
 
 func (*rpgServiceEdge) stepFundCharacter(in *FundCharacterRequest) (none txn.TypedStep[*Character], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return CharacterFund(in.GetId(), service.Payload(new(Funds), in)).AsCaller(), nil
+	return CharacterFund(in.GetId(), rkcyimpl.Payload(new(Funds), in)).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) Trade(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
-	return service.Run(ctx, s.runner, s.stepTrade, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepTrade, in)
 }
 
 func (*rpgServiceEdge) stepTrade(in *TradeRequest) (none txn.TypedStep[*TradeResponse], _ error) {
@@ -231,7 +232,7 @@ func (*rpgServiceEdge) stepTrade(in *TradeRequest) (none txn.TypedStep[*TradeRes
 }
 
 func (s *rpgServiceEdge) TradeSaga(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
-	return service.Run(ctx, s.runner, s.stepTradeSaga, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepTradeSaga, in)
 }
 
 func (*rpgServiceEdge) stepTradeSaga(in *TradeRequest) (none txn.TypedStep[*TradeResponse], _ error) {
@@ -239,7 +240,7 @@ func (*rpgServiceEdge) stepTradeSaga(in *TradeRequest) (none txn.TypedStep[*Trad
 }
 
 func (s *rpgServiceEdge) CreateOffer(ctx context.Context, in *TradeRequest) (*Offer, error) {
-	return service.Run(ctx, s.runner, s.stepCreateOffer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateOffer, in)
 }
 
 func (*rpgServiceEdge) stepCreateOffer(in *TradeRequest) (none txn.TypedStep[*Offer], _ error) {
@@ -247,7 +248,7 @@ func (*rpgServiceEdge) stepCreateOffer(in *TradeRequest) (none txn.TypedStep[*Of
 }
 
 func (s *rpgServiceEdge) AcceptOffer(ctx context.Context, in *AcceptOfferRequest) (*Character, error) {
-	return service.Run(ctx, s.runner, s.stepAcceptOffer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepAcceptOffer, in)
 }
 
 func (*rpgServiceEdge) stepAcceptOffer(in *AcceptOfferRequest) (none txn.TypedStep[*Character], _ error) {
@@ -255,7 +256,7 @@ func (*rpgServiceEdge) stepAcceptOffer(in *AcceptOfferRequest) (none txn.TypedSt
 }
 
 func (s *rpgServiceEdge) CancelOffer(ctx context.Context, in *CancelOfferRequest) (*Offer, error) {
-	return service.Run(ctx, s.runner, s.stepCancelOffer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCancelOffer, in)
 }
 
 func (*rpgServiceEdge) stepCancelOffer(in *CancelOfferRequest) (none txn.TypedStep[*Offer], _ error) {
@@ -265,22 +266,22 @@ func (*rpgServiceEdge) stepCancelOffer(in *CancelOfferRequest) (none txn.TypedSt
 	return OfferDelete(in.GetId()).AsCaller(), nil
 }
 
-// RkcyMethods implements service.Generated.
-func (s *rpgServiceEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreatePlayer":    service.NewMethod(s.stepCreatePlayer, true),
-		"ReadPlayer":      service.NewMethod(s.stepReadPlayer, true),
-		"UpdatePlayer":    service.NewMethod(s.stepUpdatePlayer, true),
-		"DeletePlayer":    service.NewMethod(s.stepDeletePlayer, false),
-		"CreateCharacter": service.NewMethod(s.stepCreateCharacter, true),
-		"ReadCharacter":   service.NewMethod(s.stepReadCharacter, false),
-		"UpdateCharacter": service.NewMethod(s.stepUpdateCharacter, true),
-		"DeleteCharacter": service.NewMethod(s.stepDeleteCharacter, false),
-		"FundCharacter":   service.NewMethod(s.stepFundCharacter, false),
-		"Trade":           service.NewMethod(s.stepTrade, true),
-		"TradeSaga":       service.NewMethod(s.stepTradeSaga, true),
-		"CreateOffer":     service.NewMethod(s.stepCreateOffer, true),
-		"AcceptOffer":     service.NewMethod(s.stepAcceptOffer, true),
-		"CancelOffer":     service.NewMethod(s.stepCancelOffer, false),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *rpgServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreatePlayer":    rkcyimpl.NewMethod(s.stepCreatePlayer, true),
+		"ReadPlayer":      rkcyimpl.NewMethod(s.stepReadPlayer, true),
+		"UpdatePlayer":    rkcyimpl.NewMethod(s.stepUpdatePlayer, true),
+		"DeletePlayer":    rkcyimpl.NewMethod(s.stepDeletePlayer, false),
+		"CreateCharacter": rkcyimpl.NewMethod(s.stepCreateCharacter, true),
+		"ReadCharacter":   rkcyimpl.NewMethod(s.stepReadCharacter, false),
+		"UpdateCharacter": rkcyimpl.NewMethod(s.stepUpdateCharacter, true),
+		"DeleteCharacter": rkcyimpl.NewMethod(s.stepDeleteCharacter, false),
+		"FundCharacter":   rkcyimpl.NewMethod(s.stepFundCharacter, false),
+		"Trade":           rkcyimpl.NewMethod(s.stepTrade, true),
+		"TradeSaga":       rkcyimpl.NewMethod(s.stepTradeSaga, true),
+		"CreateOffer":     rkcyimpl.NewMethod(s.stepCreateOffer, true),
+		"AcceptOffer":     rkcyimpl.NewMethod(s.stepAcceptOffer, true),
+		"CancelOffer":     rkcyimpl.NewMethod(s.stepCancelOffer, false),
 	}
 }

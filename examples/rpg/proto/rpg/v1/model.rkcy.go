@@ -5,7 +5,7 @@ package rpgv1
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,12 +32,12 @@ func PlayerRead(id string) txn.TypedStep[*Player] {
 // PlayerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Player.
 func PlayerUpdate(in *Player, paths ...string) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Player { return new(Player) })
+	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Player { return new(Player) })
 }
 
 // PlayerUpsert returns a step that creates in if it does not exist, and is otherwise like PlayerUpdate.
 func PlayerUpsert(in *Player, paths ...string) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Player { return new(Player) })
+	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Player { return new(Player) })
 }
 
 // PlayerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -71,7 +71,7 @@ type PlayerCalls struct{ tx txn.Tx }
 func Players(tx txn.Tx) PlayerCalls { return PlayerCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c PlayerCalls) AsCaller() PlayerCalls { return PlayerCalls{handler.AsCaller(c.tx)} }
+func (c PlayerCalls) AsCaller() PlayerCalls { return PlayerCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step PlayerCreate.
 func (c PlayerCalls) Create(in *Player) txn.Future[*Player] {
@@ -129,7 +129,7 @@ func (c PlayerCalls) SetOwner(id string, in *Owner) txn.Future[*Player] {
 
 // ReadByUsername reads the Player that has the given username. If there is none, the error has errcode.NotFound.
 func (c PlayerCalls) ReadByUsername(value string) (*Player, error) {
-	return concern.Lookup(c.tx, "player_username", concern.Normalize(value), PlayerRead, func(m proto.Message) string { return concern.Normalize(m.(*Player).GetUsername()) })
+	return rkcyimpl.Lookup(c.tx, "player_username", concern.Normalize(value), PlayerRead, func(m proto.Message) string { return concern.Normalize(m.(*Player).GetUsername()) })
 }
 
 // PlayerHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -188,21 +188,21 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Player)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Player) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Player))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Player, *Player) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Player), after.(*Player))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Player) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -278,12 +278,12 @@ func CharacterRead(id string) txn.TypedStep[*Character] {
 // CharacterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Character.
 func CharacterUpdate(in *Character, paths ...string) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Character { return new(Character) })
+	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Character { return new(Character) })
 }
 
 // CharacterUpsert returns a step that creates in if it does not exist, and is otherwise like CharacterUpdate.
 func CharacterUpsert(in *Character, paths ...string) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Character { return new(Character) })
+	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Character { return new(Character) })
 }
 
 // CharacterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -324,7 +324,7 @@ type CharacterCalls struct{ tx txn.Tx }
 func Characters(tx txn.Tx) CharacterCalls { return CharacterCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c CharacterCalls) AsCaller() CharacterCalls { return CharacterCalls{handler.AsCaller(c.tx)} }
+func (c CharacterCalls) AsCaller() CharacterCalls { return CharacterCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step CharacterCreate.
 func (c CharacterCalls) Create(in *Character) txn.Future[*Character] {
@@ -457,21 +457,21 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Character)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Character) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Character))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Character, *Character) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Character), after.(*Character))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Character) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -526,12 +526,12 @@ func OfferRead(id string) txn.TypedStep[*Offer] {
 // OfferUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Offer.
 func OfferUpdate(in *Offer, paths ...string) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
+	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
 }
 
 // OfferUpsert returns a step that creates in if it does not exist, and is otherwise like OfferUpdate.
 func OfferUpsert(in *Offer, paths ...string) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
+	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
 }
 
 // OfferEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -551,7 +551,7 @@ type OfferCalls struct{ tx txn.Tx }
 func Offers(tx txn.Tx) OfferCalls { return OfferCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c OfferCalls) AsCaller() OfferCalls { return OfferCalls{handler.AsCaller(c.tx)} }
+func (c OfferCalls) AsCaller() OfferCalls { return OfferCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step OfferCreate.
 func (c OfferCalls) Create(in *Offer) txn.Future[*Offer] {
@@ -623,21 +623,21 @@ func NewOffer(h OfferHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Offer)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Offer) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Offer))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Offer, *Offer) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Offer), after.(*Offer))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Offer) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package shopv1
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,12 +31,12 @@ func ProductRead(id string) txn.TypedStep[*Product] {
 // ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Product.
 func ProductUpdate(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
 }
 
 // ProductUpsert returns a step that creates in if it does not exist, and is otherwise like ProductUpdate.
 func ProductUpsert(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
 }
 
 // ProductEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -70,7 +70,7 @@ type ProductCalls struct{ tx txn.Tx }
 func Products(tx txn.Tx) ProductCalls { return ProductCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ProductCalls) AsCaller() ProductCalls { return ProductCalls{handler.AsCaller(c.tx)} }
+func (c ProductCalls) AsCaller() ProductCalls { return ProductCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ProductCreate.
 func (c ProductCalls) Create(in *Product) txn.Future[*Product] {
@@ -172,21 +172,21 @@ func NewProduct(h ProductHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Product)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Product) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Product))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Product, *Product) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Product), after.(*Product))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Product) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -236,12 +236,12 @@ func CartRead(id string) txn.TypedStep[*Cart] {
 // CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Cart.
 func CartUpdate(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
 }
 
 // CartUpsert returns a step that creates in if it does not exist, and is otherwise like CartUpdate.
 func CartUpsert(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
 }
 
 // CartEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -268,7 +268,7 @@ type CartCalls struct{ tx txn.Tx }
 func Carts(tx txn.Tx) CartCalls { return CartCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c CartCalls) AsCaller() CartCalls { return CartCalls{handler.AsCaller(c.tx)} }
+func (c CartCalls) AsCaller() CartCalls { return CartCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step CartCreate.
 func (c CartCalls) Create(in *Cart) txn.Future[*Cart] {
@@ -353,21 +353,21 @@ func NewCart(h CartHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Cart)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Cart) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Cart))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Cart, *Cart) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Cart), after.(*Cart))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Cart) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -416,12 +416,12 @@ func OrderRead(id string) txn.TypedStep[*Order] {
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -470,7 +470,7 @@ type OrderCalls struct{ tx txn.Tx }
 func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{handler.AsCaller(c.tx)} }
+func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
@@ -616,21 +616,21 @@ func NewOrder(h OrderHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Order)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Order, *Order) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Order), after.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -687,12 +687,12 @@ func ReportRead(id string) txn.TypedStep[*Report] {
 // ReportUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Report.
 func ReportUpdate(in *Report, paths ...string) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
 }
 
 // ReportUpsert returns a step that creates in if it does not exist, and is otherwise like ReportUpdate.
 func ReportUpsert(in *Report, paths ...string) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
 }
 
 // ReportEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -712,7 +712,7 @@ type ReportCalls struct{ tx txn.Tx }
 func Reports(tx txn.Tx) ReportCalls { return ReportCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ReportCalls) AsCaller() ReportCalls { return ReportCalls{handler.AsCaller(c.tx)} }
+func (c ReportCalls) AsCaller() ReportCalls { return ReportCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ReportCreate.
 func (c ReportCalls) Create(in *Report) txn.Future[*Report] {
@@ -771,21 +771,21 @@ func NewReport(h ReportHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Report).GetId() },
 		Mapping: ReportMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Report) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Report))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Report, *Report) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Report), after.(*Report))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Report) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

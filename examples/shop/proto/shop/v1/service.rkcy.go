@@ -6,6 +6,7 @@ package shopv1
 import (
 	context "context"
 	_ "embed"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	grpc "google.golang.org/grpc"
@@ -87,7 +88,7 @@ type shopServiceEdge struct {
 }
 
 func (s *shopServiceEdge) CreateProduct(ctx context.Context, in *CreateProductRequest) (*Product, error) {
-	return service.Run(ctx, s.runner, s.stepCreateProduct, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateProduct, in)
 }
 
 func (*shopServiceEdge) stepCreateProduct(in *CreateProductRequest) (none txn.TypedStep[*Product], _ error) {
@@ -95,18 +96,18 @@ func (*shopServiceEdge) stepCreateProduct(in *CreateProductRequest) (none txn.Ty
 }
 
 func (s *shopServiceEdge) Restock(ctx context.Context, in *RestockRequest) (*Product, error) {
-	return service.Run(ctx, s.runner, s.stepRestock, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepRestock, in)
 }
 
 func (*shopServiceEdge) stepRestock(in *RestockRequest) (none txn.TypedStep[*Product], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return ProductRestock(in.GetId(), service.Payload(new(Item), in)).AsCaller(), nil
+	return ProductRestock(in.GetId(), rkcyimpl.Payload(new(Item), in)).AsCaller(), nil
 }
 
 func (s *shopServiceEdge) CreateCart(ctx context.Context, in *CreateCartRequest) (*Cart, error) {
-	return service.Run(ctx, s.runner, s.stepCreateCart, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateCart, in)
 }
 
 func (*shopServiceEdge) stepCreateCart(in *CreateCartRequest) (none txn.TypedStep[*Cart], _ error) {
@@ -114,7 +115,7 @@ func (*shopServiceEdge) stepCreateCart(in *CreateCartRequest) (none txn.TypedSte
 }
 
 func (s *shopServiceEdge) PutItem(ctx context.Context, in *PutItemRequest) (*Cart, error) {
-	return service.Run(ctx, s.runner, s.stepPutItem, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepPutItem, in)
 }
 
 func (*shopServiceEdge) stepPutItem(in *PutItemRequest) (none txn.TypedStep[*Cart], _ error) {
@@ -122,7 +123,7 @@ func (*shopServiceEdge) stepPutItem(in *PutItemRequest) (none txn.TypedStep[*Car
 }
 
 func (s *shopServiceEdge) Checkout(ctx context.Context, in *CheckoutRequest) (*Order, error) {
-	return service.Run(ctx, s.runner, s.stepCheckout, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCheckout, in)
 }
 
 func (*shopServiceEdge) stepCheckout(in *CheckoutRequest) (none txn.TypedStep[*Order], _ error) {
@@ -134,7 +135,7 @@ func (s *shopServiceEdge) NotifyPayment(ctx context.Context, in *NotifyPaymentRe
 }
 
 func (s *shopServiceEdge) ReadOrder(ctx context.Context, in *ReadOrderRequest) (*Order, error) {
-	return service.Run(ctx, s.runner, s.stepReadOrder, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadOrder, in)
 }
 
 func (*shopServiceEdge) stepReadOrder(in *ReadOrderRequest) (none txn.TypedStep[*Order], _ error) {
@@ -148,14 +149,14 @@ func (s *shopServiceEdge) MakeReport(ctx context.Context, in *MakeReportRequest)
 	return s.handler.MakeReport(ctx, s.runner, in)
 }
 
-// RkcyMethods implements service.Generated.
-func (s *shopServiceEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreateProduct": service.NewMethod(s.stepCreateProduct, true),
-		"Restock":       service.NewMethod(s.stepRestock, false),
-		"CreateCart":    service.NewMethod(s.stepCreateCart, true),
-		"PutItem":       service.NewMethod(s.stepPutItem, true),
-		"Checkout":      service.NewMethod(s.stepCheckout, true),
-		"ReadOrder":     service.NewMethod(s.stepReadOrder, false),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *shopServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreateProduct": rkcyimpl.NewMethod(s.stepCreateProduct, true),
+		"Restock":       rkcyimpl.NewMethod(s.stepRestock, false),
+		"CreateCart":    rkcyimpl.NewMethod(s.stepCreateCart, true),
+		"PutItem":       rkcyimpl.NewMethod(s.stepPutItem, true),
+		"Checkout":      rkcyimpl.NewMethod(s.stepCheckout, true),
+		"ReadOrder":     rkcyimpl.NewMethod(s.stepReadOrder, false),
 	}
 }

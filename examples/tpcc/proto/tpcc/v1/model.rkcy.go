@@ -5,7 +5,7 @@ package tpccv1
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -72,12 +72,12 @@ func WarehouseRead(id string) txn.TypedStep[*Warehouse] {
 // WarehouseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Warehouse.
 func WarehouseUpdate(in *Warehouse, paths ...string) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
+	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseUpsert returns a step that creates in if it does not exist, and is otherwise like WarehouseUpdate.
 func WarehouseUpsert(in *Warehouse, paths ...string) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
+	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -104,7 +104,7 @@ type WarehouseCalls struct{ tx txn.Tx }
 func Warehouses(tx txn.Tx) WarehouseCalls { return WarehouseCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c WarehouseCalls) AsCaller() WarehouseCalls { return WarehouseCalls{handler.AsCaller(c.tx)} }
+func (c WarehouseCalls) AsCaller() WarehouseCalls { return WarehouseCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step WarehouseCreate.
 func (c WarehouseCalls) Create(in *Warehouse) txn.Future[*Warehouse] {
@@ -190,7 +190,7 @@ func NewWarehouse(h WarehouseHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Warehouse)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Warehouse) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -203,7 +203,7 @@ func NewWarehouse(h WarehouseHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Warehouse))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Warehouse, *Warehouse) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -213,7 +213,7 @@ func NewWarehouse(h WarehouseHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*Warehouse), after.(*Warehouse))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Warehouse) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -306,12 +306,12 @@ func DistrictRead(id string) txn.TypedStep[*District] {
 // DistrictUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated District.
 func DistrictUpdate(in *District, paths ...string) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *District { return new(District) })
+	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *District { return new(District) })
 }
 
 // DistrictUpsert returns a step that creates in if it does not exist, and is otherwise like DistrictUpdate.
 func DistrictUpsert(in *District, paths ...string) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *District { return new(District) })
+	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *District { return new(District) })
 }
 
 // DistrictEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -345,7 +345,7 @@ type DistrictCalls struct{ tx txn.Tx }
 func Districts(tx txn.Tx) DistrictCalls { return DistrictCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c DistrictCalls) AsCaller() DistrictCalls { return DistrictCalls{handler.AsCaller(c.tx)} }
+func (c DistrictCalls) AsCaller() DistrictCalls { return DistrictCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step DistrictCreate.
 func (c DistrictCalls) Create(in *District) txn.Future[*District] {
@@ -448,7 +448,7 @@ func NewDistrict(h DistrictHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(District)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *District) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -461,7 +461,7 @@ func NewDistrict(h DistrictHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*District))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *District, *District) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -471,7 +471,7 @@ func NewDistrict(h DistrictHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*District), after.(*District))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *District) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -579,12 +579,12 @@ func CustomerRead(id string) txn.TypedStep[*Customer] {
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Customer.
 func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
 func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -618,7 +618,7 @@ type CustomerCalls struct{ tx txn.Tx }
 func Customers(tx txn.Tx) CustomerCalls { return CustomerCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{handler.AsCaller(c.tx)} }
+func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step CustomerCreate.
 func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
@@ -734,7 +734,7 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Customer)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Customer) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -747,7 +747,7 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Customer))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Customer, *Customer) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -757,7 +757,7 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*Customer), after.(*Customer))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Customer) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -856,12 +856,12 @@ func HistoryRead(id string) txn.TypedStep[*History] {
 // HistoryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated History.
 func HistoryUpdate(in *History, paths ...string) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *History { return new(History) })
+	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *History { return new(History) })
 }
 
 // HistoryUpsert returns a step that creates in if it does not exist, and is otherwise like HistoryUpdate.
 func HistoryUpsert(in *History, paths ...string) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *History { return new(History) })
+	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *History { return new(History) })
 }
 
 // HistoryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -881,7 +881,7 @@ type HistoryCalls struct{ tx txn.Tx }
 func Histories(tx txn.Tx) HistoryCalls { return HistoryCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c HistoryCalls) AsCaller() HistoryCalls { return HistoryCalls{handler.AsCaller(c.tx)} }
+func (c HistoryCalls) AsCaller() HistoryCalls { return HistoryCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step HistoryCreate.
 func (c HistoryCalls) Create(in *History) txn.Future[*History] {
@@ -942,7 +942,7 @@ func NewHistory(h HistoryHandler) concern.Definition {
 		Mapping:      HistoryMapping(),
 		Fit:          column.Fit(new(History)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *History) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -955,7 +955,7 @@ func NewHistory(h HistoryHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*History))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *History, *History) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -965,7 +965,7 @@ func NewHistory(h HistoryHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*History), after.(*History))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *History) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -1047,12 +1047,12 @@ func OrderRead(id string) txn.TypedStep[*Order] {
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -1079,7 +1079,7 @@ type OrderCalls struct{ tx txn.Tx }
 func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{handler.AsCaller(c.tx)} }
+func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
@@ -1178,7 +1178,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Order)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -1188,14 +1188,14 @@ func NewOrder(h OrderHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Order, *Order) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Order), after.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -1276,12 +1276,12 @@ func NewOrderRowRead(id string) txn.TypedStep[*NewOrderRow] {
 // NewOrderRowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated NewOrderRow.
 func NewOrderRowUpdate(in *NewOrderRow, paths ...string) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
+	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowUpsert returns a step that creates in if it does not exist, and is otherwise like NewOrderRowUpdate.
 func NewOrderRowUpsert(in *NewOrderRow, paths ...string) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
+	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -1302,7 +1302,7 @@ func NewOrderRows(tx txn.Tx) NewOrderRowCalls { return NewOrderRowCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c NewOrderRowCalls) AsCaller() NewOrderRowCalls {
-	return NewOrderRowCalls{handler.AsCaller(c.tx)}
+	return NewOrderRowCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
 // Create calls the step NewOrderRowCreate.
@@ -1376,7 +1376,7 @@ func NewNewOrderRow(h NewOrderRowHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(NewOrderRow)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *NewOrderRow) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -1386,14 +1386,14 @@ func NewNewOrderRow(h NewOrderRowHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*NewOrderRow))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *NewOrderRow, *NewOrderRow) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*NewOrderRow), after.(*NewOrderRow))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *NewOrderRow) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -1476,12 +1476,12 @@ func OrderLineRead(id string) txn.TypedStep[*OrderLine] {
 // OrderLineUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated OrderLine.
 func OrderLineUpdate(in *OrderLine, paths ...string) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
+	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineUpsert returns a step that creates in if it does not exist, and is otherwise like OrderLineUpdate.
 func OrderLineUpsert(in *OrderLine, paths ...string) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
+	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -1508,7 +1508,7 @@ type OrderLineCalls struct{ tx txn.Tx }
 func OrderLines(tx txn.Tx) OrderLineCalls { return OrderLineCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c OrderLineCalls) AsCaller() OrderLineCalls { return OrderLineCalls{handler.AsCaller(c.tx)} }
+func (c OrderLineCalls) AsCaller() OrderLineCalls { return OrderLineCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step OrderLineCreate.
 func (c OrderLineCalls) Create(in *OrderLine) txn.Future[*OrderLine] {
@@ -1594,7 +1594,7 @@ func NewOrderLine(h OrderLineHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(OrderLine)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *OrderLine) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -1607,7 +1607,7 @@ func NewOrderLine(h OrderLineHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*OrderLine))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *OrderLine, *OrderLine) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -1617,7 +1617,7 @@ func NewOrderLine(h OrderLineHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*OrderLine), after.(*OrderLine))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *OrderLine) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -1704,12 +1704,12 @@ func ItemRead(id string) txn.TypedStep[*Item] {
 // ItemUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Item.
 func ItemUpdate(in *Item, paths ...string) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
 }
 
 // ItemUpsert returns a step that creates in if it does not exist, and is otherwise like ItemUpdate.
 func ItemUpsert(in *Item, paths ...string) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
 }
 
 // ItemEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -1729,7 +1729,7 @@ type ItemCalls struct{ tx txn.Tx }
 func Items(tx txn.Tx) ItemCalls { return ItemCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ItemCalls) AsCaller() ItemCalls { return ItemCalls{handler.AsCaller(c.tx)} }
+func (c ItemCalls) AsCaller() ItemCalls { return ItemCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ItemCreate.
 func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
@@ -1789,7 +1789,7 @@ func NewItem(h ItemHandler) concern.Definition {
 		Mapping: ItemMapping(),
 		Fit:     column.Fit(new(Item)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Item) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -1802,7 +1802,7 @@ func NewItem(h ItemHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Item))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Item, *Item) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -1812,7 +1812,7 @@ func NewItem(h ItemHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*Item), after.(*Item))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Item) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -1889,12 +1889,12 @@ func StockRead(id string) txn.TypedStep[*Stock] {
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -1928,7 +1928,7 @@ type StockCalls struct{ tx txn.Tx }
 func Stocks(tx txn.Tx) StockCalls { return StockCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c StockCalls) AsCaller() StockCalls { return StockCalls{handler.AsCaller(c.tx)} }
+func (c StockCalls) AsCaller() StockCalls { return StockCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
@@ -2034,7 +2034,7 @@ func NewStock(h StockHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Stock)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Stock) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -2044,14 +2044,14 @@ func NewStock(h StockHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Stock))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Stock, *Stock) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Stock), after.(*Stock))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Stock) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -7,6 +7,7 @@ import (
 	context "context"
 	_ "embed"
 	fmt "fmt"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	grpc "google.golang.org/grpc"
@@ -114,7 +115,7 @@ type tpccEdge struct {
 }
 
 func (s *tpccEdge) NewOrder(ctx context.Context, in *NewOrderRequest) (*NewOrderResponse, error) {
-	return service.Run(ctx, s.runner, s.stepNewOrder, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepNewOrder, in)
 }
 
 func (*tpccEdge) stepNewOrder(in *NewOrderRequest) (none txn.TypedStep[*NewOrderResponse], _ error) {
@@ -122,7 +123,7 @@ func (*tpccEdge) stepNewOrder(in *NewOrderRequest) (none txn.TypedStep[*NewOrder
 }
 
 func (s *tpccEdge) Payment(ctx context.Context, in *PaymentRequest) (*PaymentResponse, error) {
-	return service.Run(ctx, s.runner, s.stepPayment, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepPayment, in)
 }
 
 func (*tpccEdge) stepPayment(in *PaymentRequest) (none txn.TypedStep[*PaymentResponse], _ error) {
@@ -130,7 +131,7 @@ func (*tpccEdge) stepPayment(in *PaymentRequest) (none txn.TypedStep[*PaymentRes
 }
 
 func (s *tpccEdge) Delivery(ctx context.Context, in *DeliveryRequest) (*DeliveryResponse, error) {
-	return service.Run(ctx, s.runner, s.stepDelivery, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDelivery, in)
 }
 
 func (*tpccEdge) stepDelivery(in *DeliveryRequest) (none txn.TypedStep[*DeliveryResponse], _ error) {
@@ -138,7 +139,7 @@ func (*tpccEdge) stepDelivery(in *DeliveryRequest) (none txn.TypedStep[*Delivery
 }
 
 func (s *tpccEdge) OrderStatus(ctx context.Context, in *CustomerSelector) (*OrderStatusResponse, error) {
-	return service.Run(ctx, s.runner, s.stepOrderStatus, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepOrderStatus, in)
 }
 
 func (*tpccEdge) stepOrderStatus(in *CustomerSelector) (none txn.TypedStep[*OrderStatusResponse], _ error) {
@@ -146,7 +147,7 @@ func (*tpccEdge) stepOrderStatus(in *CustomerSelector) (none txn.TypedStep[*Orde
 }
 
 func (s *tpccEdge) StockLevel(ctx context.Context, in *StockLevelRequest) (*StockLevelResponse, error) {
-	return service.Run(ctx, s.runner, s.stepStockLevel, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepStockLevel, in)
 }
 
 func (*tpccEdge) stepStockLevel(in *StockLevelRequest) (none txn.TypedStep[*StockLevelResponse], _ error) {
@@ -154,7 +155,7 @@ func (*tpccEdge) stepStockLevel(in *StockLevelRequest) (none txn.TypedStep[*Stoc
 }
 
 func (s *tpccEdge) Populate(ctx context.Context, in *Rows) (*Nothing, error) {
-	return service.Run(ctx, s.runner, s.stepPopulate, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepPopulate, in)
 }
 
 func (*tpccEdge) stepPopulate(in *Rows) (none txn.TypedStep[*Nothing], _ error) {
@@ -169,14 +170,14 @@ func (s *tpccEdge) Audit(ctx context.Context, in *Nothing) (*AuditResponse, erro
 	return s.handler.Audit(ctx, s.runner, in)
 }
 
-// RkcyMethods implements service.Generated.
-func (s *tpccEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"NewOrder":    service.NewMethod(s.stepNewOrder, false),
-		"Payment":     service.NewMethod(s.stepPayment, false),
-		"Delivery":    service.NewMethod(s.stepDelivery, false),
-		"OrderStatus": service.NewMethod(s.stepOrderStatus, false),
-		"StockLevel":  service.NewMethod(s.stepStockLevel, false),
-		"Populate":    service.NewMethod(s.stepPopulate, true),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *tpccEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"NewOrder":    rkcyimpl.NewMethod(s.stepNewOrder, false),
+		"Payment":     rkcyimpl.NewMethod(s.stepPayment, false),
+		"Delivery":    rkcyimpl.NewMethod(s.stepDelivery, false),
+		"OrderStatus": rkcyimpl.NewMethod(s.stepOrderStatus, false),
+		"StockLevel":  rkcyimpl.NewMethod(s.stepStockLevel, false),
+		"Populate":    rkcyimpl.NewMethod(s.stepPopulate, true),
 	}
 }

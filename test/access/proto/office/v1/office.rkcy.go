@@ -7,7 +7,7 @@ import (
 	context "context"
 	_ "embed"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -35,12 +35,12 @@ func NoteRead(id string) txn.TypedStep[*Note] {
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Note.
 func NoteUpdate(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
 // NoteUpsert returns a step that creates in if it does not exist, and is otherwise like NoteUpdate.
 func NoteUpsert(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
 // NoteEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -60,7 +60,7 @@ type NoteCalls struct{ tx txn.Tx }
 func Notes(tx txn.Tx) NoteCalls { return NoteCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c NoteCalls) AsCaller() NoteCalls { return NoteCalls{handler.AsCaller(c.tx)} }
+func (c NoteCalls) AsCaller() NoteCalls { return NoteCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step NoteCreate.
 func (c NoteCalls) Create(in *Note) txn.Future[*Note] {
@@ -113,7 +113,7 @@ func (c NoteCalls) ByText(text string) concern.Range[string, *Note, struct{}] {
 
 // ReadByAlias reads the Note that has the given alias. If there is none, the error has errcode.NotFound.
 func (c NoteCalls) ReadByAlias(value string) (*Note, error) {
-	return concern.Lookup(c.tx, "note_alias", value, NoteRead, func(m proto.Message) string { return m.(*Note).GetAlias() })
+	return rkcyimpl.Lookup(c.tx, "note_alias", value, NoteRead, func(m proto.Message) string { return m.(*Note).GetAlias() })
 }
 
 // NoteHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -144,21 +144,21 @@ func NewNote(h NoteHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Note)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Note) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Note))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Note, *Note) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Note), after.(*Note))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Note) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -210,12 +210,12 @@ func ProfileRead(id string) txn.TypedStep[*Profile] {
 // ProfileUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Profile.
 func ProfileUpdate(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
 }
 
 // ProfileUpsert returns a step that creates in if it does not exist, and is otherwise like ProfileUpdate.
 func ProfileUpsert(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
 }
 
 // ProfileEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -249,7 +249,7 @@ type ProfileCalls struct{ tx txn.Tx }
 func Profiles(tx txn.Tx) ProfileCalls { return ProfileCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ProfileCalls) AsCaller() ProfileCalls { return ProfileCalls{handler.AsCaller(c.tx)} }
+func (c ProfileCalls) AsCaller() ProfileCalls { return ProfileCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ProfileCreate.
 func (c ProfileCalls) Create(in *Profile) txn.Future[*Profile] {
@@ -360,21 +360,21 @@ func NewProfile(h ProfileHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Profile)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Profile) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Profile))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Profile, *Profile) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Profile), after.(*Profile))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Profile) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -427,12 +427,12 @@ func BoardRead(id string) txn.TypedStep[*Board] {
 // BoardUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Board.
 func BoardUpdate(in *Board, paths ...string) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
 }
 
 // BoardUpsert returns a step that creates in if it does not exist, and is otherwise like BoardUpdate.
 func BoardUpsert(in *Board, paths ...string) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
 }
 
 // BoardEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -452,7 +452,7 @@ type BoardCalls struct{ tx txn.Tx }
 func Boards(tx txn.Tx) BoardCalls { return BoardCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c BoardCalls) AsCaller() BoardCalls { return BoardCalls{handler.AsCaller(c.tx)} }
+func (c BoardCalls) AsCaller() BoardCalls { return BoardCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step BoardCreate.
 func (c BoardCalls) Create(in *Board) txn.Future[*Board] {
@@ -512,21 +512,21 @@ func NewBoard(h BoardHandler) concern.Definition {
 		Mapping: BoardMapping(),
 		Fit:     column.Fit(new(Board)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Board) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Board))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Board, *Board) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Board), after.(*Board))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Board) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -577,12 +577,12 @@ func LedgerRead(id string) txn.TypedStep[*Ledger] {
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ledger.
 func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
 func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -602,7 +602,7 @@ type LedgerCalls struct{ tx txn.Tx }
 func Ledgers(tx txn.Tx) LedgerCalls { return LedgerCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{handler.AsCaller(c.tx)} }
+func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step LedgerCreate.
 func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
@@ -661,21 +661,21 @@ func NewLedger(h LedgerHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Ledger).GetId() },
 		Mapping: LedgerMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Ledger) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Ledger))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Ledger, *Ledger) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Ledger), after.(*Ledger))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Ledger) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -813,7 +813,7 @@ type officeEdge struct {
 }
 
 func (s *officeEdge) CreateNote(ctx context.Context, in *Note) (*Note, error) {
-	return service.Run(ctx, s.runner, s.stepCreateNote, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateNote, in)
 }
 
 func (*officeEdge) stepCreateNote(in *Note) (none txn.TypedStep[*Note], _ error) {
@@ -821,7 +821,7 @@ func (*officeEdge) stepCreateNote(in *Note) (none txn.TypedStep[*Note], _ error)
 }
 
 func (s *officeEdge) ReadNote(ctx context.Context, in *Ref) (*Note, error) {
-	return service.Run(ctx, s.runner, s.stepReadNote, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadNote, in)
 }
 
 func (*officeEdge) stepReadNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
@@ -832,7 +832,7 @@ func (*officeEdge) stepReadNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
 }
 
 func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*Note, error) {
-	return service.Run(ctx, s.runner, s.stepUpdateNote, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepUpdateNote, in)
 }
 
 func (*officeEdge) stepUpdateNote(in *UpdateNoteRequest) (none txn.TypedStep[*Note], _ error) {
@@ -847,7 +847,7 @@ func (*officeEdge) stepUpdateNote(in *UpdateNoteRequest) (none txn.TypedStep[*No
 }
 
 func (s *officeEdge) DeleteNote(ctx context.Context, in *Ref) (*Note, error) {
-	return service.Run(ctx, s.runner, s.stepDeleteNote, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeleteNote, in)
 }
 
 func (*officeEdge) stepDeleteNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
@@ -858,18 +858,18 @@ func (*officeEdge) stepDeleteNote(in *Ref) (none txn.TypedStep[*Note], _ error) 
 }
 
 func (s *officeEdge) ReadSalary(ctx context.Context, in *Ref) (*Text, error) {
-	return service.Run(ctx, s.runner, s.stepReadSalary, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadSalary, in)
 }
 
 func (*officeEdge) stepReadSalary(in *Ref) (none txn.TypedStep[*Text], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return ProfileSalary(in.GetId(), service.Payload(new(Text), in)).AsCaller(), nil
+	return ProfileSalary(in.GetId(), rkcyimpl.Payload(new(Text), in)).AsCaller(), nil
 }
 
 func (s *officeEdge) ShowProfile(ctx context.Context, in *Ref) (*Profile, error) {
-	return service.Run(ctx, s.runner, s.stepShowProfile, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepShowProfile, in)
 }
 
 func (*officeEdge) stepShowProfile(in *Ref) (none txn.TypedStep[*Profile], _ error) {
@@ -877,7 +877,7 @@ func (*officeEdge) stepShowProfile(in *Ref) (none txn.TypedStep[*Profile], _ err
 }
 
 func (s *officeEdge) Gather(ctx context.Context, in *Ref) (*Dossier, error) {
-	return service.Run(ctx, s.runner, s.stepGather, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepGather, in)
 }
 
 func (*officeEdge) stepGather(in *Ref) (none txn.TypedStep[*Dossier], _ error) {
@@ -885,7 +885,7 @@ func (*officeEdge) stepGather(in *Ref) (none txn.TypedStep[*Dossier], _ error) {
 }
 
 func (s *officeEdge) Negotiate(ctx context.Context, in *Ref) (*Profile, error) {
-	return service.Run(ctx, s.runner, s.stepNegotiate, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepNegotiate, in)
 }
 
 func (*officeEdge) stepNegotiate(in *Ref) (none txn.TypedStep[*Profile], _ error) {
@@ -893,7 +893,7 @@ func (*officeEdge) stepNegotiate(in *Ref) (none txn.TypedStep[*Profile], _ error
 }
 
 func (s *officeEdge) Remind(ctx context.Context, in *Ref) (*Text, error) {
-	return service.Run(ctx, s.runner, s.stepRemind, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepRemind, in)
 }
 
 func (*officeEdge) stepRemind(in *Ref) (none txn.TypedStep[*Text], _ error) {
@@ -912,17 +912,17 @@ func (s *officeEdge) ExportSalary(ctx context.Context, in *Ref) (*Text, error) {
 	return s.handler.ExportSalary(ctx, s.runner, in)
 }
 
-// RkcyMethods implements service.Generated.
-func (s *officeEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreateNote":  service.NewMethod(s.stepCreateNote, true),
-		"ReadNote":    service.NewMethod(s.stepReadNote, false),
-		"UpdateNote":  service.NewMethod(s.stepUpdateNote, false),
-		"DeleteNote":  service.NewMethod(s.stepDeleteNote, false),
-		"ReadSalary":  service.NewMethod(s.stepReadSalary, false),
-		"ShowProfile": service.NewMethod(s.stepShowProfile, true),
-		"Gather":      service.NewMethod(s.stepGather, true),
-		"Negotiate":   service.NewMethod(s.stepNegotiate, true),
-		"Remind":      service.NewMethod(s.stepRemind, true),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *officeEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreateNote":  rkcyimpl.NewMethod(s.stepCreateNote, true),
+		"ReadNote":    rkcyimpl.NewMethod(s.stepReadNote, false),
+		"UpdateNote":  rkcyimpl.NewMethod(s.stepUpdateNote, false),
+		"DeleteNote":  rkcyimpl.NewMethod(s.stepDeleteNote, false),
+		"ReadSalary":  rkcyimpl.NewMethod(s.stepReadSalary, false),
+		"ShowProfile": rkcyimpl.NewMethod(s.stepShowProfile, true),
+		"Gather":      rkcyimpl.NewMethod(s.stepGather, true),
+		"Negotiate":   rkcyimpl.NewMethod(s.stepNegotiate, true),
+		"Remind":      rkcyimpl.NewMethod(s.stepRemind, true),
 	}
 }

@@ -7,7 +7,7 @@ import (
 	context "context"
 	fmt "fmt"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -36,12 +36,12 @@ func AccountRead(id string) txn.TypedStep[*Account] {
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -66,7 +66,7 @@ type AccountCalls struct{ tx txn.Tx }
 func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{handler.AsCaller(c.tx)} }
+func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
@@ -147,21 +147,21 @@ func NewAccount(h AccountHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Account) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Account))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Account, *Account) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Account), after.(*Account))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Account) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -234,12 +234,12 @@ func WalletRead(id string) txn.TypedStep[*Wallet] {
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -264,7 +264,7 @@ type WalletCalls struct{ tx txn.Tx }
 func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{handler.AsCaller(c.tx)} }
+func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
@@ -347,7 +347,7 @@ func NewWallet(h WalletHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Wallet)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Wallet) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -357,14 +357,14 @@ func NewWallet(h WalletHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Wallet))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Wallet, *Wallet) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Wallet), after.(*Wallet))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Wallet) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -444,7 +444,7 @@ type bankEdge struct {
 }
 
 func (s *bankEdge) Transfer(ctx context.Context, in *TransferRequest) (*Account, error) {
-	return service.Run(ctx, s.runner, s.stepTransfer, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepTransfer, in)
 }
 
 func (*bankEdge) stepTransfer(in *TransferRequest) (none txn.TypedStep[*Account], _ error) {
@@ -452,17 +452,17 @@ func (*bankEdge) stepTransfer(in *TransferRequest) (none txn.TypedStep[*Account]
 }
 
 func (s *bankEdge) Pay(ctx context.Context, in *PayRequest) (*Wallet, error) {
-	return service.Run(ctx, s.runner, s.stepPay, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepPay, in)
 }
 
 func (*bankEdge) stepPay(in *PayRequest) (none txn.TypedStep[*Wallet], _ error) {
 	return BankPay(in), nil
 }
 
-// RkcyMethods implements service.Generated.
-func (s *bankEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"Transfer": service.NewMethod(s.stepTransfer, true),
-		"Pay":      service.NewMethod(s.stepPay, false),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *bankEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"Transfer": rkcyimpl.NewMethod(s.stepTransfer, true),
+		"Pay":      rkcyimpl.NewMethod(s.stepPay, false),
 	}
 }

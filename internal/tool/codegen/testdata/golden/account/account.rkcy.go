@@ -6,7 +6,7 @@ package account
 import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -32,12 +32,12 @@ func AccountRead(id string) txn.TypedStep[*Account] {
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -67,7 +67,7 @@ type AccountCalls struct{ tx txn.Tx }
 func Accounts(tx txn.Tx) AccountCalls { return AccountCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{handler.AsCaller(c.tx)} }
+func (c AccountCalls) AsCaller() AccountCalls { return AccountCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step AccountCreate.
 func (c AccountCalls) Create(in *Account) txn.Future[*Account] {
@@ -162,21 +162,21 @@ func NewAccount(h AccountHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Account) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Account))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Account, *Account) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Account), after.(*Account))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Account) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -219,12 +219,12 @@ func InvoiceRead(id string) txn.TypedStep[*Invoice] {
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invoice.
 func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
 func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -244,7 +244,7 @@ type InvoiceCalls struct{ tx txn.Tx }
 func Invoices(tx txn.Tx) InvoiceCalls { return InvoiceCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{handler.AsCaller(c.tx)} }
+func (c InvoiceCalls) AsCaller() InvoiceCalls { return InvoiceCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step InvoiceCreate.
 func (c InvoiceCalls) Create(in *Invoice) txn.Future[*Invoice] {
@@ -303,21 +303,21 @@ func NewInvoice(h InvoiceHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Invoice).GetId() },
 		Mapping: InvoiceMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Invoice) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Invoice))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Invoice, *Invoice) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Invoice), after.(*Invoice))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Invoice) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -385,7 +385,7 @@ type bankEdge struct {
 }
 
 func (s *bankEdge) CreateAccount(ctx context.Context, in *Account) (*Account, error) {
-	return service.Run(ctx, s.runner, s.stepCreateAccount, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateAccount, in)
 }
 
 func (*bankEdge) stepCreateAccount(in *Account) (none txn.TypedStep[*Account], _ error) {
@@ -393,17 +393,17 @@ func (*bankEdge) stepCreateAccount(in *Account) (none txn.TypedStep[*Account], _
 }
 
 func (s *bankEdge) Pay(ctx context.Context, in *PayRequest) (*Account, error) {
-	return service.Run(ctx, s.runner, s.stepPay, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepPay, in)
 }
 
 func (*bankEdge) stepPay(in *PayRequest) (none txn.TypedStep[*Account], _ error) {
 	return BankPay(in), nil
 }
 
-// RkcyMethods implements service.Generated.
-func (s *bankEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreateAccount": service.NewMethod(s.stepCreateAccount, true),
-		"Pay":           service.NewMethod(s.stepPay, true),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *bankEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreateAccount": rkcyimpl.NewMethod(s.stepCreateAccount, true),
+		"Pay":           rkcyimpl.NewMethod(s.stepPay, true),
 	}
 }

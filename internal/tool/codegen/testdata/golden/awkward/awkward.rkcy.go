@@ -5,7 +5,7 @@ package awkward
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,12 +31,12 @@ func PlaceRead(id string) txn.TypedStep[*Place] {
 // PlaceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Place.
 func PlaceUpdate(in *Place, paths ...string) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
 }
 
 // PlaceUpsert returns a step that creates in if it does not exist, and is otherwise like PlaceUpdate.
 func PlaceUpsert(in *Place, paths ...string) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
 }
 
 // PlaceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -56,7 +56,7 @@ type PlaceCalls struct{ tx txn.Tx }
 func Places(tx txn.Tx) PlaceCalls { return PlaceCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c PlaceCalls) AsCaller() PlaceCalls { return PlaceCalls{handler.AsCaller(c.tx)} }
+func (c PlaceCalls) AsCaller() PlaceCalls { return PlaceCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step PlaceCreate.
 func (c PlaceCalls) Create(in *Place) txn.Future[*Place] {
@@ -116,21 +116,21 @@ func NewPlace(h PlaceHandler) concern.Definition {
 		Mapping: PlaceMapping(),
 		Fit:     column.Fit(new(Place)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Place) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Place))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Place, *Place) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Place), after.(*Place))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Place) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package event
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,12 +29,12 @@ func BillRead(id string) txn.TypedStep[*Bill] {
 // BillUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Bill.
 func BillUpdate(in *Bill, paths ...string) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
 }
 
 // BillUpsert returns a step that creates in if it does not exist, and is otherwise like BillUpdate.
 func BillUpsert(in *Bill, paths ...string) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
 }
 
 // BillEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -64,7 +64,7 @@ type BillCalls struct{ tx txn.Tx }
 func Bills(tx txn.Tx) BillCalls { return BillCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c BillCalls) AsCaller() BillCalls { return BillCalls{handler.AsCaller(c.tx)} }
+func (c BillCalls) AsCaller() BillCalls { return BillCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step BillCreate.
 func (c BillCalls) Create(in *Bill) txn.Future[*Bill] {
@@ -161,21 +161,21 @@ func NewBill(h BillHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Bill) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Bill))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Bill, *Bill) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Bill), after.(*Bill))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Bill) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package existing
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -72,12 +72,12 @@ func OrderRead(id string) txn.TypedStep[*Order] {
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -97,7 +97,7 @@ type OrderCalls struct{ tx txn.Tx }
 func Orders(tx txn.Tx) OrderCalls { return OrderCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{handler.AsCaller(c.tx)} }
+func (c OrderCalls) AsCaller() OrderCalls { return OrderCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step OrderCreate.
 func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
@@ -167,7 +167,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Order)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -180,7 +180,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Order, *Order) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -190,7 +190,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*Order), after.(*Order))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Order) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -251,12 +251,12 @@ func CustomerRead(id string) txn.TypedStep[*Customer] {
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Customer.
 func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
 func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -276,7 +276,7 @@ type CustomerCalls struct{ tx txn.Tx }
 func Customers(tx txn.Tx) CustomerCalls { return CustomerCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{handler.AsCaller(c.tx)} }
+func (c CustomerCalls) AsCaller() CustomerCalls { return CustomerCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step CustomerCreate.
 func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
@@ -335,21 +335,21 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Customer).GetEmail() },
 		Mapping: CustomerMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Customer) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Customer))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Customer, *Customer) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Customer), after.(*Customer))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Customer) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -424,12 +424,12 @@ func SeatRead(id string) txn.TypedStep[*Seat] {
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -449,7 +449,7 @@ type SeatCalls struct{ tx txn.Tx }
 func Seats(tx txn.Tx) SeatCalls { return SeatCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{handler.AsCaller(c.tx)} }
+func (c SeatCalls) AsCaller() SeatCalls { return SeatCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step SeatCreate.
 func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
@@ -509,7 +509,7 @@ func NewSeat(h SeatHandler) concern.Definition {
 		Mapping: SeatMapping(),
 		Fit:     column.Fit(new(Seat)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Seat) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -519,14 +519,14 @@ func NewSeat(h SeatHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Seat))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Seat, *Seat) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Seat), after.(*Seat))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Seat) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -582,12 +582,12 @@ func PriceRead(id string) txn.TypedStep[*Price] {
 // PriceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Price.
 func PriceUpdate(in *Price, paths ...string) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
 }
 
 // PriceUpsert returns a step that creates in if it does not exist, and is otherwise like PriceUpdate.
 func PriceUpsert(in *Price, paths ...string) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
 }
 
 // PriceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -607,7 +607,7 @@ type PriceCalls struct{ tx txn.Tx }
 func Prices(tx txn.Tx) PriceCalls { return PriceCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c PriceCalls) AsCaller() PriceCalls { return PriceCalls{handler.AsCaller(c.tx)} }
+func (c PriceCalls) AsCaller() PriceCalls { return PriceCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step PriceCreate.
 func (c PriceCalls) Create(in *Price) txn.Future[*Price] {
@@ -667,7 +667,7 @@ func NewPrice(h PriceHandler) concern.Definition {
 		Mapping: PriceMapping(),
 		Fit:     column.Fit(new(Price)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Price) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -677,7 +677,7 @@ func NewPrice(h PriceHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Price))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Price, *Price) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -687,7 +687,7 @@ func NewPrice(h PriceHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*Price), after.(*Price))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Price) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -6,7 +6,7 @@ package foreign
 import (
 	payload "github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign/payload"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,12 +32,12 @@ func CounterRead(id string) txn.TypedStep[*Counter] {
 // CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Counter.
 func CounterUpdate(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
 }
 
 // CounterUpsert returns a step that creates in if it does not exist, and is otherwise like CounterUpdate.
 func CounterUpsert(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
 }
 
 // CounterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -67,7 +67,7 @@ type CounterCalls struct{ tx txn.Tx }
 func Counters(tx txn.Tx) CounterCalls { return CounterCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c CounterCalls) AsCaller() CounterCalls { return CounterCalls{handler.AsCaller(c.tx)} }
+func (c CounterCalls) AsCaller() CounterCalls { return CounterCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step CounterCreate.
 func (c CounterCalls) Create(in *Counter) txn.Future[*Counter] {
@@ -162,21 +162,21 @@ func NewCounter(h CounterHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Counter) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Counter))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Counter, *Counter) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Counter), after.(*Counter))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Counter) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

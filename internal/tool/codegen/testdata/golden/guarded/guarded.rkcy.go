@@ -6,7 +6,7 @@ package guarded
 import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -34,12 +34,12 @@ func HeroRead(id string) txn.TypedStep[*Hero] {
 // HeroUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Hero.
 func HeroUpdate(in *Hero, paths ...string) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
 }
 
 // HeroUpsert returns a step that creates in if it does not exist, and is otherwise like HeroUpdate.
 func HeroUpsert(in *Hero, paths ...string) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
 }
 
 // HeroEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -81,7 +81,7 @@ type HeroCalls struct{ tx txn.Tx }
 func Heros(tx txn.Tx) HeroCalls { return HeroCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c HeroCalls) AsCaller() HeroCalls { return HeroCalls{handler.AsCaller(c.tx)} }
+func (c HeroCalls) AsCaller() HeroCalls { return HeroCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step HeroCreate.
 func (c HeroCalls) Create(in *Hero) txn.Future[*Hero] {
@@ -156,7 +156,7 @@ func (c HeroCalls) ByName(name string) concern.Range[string, *Hero, struct{}] {
 
 // ReadByEmail reads the Hero that has the given email. If there is none, the error has errcode.NotFound.
 func (c HeroCalls) ReadByEmail(value string) (*Hero, error) {
-	return concern.Lookup(c.tx, "hero_email", value, HeroRead, func(m proto.Message) string { return m.(*Hero).GetEmail() })
+	return rkcyimpl.Lookup(c.tx, "hero_email", value, HeroRead, func(m proto.Message) string { return m.(*Hero).GetEmail() })
 }
 
 // HeroHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -240,21 +240,21 @@ func NewHero(h HeroHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Hero)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Hero) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Hero))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Hero, *Hero) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Hero), after.(*Hero))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Hero) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -309,12 +309,12 @@ func DiaryRead(id string) txn.TypedStep[*Diary] {
 // DiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Diary.
 func DiaryUpdate(in *Diary, paths ...string) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
 }
 
 // DiaryUpsert returns a step that creates in if it does not exist, and is otherwise like DiaryUpdate.
 func DiaryUpsert(in *Diary, paths ...string) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
 }
 
 // DiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -334,7 +334,7 @@ type DiaryCalls struct{ tx txn.Tx }
 func Diaries(tx txn.Tx) DiaryCalls { return DiaryCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c DiaryCalls) AsCaller() DiaryCalls { return DiaryCalls{handler.AsCaller(c.tx)} }
+func (c DiaryCalls) AsCaller() DiaryCalls { return DiaryCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step DiaryCreate.
 func (c DiaryCalls) Create(in *Diary) txn.Future[*Diary] {
@@ -394,21 +394,21 @@ func NewDiary(h DiaryHandler) concern.Definition {
 		Mapping: DiaryMapping(),
 		Fit:     column.Fit(new(Diary)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Diary) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Diary))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Diary, *Diary) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Diary), after.(*Diary))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Diary) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -459,12 +459,12 @@ func LedgerRead(id string) txn.TypedStep[*Ledger] {
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ledger.
 func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
 func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -484,7 +484,7 @@ type LedgerCalls struct{ tx txn.Tx }
 func Ledgers(tx txn.Tx) LedgerCalls { return LedgerCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{handler.AsCaller(c.tx)} }
+func (c LedgerCalls) AsCaller() LedgerCalls { return LedgerCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step LedgerCreate.
 func (c LedgerCalls) Create(in *Ledger) txn.Future[*Ledger] {
@@ -544,21 +544,21 @@ func NewLedger(h LedgerHandler) concern.Definition {
 		Mapping: LedgerMapping(),
 		Fit:     column.Fit(new(Ledger)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Ledger) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Ledger))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Ledger, *Ledger) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Ledger), after.(*Ledger))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Ledger) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -608,12 +608,12 @@ func ClubRead(id string) txn.TypedStep[*Club] {
 // ClubUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Club.
 func ClubUpdate(in *Club, paths ...string) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
 }
 
 // ClubUpsert returns a step that creates in if it does not exist, and is otherwise like ClubUpdate.
 func ClubUpsert(in *Club, paths ...string) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
 }
 
 // ClubEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -633,7 +633,7 @@ type ClubCalls struct{ tx txn.Tx }
 func Clubs(tx txn.Tx) ClubCalls { return ClubCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ClubCalls) AsCaller() ClubCalls { return ClubCalls{handler.AsCaller(c.tx)} }
+func (c ClubCalls) AsCaller() ClubCalls { return ClubCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ClubCreate.
 func (c ClubCalls) Create(in *Club) txn.Future[*Club] {
@@ -704,21 +704,21 @@ func NewClub(h ClubHandler) concern.Definition {
 			return h.Visibility(caller, m.(*Club))
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Club) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Club))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Club, *Club) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Club), after.(*Club))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Club) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -765,12 +765,12 @@ func VaultRead(id string) txn.TypedStep[*Vault] {
 // VaultUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Vault.
 func VaultUpdate(in *Vault, paths ...string) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
 }
 
 // VaultUpsert returns a step that creates in if it does not exist, and is otherwise like VaultUpdate.
 func VaultUpsert(in *Vault, paths ...string) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
 }
 
 // VaultEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -790,7 +790,7 @@ type VaultCalls struct{ tx txn.Tx }
 func Vaults(tx txn.Tx) VaultCalls { return VaultCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c VaultCalls) AsCaller() VaultCalls { return VaultCalls{handler.AsCaller(c.tx)} }
+func (c VaultCalls) AsCaller() VaultCalls { return VaultCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step VaultCreate.
 func (c VaultCalls) Create(in *Vault) txn.Future[*Vault] {
@@ -849,21 +849,21 @@ func NewVault(h VaultHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Vault).GetId() },
 		Mapping: VaultMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Vault) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Vault))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Vault, *Vault) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Vault), after.(*Vault))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Vault) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -918,7 +918,7 @@ type guildEdge struct {
 }
 
 func (s *guildEdge) CreateHero(ctx context.Context, in *Hero) (*Hero, error) {
-	return service.Run(ctx, s.runner, s.stepCreateHero, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateHero, in)
 }
 
 func (*guildEdge) stepCreateHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
@@ -926,7 +926,7 @@ func (*guildEdge) stepCreateHero(in *Hero) (none txn.TypedStep[*Hero], _ error) 
 }
 
 func (s *guildEdge) ReadHero(ctx context.Context, in *Hero) (*Hero, error) {
-	return service.Run(ctx, s.runner, s.stepReadHero, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadHero, in)
 }
 
 func (*guildEdge) stepReadHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
@@ -937,7 +937,7 @@ func (*guildEdge) stepReadHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
 }
 
 func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Hero, error) {
-	return service.Run(ctx, s.runner, s.stepUpdateHero, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepUpdateHero, in)
 }
 
 func (*guildEdge) stepUpdateHero(in *UpdateHeroRequest) (none txn.TypedStep[*Hero], _ error) {
@@ -952,7 +952,7 @@ func (*guildEdge) stepUpdateHero(in *UpdateHeroRequest) (none txn.TypedStep[*Her
 }
 
 func (s *guildEdge) DeleteHero(ctx context.Context, in *Hero) (*Hero, error) {
-	return service.Run(ctx, s.runner, s.stepDeleteHero, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeleteHero, in)
 }
 
 func (*guildEdge) stepDeleteHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
@@ -963,23 +963,23 @@ func (*guildEdge) stepDeleteHero(in *Hero) (none txn.TypedStep[*Hero], _ error) 
 }
 
 func (s *guildEdge) Spend(ctx context.Context, in *SpendRequest) (*Hero, error) {
-	return service.Run(ctx, s.runner, s.stepSpend, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepSpend, in)
 }
 
 func (*guildEdge) stepSpend(in *SpendRequest) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return HeroSpend(in.GetId(), service.Payload(new(Gold), in)).AsCaller(), nil
+	return HeroSpend(in.GetId(), rkcyimpl.Payload(new(Gold), in)).AsCaller(), nil
 }
 
-// RkcyMethods implements service.Generated.
-func (s *guildEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreateHero": service.NewMethod(s.stepCreateHero, true),
-		"ReadHero":   service.NewMethod(s.stepReadHero, false),
-		"UpdateHero": service.NewMethod(s.stepUpdateHero, false),
-		"DeleteHero": service.NewMethod(s.stepDeleteHero, false),
-		"Spend":      service.NewMethod(s.stepSpend, false),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *guildEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreateHero": rkcyimpl.NewMethod(s.stepCreateHero, true),
+		"ReadHero":   rkcyimpl.NewMethod(s.stepReadHero, false),
+		"UpdateHero": rkcyimpl.NewMethod(s.stepUpdateHero, false),
+		"DeleteHero": rkcyimpl.NewMethod(s.stepDeleteHero, false),
+		"Spend":      rkcyimpl.NewMethod(s.stepSpend, false),
 	}
 }

@@ -5,7 +5,7 @@ package indexed
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -68,12 +68,12 @@ func ShipmentRead(id string) txn.TypedStep[*Shipment] {
 // ShipmentUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Shipment.
 func ShipmentUpdate(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentUpsert returns a step that creates in if it does not exist, and is otherwise like ShipmentUpdate.
 func ShipmentUpsert(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -93,7 +93,7 @@ type ShipmentCalls struct{ tx txn.Tx }
 func Shipments(tx txn.Tx) ShipmentCalls { return ShipmentCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ShipmentCalls) AsCaller() ShipmentCalls { return ShipmentCalls{handler.AsCaller(c.tx)} }
+func (c ShipmentCalls) AsCaller() ShipmentCalls { return ShipmentCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ShipmentCreate.
 func (c ShipmentCalls) Create(in *Shipment) txn.Future[*Shipment] {
@@ -187,7 +187,7 @@ func NewShipment(h ShipmentHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Shipment)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Shipment) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -200,7 +200,7 @@ func NewShipment(h ShipmentHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Shipment))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Shipment, *Shipment) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
@@ -210,7 +210,7 @@ func NewShipment(h ShipmentHandler) concern.Definition {
 			return v.ValidateUpdate(ctx, before.(*Shipment), after.(*Shipment))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Shipment) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -259,12 +259,12 @@ func TicketRead(id string) txn.TypedStep[*Ticket] {
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ticket.
 func TicketUpdate(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpsert returns a step that creates in if it does not exist, and is otherwise like TicketUpdate.
 func TicketUpsert(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
 // TicketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -284,7 +284,7 @@ type TicketCalls struct{ tx txn.Tx }
 func Tickets(tx txn.Tx) TicketCalls { return TicketCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c TicketCalls) AsCaller() TicketCalls { return TicketCalls{handler.AsCaller(c.tx)} }
+func (c TicketCalls) AsCaller() TicketCalls { return TicketCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step TicketCreate.
 func (c TicketCalls) Create(in *Ticket) txn.Future[*Ticket] {
@@ -378,21 +378,21 @@ func NewTicket(h TicketHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Ticket)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Ticket) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Ticket))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Ticket, *Ticket) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Ticket), after.(*Ticket))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Ticket) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

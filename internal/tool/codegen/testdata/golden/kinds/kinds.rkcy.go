@@ -5,7 +5,7 @@ package kinds
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,12 +31,12 @@ func EverythingRead(id string) txn.TypedStep[*Everything] {
 // EverythingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Everything.
 func EverythingUpdate(in *Everything, paths ...string) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
 }
 
 // EverythingUpsert returns a step that creates in if it does not exist, and is otherwise like EverythingUpdate.
 func EverythingUpsert(in *Everything, paths ...string) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
 }
 
 // EverythingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -56,7 +56,7 @@ type EverythingCalls struct{ tx txn.Tx }
 func Everythings(tx txn.Tx) EverythingCalls { return EverythingCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c EverythingCalls) AsCaller() EverythingCalls { return EverythingCalls{handler.AsCaller(c.tx)} }
+func (c EverythingCalls) AsCaller() EverythingCalls { return EverythingCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step EverythingCreate.
 func (c EverythingCalls) Create(in *Everything) txn.Future[*Everything] {
@@ -115,21 +115,21 @@ func NewEverything(h EverythingHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Everything).GetId() },
 		Mapping: EverythingMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Everything) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Everything))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Everything, *Everything) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Everything), after.(*Everything))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Everything) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -206,12 +206,12 @@ func IndexedRead(id string) txn.TypedStep[*Indexed] {
 // IndexedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Indexed.
 func IndexedUpdate(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
 }
 
 // IndexedUpsert returns a step that creates in if it does not exist, and is otherwise like IndexedUpdate.
 func IndexedUpsert(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
 }
 
 // IndexedEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -231,7 +231,7 @@ type IndexedCalls struct{ tx txn.Tx }
 func Indexeds(tx txn.Tx) IndexedCalls { return IndexedCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c IndexedCalls) AsCaller() IndexedCalls { return IndexedCalls{handler.AsCaller(c.tx)} }
+func (c IndexedCalls) AsCaller() IndexedCalls { return IndexedCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step IndexedCreate.
 func (c IndexedCalls) Create(in *Indexed) txn.Future[*Indexed] {
@@ -290,21 +290,21 @@ func NewIndexed(h IndexedHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Indexed).GetId() },
 		Mapping: IndexedMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Indexed) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Indexed))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Indexed, *Indexed) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Indexed), after.(*Indexed))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Indexed) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package nested
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,12 +31,12 @@ func TreeRead(id string) txn.TypedStep[*Tree] {
 // TreeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Tree.
 func TreeUpdate(in *Tree, paths ...string) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
 }
 
 // TreeUpsert returns a step that creates in if it does not exist, and is otherwise like TreeUpdate.
 func TreeUpsert(in *Tree, paths ...string) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
 }
 
 // TreeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -56,7 +56,7 @@ type TreeCalls struct{ tx txn.Tx }
 func Trees(tx txn.Tx) TreeCalls { return TreeCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c TreeCalls) AsCaller() TreeCalls { return TreeCalls{handler.AsCaller(c.tx)} }
+func (c TreeCalls) AsCaller() TreeCalls { return TreeCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step TreeCreate.
 func (c TreeCalls) Create(in *Tree) txn.Future[*Tree] {
@@ -116,21 +116,21 @@ func NewTree(h TreeHandler) concern.Definition {
 		Mapping: TreeMapping(),
 		Fit:     column.Fit(new(Tree)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Tree) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Tree))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Tree, *Tree) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Tree), after.(*Tree))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Tree) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

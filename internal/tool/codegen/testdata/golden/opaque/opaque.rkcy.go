@@ -5,7 +5,7 @@ package opaque
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,12 +29,12 @@ func ViolinRead(id string) txn.TypedStep[*Violin] {
 // ViolinUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Violin.
 func ViolinUpdate(in *Violin, paths ...string) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
 }
 
 // ViolinUpsert returns a step that creates in if it does not exist, and is otherwise like ViolinUpdate.
 func ViolinUpsert(in *Violin, paths ...string) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
 }
 
 // ViolinEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -54,7 +54,7 @@ type ViolinCalls struct{ tx txn.Tx }
 func Violins(tx txn.Tx) ViolinCalls { return ViolinCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ViolinCalls) AsCaller() ViolinCalls { return ViolinCalls{handler.AsCaller(c.tx)} }
+func (c ViolinCalls) AsCaller() ViolinCalls { return ViolinCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ViolinCreate.
 func (c ViolinCalls) Create(in *Violin) txn.Future[*Violin] {
@@ -105,7 +105,7 @@ func (c ViolinCalls) ByDescriptor(parentKey string) concern.Range[string, *Violi
 
 // ReadByReset reads the Violin that has the given reset. If there is none, the error has errcode.NotFound.
 func (c ViolinCalls) ReadByReset(value string) (*Violin, error) {
-	return concern.Lookup(c.tx, "violin_reset", value, ViolinRead, func(m proto.Message) string { return m.(*Violin).GetReset() })
+	return rkcyimpl.Lookup(c.tx, "violin_reset", value, ViolinRead, func(m proto.Message) string { return m.(*Violin).GetReset() })
 }
 
 // ViolinHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -139,21 +139,21 @@ func NewViolin(h ViolinHandler) concern.Definition {
 				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "descriptor", Value: v}} }},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Violin) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Violin))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Violin, *Violin) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Violin), after.(*Violin))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Violin) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package plain
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,12 +33,12 @@ func WalletRead(id string) txn.TypedStep[*Wallet] {
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -77,7 +77,7 @@ type WalletCalls struct{ tx txn.Tx }
 func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{handler.AsCaller(c.tx)} }
+func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
@@ -194,21 +194,21 @@ func NewWallet(h WalletHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Wallet)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Wallet) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Wallet))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Wallet, *Wallet) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Wallet), after.(*Wallet))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Wallet) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -257,12 +257,12 @@ func HTTPLog2EntryRead(id string) txn.TypedStep[*HTTPLog2Entry] {
 // HTTPLog2EntryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated HTTPLog2Entry.
 func HTTPLog2EntryUpdate(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryUpsert returns a step that creates in if it does not exist, and is otherwise like HTTPLog2EntryUpdate.
 func HTTPLog2EntryUpsert(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -283,7 +283,7 @@ func HTTPLog2Entries(tx txn.Tx) HTTPLog2EntryCalls { return HTTPLog2EntryCalls{t
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
 func (c HTTPLog2EntryCalls) AsCaller() HTTPLog2EntryCalls {
-	return HTTPLog2EntryCalls{handler.AsCaller(c.tx)}
+	return HTTPLog2EntryCalls{rkcyimpl.AsCaller(c.tx)}
 }
 
 // Create calls the step HTTPLog2EntryCreate.
@@ -343,21 +343,21 @@ func NewHTTPLog2Entry(h HTTPLog2EntryHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*HTTPLog2Entry).GetId() },
 		Mapping: HTTPLog2EntryMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *HTTPLog2Entry) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*HTTPLog2Entry))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *HTTPLog2Entry, *HTTPLog2Entry) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*HTTPLog2Entry), after.(*HTTPLog2Entry))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *HTTPLog2Entry) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package readonly
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,12 +29,12 @@ func ShelfRead(id string) txn.TypedStep[*Shelf] {
 // ShelfUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Shelf.
 func ShelfUpdate(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfUpsert returns a step that creates in if it does not exist, and is otherwise like ShelfUpdate.
 func ShelfUpsert(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -71,7 +71,7 @@ type ShelfCalls struct{ tx txn.Tx }
 func Shelfs(tx txn.Tx) ShelfCalls { return ShelfCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ShelfCalls) AsCaller() ShelfCalls { return ShelfCalls{handler.AsCaller(c.tx)} }
+func (c ShelfCalls) AsCaller() ShelfCalls { return ShelfCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ShelfCreate.
 func (c ShelfCalls) Create(in *Shelf) txn.Future[*Shelf] {
@@ -188,21 +188,21 @@ func NewShelf(h ShelfHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Shelf) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Shelf))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Shelf, *Shelf) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Shelf), after.(*Shelf))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Shelf) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -6,7 +6,7 @@ package realm
 import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
@@ -34,12 +34,12 @@ func RealmRead(id string) txn.TypedStep[*Realm] {
 // RealmUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Realm.
 func RealmUpdate(in *Realm, paths ...string) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
 }
 
 // RealmUpsert returns a step that creates in if it does not exist, and is otherwise like RealmUpdate.
 func RealmUpsert(in *Realm, paths ...string) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
 }
 
 // RealmEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -59,7 +59,7 @@ type RealmCalls struct{ tx txn.Tx }
 func Realms(tx txn.Tx) RealmCalls { return RealmCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c RealmCalls) AsCaller() RealmCalls { return RealmCalls{handler.AsCaller(c.tx)} }
+func (c RealmCalls) AsCaller() RealmCalls { return RealmCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step RealmCreate.
 func (c RealmCalls) Create(in *Realm) txn.Future[*Realm] {
@@ -119,21 +119,21 @@ func NewRealm(h RealmHandler) concern.Definition {
 		PartitionKey: concern.WholeKey,
 		Mapping:      RealmMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Realm) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Realm))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Realm, *Realm) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Realm), after.(*Realm))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Realm) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -206,12 +206,12 @@ func PurseRead(id string) txn.TypedStep[*Purse] {
 // PurseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Purse.
 func PurseUpdate(in *Purse, paths ...string) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
 }
 
 // PurseUpsert returns a step that creates in if it does not exist, and is otherwise like PurseUpdate.
 func PurseUpsert(in *Purse, paths ...string) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
 }
 
 // PurseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -231,7 +231,7 @@ type PurseCalls struct{ tx txn.Tx }
 func Purses(tx txn.Tx) PurseCalls { return PurseCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c PurseCalls) AsCaller() PurseCalls { return PurseCalls{handler.AsCaller(c.tx)} }
+func (c PurseCalls) AsCaller() PurseCalls { return PurseCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step PurseCreate.
 func (c PurseCalls) Create(in *Purse) txn.Future[*Purse] {
@@ -303,7 +303,7 @@ func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, st
 
 // ReadByEmail reads the Purse that has the given email. If there is none, the error has errcode.NotFound.
 func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
-	return concern.Lookup(c.tx, "purse_email", value, PurseRead, func(m proto.Message) string { return m.(*Purse).GetEmail() })
+	return rkcyimpl.Lookup(c.tx, "purse_email", value, PurseRead, func(m proto.Message) string { return m.(*Purse).GetEmail() })
 }
 
 // PurseHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -343,7 +343,7 @@ func NewPurse(h PurseHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Purse)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Purse) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -353,14 +353,14 @@ func NewPurse(h PurseHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Purse))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Purse, *Purse) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Purse), after.(*Purse))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Purse) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -437,12 +437,12 @@ func GuildRead(id string) txn.TypedStep[*Guild] {
 // GuildUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Guild.
 func GuildUpdate(in *Guild, paths ...string) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
 }
 
 // GuildUpsert returns a step that creates in if it does not exist, and is otherwise like GuildUpdate.
 func GuildUpsert(in *Guild, paths ...string) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
 }
 
 // GuildEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -462,7 +462,7 @@ type GuildCalls struct{ tx txn.Tx }
 func Guilds(tx txn.Tx) GuildCalls { return GuildCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c GuildCalls) AsCaller() GuildCalls { return GuildCalls{handler.AsCaller(c.tx)} }
+func (c GuildCalls) AsCaller() GuildCalls { return GuildCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step GuildCreate.
 func (c GuildCalls) Create(in *Guild) txn.Future[*Guild] {
@@ -531,7 +531,7 @@ func NewGuild(h GuildHandler) concern.Definition {
 		},
 		Fit: column.Fit(new(Guild)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Guild) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -541,14 +541,14 @@ func NewGuild(h GuildHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Guild))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Guild, *Guild) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Guild), after.(*Guild))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Guild) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -607,7 +607,7 @@ type registryEdge struct {
 }
 
 func (s *registryEdge) CreatePurse(ctx context.Context, in *Purse) (*Purse, error) {
-	return service.Run(ctx, s.runner, s.stepCreatePurse, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreatePurse, in)
 }
 
 func (*registryEdge) stepCreatePurse(in *Purse) (none txn.TypedStep[*Purse], _ error) {
@@ -615,17 +615,17 @@ func (*registryEdge) stepCreatePurse(in *Purse) (none txn.TypedStep[*Purse], _ e
 }
 
 func (s *registryEdge) CreateGuild(ctx context.Context, in *Guild) (*Guild, error) {
-	return service.Run(ctx, s.runner, s.stepCreateGuild, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateGuild, in)
 }
 
 func (*registryEdge) stepCreateGuild(in *Guild) (none txn.TypedStep[*Guild], _ error) {
 	return txn.Invoke[*Guild](txn.Function{Name: "golden.realm.Registry.CreateGuild"}, in), nil
 }
 
-// RkcyMethods implements service.Generated.
-func (s *registryEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"CreatePurse": service.NewMethod(s.stepCreatePurse, true),
-		"CreateGuild": service.NewMethod(s.stepCreateGuild, true),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *registryEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"CreatePurse": rkcyimpl.NewMethod(s.stepCreatePurse, true),
+		"CreateGuild": rkcyimpl.NewMethod(s.stepCreateGuild, true),
 	}
 }

@@ -5,7 +5,7 @@ package relation
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,12 +29,12 @@ func CompanyRead(id string) txn.TypedStep[*Company] {
 // CompanyUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Company.
 func CompanyUpdate(in *Company, paths ...string) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
 }
 
 // CompanyUpsert returns a step that creates in if it does not exist, and is otherwise like CompanyUpdate.
 func CompanyUpsert(in *Company, paths ...string) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
 }
 
 // CompanyEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -54,7 +54,7 @@ type CompanyCalls struct{ tx txn.Tx }
 func Companies(tx txn.Tx) CompanyCalls { return CompanyCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c CompanyCalls) AsCaller() CompanyCalls { return CompanyCalls{handler.AsCaller(c.tx)} }
+func (c CompanyCalls) AsCaller() CompanyCalls { return CompanyCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step CompanyCreate.
 func (c CompanyCalls) Create(in *Company) txn.Future[*Company] {
@@ -98,12 +98,12 @@ func (c CompanyCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // ReadByName reads the Company that has the given name. If there is none, the error has errcode.NotFound.
 func (c CompanyCalls) ReadByName(value string) (*Company, error) {
-	return concern.Lookup(c.tx, "firm_name", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetName() })
+	return rkcyimpl.Lookup(c.tx, "firm_name", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetName() })
 }
 
 // ReadByTaxNumber reads the Company that has the given tax_number. If there is none, the error has errcode.NotFound.
 func (c CompanyCalls) ReadByTaxNumber(value string) (*Company, error) {
-	return concern.Lookup(c.tx, "firm_tax_number", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetTaxNumber() })
+	return rkcyimpl.Lookup(c.tx, "firm_tax_number", value, CompanyRead, func(m proto.Message) string { return m.(*Company).GetTaxNumber() })
 }
 
 // CompanyHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -135,21 +135,21 @@ func NewCompany(h CompanyHandler) concern.Definition {
 			},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Company) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Company))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Company, *Company) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Company), after.(*Company))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Company) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -195,12 +195,12 @@ func EmployeeRead(id string) txn.TypedStep[*Employee] {
 // EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Employee.
 func EmployeeUpdate(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
 }
 
 // EmployeeUpsert returns a step that creates in if it does not exist, and is otherwise like EmployeeUpdate.
 func EmployeeUpsert(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
 }
 
 // EmployeeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -220,7 +220,7 @@ type EmployeeCalls struct{ tx txn.Tx }
 func Employees(tx txn.Tx) EmployeeCalls { return EmployeeCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c EmployeeCalls) AsCaller() EmployeeCalls { return EmployeeCalls{handler.AsCaller(c.tx)} }
+func (c EmployeeCalls) AsCaller() EmployeeCalls { return EmployeeCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step EmployeeCreate.
 func (c EmployeeCalls) Create(in *Employee) txn.Future[*Employee] {
@@ -303,21 +303,21 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "boss", Value: v}} }},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Employee) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Employee))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Employee, *Employee) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Employee), after.(*Employee))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Employee) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -370,12 +370,12 @@ func SubsidiaryRead(id string) txn.TypedStep[*Subsidiary] {
 // SubsidiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Subsidiary.
 func SubsidiaryUpdate(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryUpsert returns a step that creates in if it does not exist, and is otherwise like SubsidiaryUpdate.
 func SubsidiaryUpsert(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -395,7 +395,7 @@ type SubsidiaryCalls struct{ tx txn.Tx }
 func Subsidiaries(tx txn.Tx) SubsidiaryCalls { return SubsidiaryCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c SubsidiaryCalls) AsCaller() SubsidiaryCalls { return SubsidiaryCalls{handler.AsCaller(c.tx)} }
+func (c SubsidiaryCalls) AsCaller() SubsidiaryCalls { return SubsidiaryCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step SubsidiaryCreate.
 func (c SubsidiaryCalls) Create(in *Subsidiary) txn.Future[*Subsidiary] {
@@ -468,21 +468,21 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "id", Value: v}} }},
 		},
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Subsidiary) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Subsidiary))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Subsidiary, *Subsidiary) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Subsidiary), after.(*Subsidiary))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Subsidiary) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package renamedpb
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,12 +29,12 @@ func UserRead(id string) txn.TypedStep[*User] {
 // UserUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated User.
 func UserUpdate(in *User, paths ...string) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *User { return new(User) })
+	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
 }
 
 // UserUpsert returns a step that creates in if it does not exist, and is otherwise like UserUpdate.
 func UserUpsert(in *User, paths ...string) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *User { return new(User) })
+	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
 }
 
 // UserEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -54,7 +54,7 @@ type UserCalls struct{ tx txn.Tx }
 func Users(tx txn.Tx) UserCalls { return UserCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c UserCalls) AsCaller() UserCalls { return UserCalls{handler.AsCaller(c.tx)} }
+func (c UserCalls) AsCaller() UserCalls { return UserCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step UserCreate.
 func (c UserCalls) Create(in *User) txn.Future[*User] {
@@ -113,21 +113,21 @@ func NewUser(h UserHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*User).GetOrder() },
 		Mapping: UserMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *User) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*User))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *User, *User) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*User), after.(*User))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *User) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -171,12 +171,12 @@ func ThingRead(id string) txn.TypedStep[*Thing] {
 // ThingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Thing.
 func ThingUpdate(in *Thing, paths ...string) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
 }
 
 // ThingUpsert returns a step that creates in if it does not exist, and is otherwise like ThingUpdate.
 func ThingUpsert(in *Thing, paths ...string) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
 }
 
 // ThingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -196,7 +196,7 @@ type ThingCalls struct{ tx txn.Tx }
 func Things(tx txn.Tx) ThingCalls { return ThingCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c ThingCalls) AsCaller() ThingCalls { return ThingCalls{handler.AsCaller(c.tx)} }
+func (c ThingCalls) AsCaller() ThingCalls { return ThingCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step ThingCreate.
 func (c ThingCalls) Create(in *Thing) txn.Future[*Thing] {
@@ -255,21 +255,21 @@ func NewThing(h ThingHandler) concern.Definition {
 		KeyOf:   func(m proto.Message) string { return m.(*Thing).GetId() },
 		Mapping: ThingMapping(),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Thing) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
 			return v.ValidateCreate(ctx, in.(*Thing))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Thing, *Thing) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Thing), after.(*Thing))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Thing) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

@@ -5,7 +5,7 @@ package shop
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
-	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -59,12 +59,12 @@ func StockRead(id string) txn.TypedStep[*Stock] {
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -89,7 +89,7 @@ type StockCalls struct{ tx txn.Tx }
 func Stocks(tx txn.Tx) StockCalls { return StockCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c StockCalls) AsCaller() StockCalls { return StockCalls{handler.AsCaller(c.tx)} }
+func (c StockCalls) AsCaller() StockCalls { return StockCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step StockCreate.
 func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
@@ -172,7 +172,7 @@ func NewStock(h StockHandler) concern.Definition {
 		Fit:  column.Fit(new(Stock)),
 		Keep: column.Keep(new(Stock)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Stock) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -182,14 +182,14 @@ func NewStock(h StockHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Stock))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Stock, *Stock) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Stock), after.(*Stock))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Stock) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
@@ -264,12 +264,12 @@ func WalletRead(id string) txn.TypedStep[*Wallet] {
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
@@ -294,7 +294,7 @@ type WalletCalls struct{ tx txn.Tx }
 func Wallets(tx txn.Tx) WalletCalls { return WalletCalls{tx} }
 
 // AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
-func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{handler.AsCaller(c.tx)} }
+func (c WalletCalls) AsCaller() WalletCalls { return WalletCalls{rkcyimpl.AsCaller(c.tx)} }
 
 // Create calls the step WalletCreate.
 func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
@@ -377,7 +377,7 @@ func NewWallet(h WalletHandler) concern.Definition {
 		ValidateDelete: func(_ concern.Context, m proto.Message) error { return column.CheckDelete(m) },
 		Fit:            column.Fit(new(Wallet)),
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Wallet) error
 	}](h); ok {
 		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
@@ -387,14 +387,14 @@ func NewWallet(h WalletHandler) concern.Definition {
 			return v.ValidateCreate(ctx, in.(*Wallet))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateUpdate(concern.Context, *Wallet, *Wallet) error
 	}](h); ok {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			return v.ValidateUpdate(ctx, before.(*Wallet), after.(*Wallet))
 		}
 	}
-	if v, ok := handler.Optional[interface {
+	if v, ok := rkcyimpl.Optional[interface {
 		ValidateDelete(concern.Context, *Wallet) error
 	}](h); ok {
 		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {

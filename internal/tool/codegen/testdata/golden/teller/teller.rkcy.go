@@ -8,6 +8,7 @@ import (
 	_ "embed"
 	account "github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	existing "github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	grpc "google.golang.org/grpc"
@@ -89,7 +90,7 @@ type tellerEdge struct {
 }
 
 func (s *tellerEdge) Create(ctx context.Context, in *CreateRequest) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepCreate, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreate, in)
 }
 
 func (*tellerEdge) stepCreate(in *CreateRequest) (none txn.TypedStep[*account.Account], _ error) {
@@ -97,7 +98,7 @@ func (*tellerEdge) stepCreate(in *CreateRequest) (none txn.TypedStep[*account.Ac
 }
 
 func (s *tellerEdge) Read(ctx context.Context, in *Key) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepRead, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepRead, in)
 }
 
 func (*tellerEdge) stepRead(in *Key) (none txn.TypedStep[*account.Account], _ error) {
@@ -108,7 +109,7 @@ func (*tellerEdge) stepRead(in *Key) (none txn.TypedStep[*account.Account], _ er
 }
 
 func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepUpdate, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepUpdate, in)
 }
 
 func (*tellerEdge) stepUpdate(in *UpdateRequest) (none txn.TypedStep[*account.Account], _ error) {
@@ -123,7 +124,7 @@ func (*tellerEdge) stepUpdate(in *UpdateRequest) (none txn.TypedStep[*account.Ac
 }
 
 func (s *tellerEdge) Delete(ctx context.Context, in *account.Account) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepDelete, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDelete, in)
 }
 
 func (*tellerEdge) stepDelete(in *account.Account) (none txn.TypedStep[*account.Account], _ error) {
@@ -134,7 +135,7 @@ func (*tellerEdge) stepDelete(in *account.Account) (none txn.TypedStep[*account.
 }
 
 func (s *tellerEdge) CreateSeat(ctx context.Context, in *existing.Seat) (*existing.Seat, error) {
-	return service.Run(ctx, s.runner, s.stepCreateSeat, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCreateSeat, in)
 }
 
 func (*tellerEdge) stepCreateSeat(in *existing.Seat) (none txn.TypedStep[*existing.Seat], _ error) {
@@ -145,18 +146,18 @@ func (*tellerEdge) stepCreateSeat(in *existing.Seat) (none txn.TypedStep[*existi
 }
 
 func (s *tellerEdge) Credit(ctx context.Context, in *CreditRequest) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepCredit, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepCredit, in)
 }
 
 func (*tellerEdge) stepCredit(in *CreditRequest) (none txn.TypedStep[*account.Account], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return account.AccountCredit(in.GetId(), service.Payload(new(account.Amount), in)).AsCaller(), nil
+	return account.AccountCredit(in.GetId(), rkcyimpl.Payload(new(account.Amount), in)).AsCaller(), nil
 }
 
 func (s *tellerEdge) Debit(ctx context.Context, in *DebitRequest) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepDebit, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepDebit, in)
 }
 
 func (*tellerEdge) stepDebit(in *DebitRequest) (none txn.TypedStep[*account.Account], _ error) {
@@ -167,7 +168,7 @@ func (*tellerEdge) stepDebit(in *DebitRequest) (none txn.TypedStep[*account.Acco
 }
 
 func (s *tellerEdge) Move(ctx context.Context, in *MoveRequest) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepMove, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepMove, in)
 }
 
 func (*tellerEdge) stepMove(in *MoveRequest) (none txn.TypedStep[*account.Account], _ error) {
@@ -175,7 +176,7 @@ func (*tellerEdge) stepMove(in *MoveRequest) (none txn.TypedStep[*account.Accoun
 }
 
 func (s *tellerEdge) Balance(ctx context.Context, in *Key) (*account.Amount, error) {
-	return service.Run(ctx, s.runner, s.stepBalance, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepBalance, in)
 }
 
 func (*tellerEdge) stepBalance(in *Key) (none txn.TypedStep[*account.Amount], _ error) {
@@ -183,7 +184,7 @@ func (*tellerEdge) stepBalance(in *Key) (none txn.TypedStep[*account.Amount], _ 
 }
 
 func (s *tellerEdge) MoveTwice(ctx context.Context, in *MoveRequest) (*account.Account, error) {
-	return service.Run(ctx, s.runner, s.stepMoveTwice, in)
+	return rkcyimpl.Run(ctx, s.runner, s.stepMoveTwice, in)
 }
 
 func (*tellerEdge) stepMoveTwice(in *MoveRequest) (none txn.TypedStep[*account.Account], _ error) {
@@ -206,18 +207,18 @@ func (s *tellerEdge) Chat(stream grpc.BidiStreamingServer[Key, Key]) error {
 	return s.handler.Chat(s.runner, stream)
 }
 
-// RkcyMethods implements service.Generated.
-func (s *tellerEdge) RkcyMethods() (txn.Runner, map[string]service.Method) {
-	return s.runner, map[string]service.Method{
-		"Create":     service.NewMethod(s.stepCreate, true),
-		"Read":       service.NewMethod(s.stepRead, false),
-		"Update":     service.NewMethod(s.stepUpdate, false),
-		"Delete":     service.NewMethod(s.stepDelete, false),
-		"CreateSeat": service.NewMethod(s.stepCreateSeat, false),
-		"Credit":     service.NewMethod(s.stepCredit, false),
-		"Debit":      service.NewMethod(s.stepDebit, false),
-		"Move":       service.NewMethod(s.stepMove, true),
-		"Balance":    service.NewMethod(s.stepBalance, true),
-		"MoveTwice":  service.NewMethod(s.stepMoveTwice, true),
+// RkcyMethods implements rkcyimpl.Service.
+func (s *tellerEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"Create":     rkcyimpl.NewMethod(s.stepCreate, true),
+		"Read":       rkcyimpl.NewMethod(s.stepRead, false),
+		"Update":     rkcyimpl.NewMethod(s.stepUpdate, false),
+		"Delete":     rkcyimpl.NewMethod(s.stepDelete, false),
+		"CreateSeat": rkcyimpl.NewMethod(s.stepCreateSeat, false),
+		"Credit":     rkcyimpl.NewMethod(s.stepCredit, false),
+		"Debit":      rkcyimpl.NewMethod(s.stepDebit, false),
+		"Move":       rkcyimpl.NewMethod(s.stepMove, true),
+		"Balance":    rkcyimpl.NewMethod(s.stepBalance, true),
+		"MoveTwice":  rkcyimpl.NewMethod(s.stepMoveTwice, true),
 	}
 }

@@ -1,4 +1,4 @@
-package service
+package rkcyimpl
 
 import (
 	"context"
@@ -8,9 +8,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Generated is the generated implementation of a service. An edge may submit the transactions of its methods itself,
+// Service is the generated implementation of a service. An edge may submit the transactions of its methods itself,
 // instead of calling them. Only generated code should implement it.
-type Generated interface {
+type Service interface {
 	// RkcyMethods returns the runner of the service, and its generated methods by name.
 	RkcyMethods() (txn.Runner, map[string]Method)
 }
@@ -38,4 +38,16 @@ func Run[In, Out proto.Message](ctx context.Context, runner txn.Runner, step fun
 		return none, err
 	}
 	return txn.Do(ctx, runner, s.Final())
+}
+
+// Payload copies each field of request to the field of payload with the same name, if there is one, and returns
+// payload. Fields of the same name must have the same type, which the code generator checks.
+func Payload[M proto.Message](payload M, request proto.Message) M {
+	to := payload.ProtoReflect()
+	for from, value := range request.ProtoReflect().Range {
+		if field := to.Descriptor().Fields().ByName(from.Name()); field != nil {
+			to.Set(field, value)
+		}
+	}
+	return payload
 }

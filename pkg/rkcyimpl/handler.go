@@ -1,10 +1,8 @@
-package handler
+package rkcyimpl
 
 import (
 	"fmt"
 	"reflect"
-
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // Optional returns h as V, a single-method interface that handlers may choose to implement. It
@@ -27,14 +25,4 @@ func Optional[V any](h any) (v V, ok bool) {
 		panic(fmt.Sprintf("handler %v: method %s has a pointer receiver; pass a *%v", have, name, have))
 	}
 	return v, false
-}
-
-// AsCaller returns a Tx that makes every call with the rights of the caller; see txn.TypedStep.AsCaller.
-func AsCaller(tx txn.Tx) txn.Tx { return asCaller{tx} }
-
-type asCaller struct{ txn.Tx }
-
-func (t asCaller) Call(s txn.Step) txn.RawFuture {
-	s.AsCaller = s.Command != txn.CommandLookup // concern.Lookup reveals only the result of the read that follows
-	return t.Tx.Call(s)
 }

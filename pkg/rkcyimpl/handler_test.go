@@ -1,11 +1,11 @@
-package handler_test
+package rkcyimpl_test
 
 import (
 	"fmt"
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 type greeter interface{ Greet(name string) string }
@@ -38,7 +38,7 @@ func TestOptionalFinds(t *testing.T) {
 		"nil":              {nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v, ok := handler.Optional[greeter](c.h)
+			v, ok := rkcyimpl.Optional[greeter](c.h)
 			if ok != (c.want != "") {
 				t.Fatalf("found: %v", ok)
 			}
@@ -58,9 +58,9 @@ func TestOptionalPanics(t *testing.T) {
 		h    any
 		want []string
 	}{
-		"signature":            {another{}, []string{"handler_test.another", "method Greet is func(handler_test.another, []uint8) string, where func(string) string is needed"}},
-		"pointer to signature": {&another{}, []string{"*handler_test.another", "method Greet"}},
-		"pointer receiver":     {byPointer{}, []string{"handler_test.byPointer", "method Greet has a pointer receiver; pass a *handler_test.byPointer"}},
+		"signature":            {another{}, []string{"rkcyimpl_test.another", "method Greet is func(rkcyimpl_test.another, []uint8) string, where func(string) string is needed"}},
+		"pointer to signature": {&another{}, []string{"*rkcyimpl_test.another", "method Greet"}},
+		"pointer receiver":     {byPointer{}, []string{"rkcyimpl_test.byPointer", "method Greet has a pointer receiver; pass a *rkcyimpl_test.byPointer"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer func() {
@@ -71,7 +71,7 @@ func TestOptionalPanics(t *testing.T) {
 					}
 				}
 			}()
-			handler.Optional[greeter](c.h)
+			rkcyimpl.Optional[greeter](c.h)
 			t.Error("no panic")
 		})
 	}

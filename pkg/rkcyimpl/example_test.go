@@ -1,19 +1,19 @@
-package handler_test
+package rkcyimpl_test
 
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern/handler"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 type strict struct{}
 
 func (strict) ValidateDelete(name string) error { return fmt.Errorf("%s stays", name) }
 
-// A handler may or may not implement a validation method.
+// Generated code looks for the validation methods that a handler may implement.
 func ExampleOptional() {
 	for _, h := range []any{strict{}, struct{}{}} {
-		rule, ok := handler.Optional[interface{ ValidateDelete(string) error }](h)
+		rule, ok := rkcyimpl.Optional[interface{ ValidateDelete(string) error }](h)
 		if !ok {
 			fmt.Println("no rule")
 			continue

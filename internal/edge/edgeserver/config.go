@@ -1,0 +1,112 @@
+package edgeserver
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+)
+
+// gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.
+func gatewayConfig(c edge.Config, encryption *tls.Config, rules *access.Rules) gateway.Config {
+	return gateway.Config{
+		HTTPAddr:                c.HTTPAddr,
+		MaxRequestBytes:         c.MaxRequestBytes,
+		MaxInFlight:             c.MaxInFlight,
+		Callers:                 c.Callers,
+		Clock:                   c.Clock,
+		DefaultTimeout:          c.DefaultTimeout,
+		DrainDelay:              c.DrainDelay,
+		DrainTimeout:            c.DrainTimeout,
+		AllowedOrigins:          c.AllowedOrigins,
+		Hosts:                   c.Hosts,
+		WebSocket:               gateway.WebSocketConfig(c.WebSocket),
+		RESTDisabled:            c.RESTDisabled,
+		MaxWatches:              c.MaxWatches,
+		MaxWatchesPerConnection: c.MaxWatchesPerConnection,
+		SlowReader:              c.SlowReader,
+		AccessLog:               c.AccessLog,
+		Wrap:                    c.Wrap,
+		Authenticator:           c.Authenticator,
+		Interceptors:            c.Interceptors,
+		StreamInterceptors:      c.StreamInterceptors,
+		TrustedProxies:          c.TrustedProxies,
+		TracerProvider:          c.TracerProvider,
+		MeterProvider:           c.MeterProvider,
+		Logger:                  c.Logger,
+		Rules:                   rules,
+		TLS:                     encryption,
+		GRPCOptions:             grpcKeepalive(c.Keepalive),
+		ConfigureHTTP:           func(web *http.Server) { configureHTTP(c.Keepalive, web, encryption != nil) },
+	}
+}
+
+// grpcKeepalive returns the gRPC server options for c.
+func grpcKeepalive(c edge.KeepaliveConfig) []grpc.ServerOption {
+	return []grpc.ServerOption{
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: c.MinPing, PermitWithoutStream: true}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{
+			MaxConnectionAge: c.MaxAge, MaxConnectionAgeGrace: c.MaxAgeGrace, Time: c.PingInterval, Timeout: c.PingTimeout,
+		}),
+	}
+}
+
+// configureHTTP configures the server to serve HTTP/1.1 and HTTP/2. With TLS, clients negotiate HTTP/2
+// through ALPN. Without TLS, they must start the connection in HTTP/2 ("prior knowledge").
+func configureHTTP(c edge.KeepaliveConfig, web *http.Server, encrypted bool) {
+	web.IdleTimeout = c.HTTPIdle
+	web.Protocols = new(http.Protocols)
+	web.Protocols.SetHTTP1(true)
+	web.Protocols.SetHTTP2(true)
+	web.Protocols.SetUnencryptedHTTP2(!encrypted)
+	web.HTTP2 = &http.HTTP2Config{SendPingTimeout: c.PingInterval, PingTimeout: c.PingTimeout}
+}
+
+// loadTLS returns the listeners' TLS configuration, or nil if TLS is off.
+func loadTLS(c edge.TLSConfig, logger *slog.Logger) (*tls.Config, error) {
+	if !c.Enabled() {
+		return nil, nil //nolint:nilnil // nil means that TLS is off
+	}
+	paths := []string{c.CertFile, c.KeyFile}
+	if c.ClientCAFile != "" {
+		paths = append(paths, c.ClientCAFile)
+	}
+	files, err := reload.Open(paths, nil, logger, serverTLS)
+	if err != nil {
+		return nil, fmt.Errorf("TLS: %w", err)
+	}
+	outer := files.Get().Clone()
+	outer.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil }
+	return outer, nil
+}
+
+// serverTLS builds a TLS configuration from the contents of CertFile, KeyFile and, optionally,
+// ClientCAFile.
+func serverTLS(contents [][]byte) (*tls.Config, error) {
+	cert, err := tls.X509KeyPair(contents[0], contents[1])
+	if err != nil {
+		return nil, err
+	}
+	cfg := &tls.Config{
+		Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12,
+		NextProtos: []string{"h2", "http/1.1"}, // WebSockets need HTTP/1.1
+	}
+	if len(contents) > 2 {
+		pool := x509.NewCertPool()
+		if !pool.AppendCertsFromPEM(contents[2]) {
+			return nil, errors.New("the client CA file contains no certificate")
+		}
+		cfg.ClientCAs, cfg.ClientAuth = pool, tls.RequireAndVerifyClientCert
+	}
+	return cfg, nil
+}

@@ -1,0 +1,81 @@
+package rkcyimpl
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// AsCaller returns a Tx that makes every call with the rights of the caller; see txn.TypedStep.AsCaller.
+func AsCaller(tx txn.Tx) txn.Tx { return asCaller{tx} }
+
+type asCaller struct{ txn.Tx }
+
+func (t asCaller) Call(s txn.Step) txn.RawFuture {
+	s.AsCaller = s.Command != indextree.CommandLookup // Lookup reveals only the result of the read that follows
+	return t.Tx.Call(s)
+}
+
+// Lookup reads the instance that has a value in a unique field, given the name of the field's index Concern. valueOf is
+// concern.Unique.Value.
+func Lookup[M proto.Message](tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string) (none M, _ error) {
+	// The error is the same for an instance that the caller may not see, or whose field is private.
+	missing := func() error {
+		return txn.Errorf(errcode.NotFound, "no %s has the unique value %q", read("").Concern, value)
+	}
+	if txnlimit.CheckKey(value) != nil {
+		return none, missing()
+	}
+	entry, err := txn.Call(tx, txn.NewStep(index, value, indextree.CommandLookup, rkcyv1.Access_ACCESS_READ, nil,
+		func() *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{} })).Get()
+	if err != nil {
+		return none, err
+	}
+	if entry.GetOwner() == "" {
+		return none, missing()
+	}
+	instance, err := txn.Call(tx, read(entry.GetOwner())).Get()
+	if txn.CodeOf(err) == errcode.NotFound || err == nil && valueOf(instance) != value {
+		return none, missing()
+	}
+	return instance, err
+}
+
+// UpdatePayload returns the payload of the built-in update and upsert commands, which copy the named fields
+// from the given message to the instance. Use [txn.AllFields] to copy every field.
+//
+// The step fails if the message cannot be serialized or no path is given. An empty list
+// does not mean all fields, because the update would then clear every field that a client omitted.
+func UpdatePayload(in proto.Message, paths ...string) proto.Message {
+	if len(paths) == 0 {
+		return unserializable{fmt.Errorf("the update names no field; use %q to update every field", txn.AllFields)}
+	}
+	if slices.Contains(paths, txn.AllFields) {
+		paths = nil
+	}
+	value, err := codec.Marshal(txnlimit.ForPayload(in))
+	if err != nil {
+		return unserializable{err}
+	}
+	return &rkcyv1.UpdatePayload{Value: codec.Canonical(in.ProtoReflect().Type(), value), Paths: paths}
+}
+
+// unserializable stands in for an invalid payload. It carries the error to the point where the step is
+// called, so that step constructors need not return one.
+type unserializable struct{ err error }
+
+func (unserializable) ProtoReflect() protoreflect.Message {
+	return (*rkcyv1.Empty)(nil).ProtoReflect()
+}
+
+// PayloadError returns the reason why the payload is invalid.
+func (u unserializable) PayloadError() error { return u.err }
