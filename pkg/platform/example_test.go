@@ -3,11 +3,13 @@ package platform_test
 import (
 	"context"
 	"fmt"
+	"os"
 
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 )
 
 // A program that has its own command line can mount the platform's commands in it. Other programs
@@ -47,4 +49,15 @@ func ExampleOnChange() {
 			}),
 		},
 	}
+}
+
+// This is the whole main function of an application.
+func ExampleMain() {
+	os.Exit(platform.Main(platform.Application{
+		Name:       "game",
+		Concerns:   []platform.Concern{rpgv1.NewPlayer(logic.Player{})},
+		Services:   rpgedge.Services(),
+		Migrations: os.DirFS("migrations"), // usually an embed.FS
+		Embedded:   embedded.Servers{},
+	}))
 }

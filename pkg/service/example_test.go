@@ -2,8 +2,10 @@ package service_test
 
 import (
 	"context"
+	"fmt"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -27,4 +29,20 @@ func ExampleDefinition() {
 			rpgv1.RegisterRpgServiceServer(s, players{runner: runner})
 		},
 	}
+}
+
+func ExampleRequire() {
+	request := &rpgv1.DeletePlayerRequest{}
+	fmt.Println(service.Require("id", request.GetId()))
+	// Output: INVALID_ARGUMENT: id is missing (field=id)
+}
+
+// An update method checks its request's mask, and passes the paths to the generated Update.
+func ExampleUpdatePaths() {
+	for _, path := range []string{"username", "id"} {
+		fmt.Println(service.UpdatePaths(&rpgv1.Player{}, "id", &fieldmaskpb.FieldMask{Paths: []string{path}}))
+	}
+	// Output:
+	// [username] <nil>
+	// [] INVALID_ARGUMENT: the id cannot be changed (field=update_mask)
 }

@@ -161,3 +161,48 @@ func ExampleErrorf() {
 	// Output:
 	// FAILED_PRECONDITION: the purse holds 3, not 5 (field=amount)
 }
+
+// A transaction schedules a later one. Both take effect, or neither does.
+func ExampleScheduleCall() {
+	lend := txn.NewFunction("Lend", func(tx txn.Tx, amount *account.Amount) (*account.Account, error) {
+		accounts := account.Accounts(tx)
+		accounts.ScheduleCall("bob", "repay", account.AccountDebit("bob", amount).At(tx.Now().Add(24*time.Hour)))
+		return accounts.Credit("bob", amount).Get()
+	})
+	runner, step := newBank(lend), txn.Invoke[*account.Account](lend, &account.Amount{Value: 5})
+	if _, err := txn.Do(context.Background(), runner, step); err != nil {
+		fmt.Println(err)
+	}
+	printBalances(runner)
+	runner.Advance(25 * time.Hour)
+	printBalances(runner)
+	// Output:
+	// alice: 10 bob: 5
+	// alice: 10 bob: 0
+}
+
+// A retry with the same key gets the original result, and changes nothing.
+func ExampleWithIdempotency() {
+	runner := newBank()
+	for range 2 {
+		ctx, err := txn.WithIdempotency(context.Background(), "invoice-17", nil)
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+		alice, err := txn.Do(ctx, runner, account.AccountDebit("alice", &account.Amount{Value: 3}))
+		fmt.Println(alice.GetBalance(), err)
+	}
+	// Output:
+	// 7 <nil>
+	// 7 <nil>
+}
+
+func ExampleJoinKey() {
+	key := txn.JoinKey("europe", "AC/DC")
+	fmt.Println(key)
+	fmt.Println(txn.SplitKey(key, 2))
+	// Output:
+	// europe/AC%2FDC
+	// [europe AC/DC] <nil>
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -62,4 +63,25 @@ func ExampleRunner() {
 	//   "id": "alice",
 	//   "balance": "7"
 	// }
+}
+
+// The clock is simulated, so a test of a saga that sleeps for days takes no time.
+func ExampleRunner_Advance() {
+	bonus := txn.NewSaga("Bonus", func(s txn.Saga, in *account.Amount) (*account.Account, error) {
+		if err := s.Sleep(72 * time.Hour); err != nil {
+			return nil, err
+		}
+		return txn.Call(s, account.AccountCredit("bob", in).CompensatedBy("Debit")).Get()
+	})
+	t := printer{}
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: []txn.Function{bonus},
+	})
+	r.Put(&account.Account{Id: "bob"})
+
+	saga := concerntest.Start(t, r, txn.Invoke[*account.Account](bonus, &account.Amount{Value: 5})).Waiting()
+	r.Advance(72 * time.Hour)
+	bob, err := saga.Result()
+	fmt.Println(bob.GetBalance(), err)
+	// Output: 5 <nil>
 }

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Generate an API key and authenticate with it.
@@ -40,4 +42,18 @@ func Example() {
 	// key:nightly-report (viewer) <nil>
 	// may run transactions: false
 	// true
+}
+
+// A hand-written method or an interceptor can apply rules of its own to the caller.
+func ExamplePrincipalFrom() {
+	export := func(ctx context.Context) error {
+		if who, ok := auth.PrincipalFrom(ctx); ok && who.Role < auth.Operator {
+			return txn.Errorf(errcode.PermissionDenied, "%s may not export", who.Name)
+		}
+		return nil
+	}
+	// In a real request, the edge puts the principal into the context.
+	ctx := auth.WithPrincipal(context.Background(), auth.Principal{Kind: auth.KindKey, Name: "kiosk", Role: auth.Viewer})
+	fmt.Println(export(ctx))
+	// Output: PERMISSION_DENIED: kiosk may not export
 }

@@ -3,6 +3,8 @@ package postgres_test
 import (
 	"context"
 	"fmt"
+	"log"
+	"os"
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -20,4 +22,14 @@ func ExampleReaderOf() {
 	})
 	fmt.Println(txn.CodeOf(err) == errcode.Unimplemented)
 	// Output: true
+}
+
+// A service takes the keys of new instances from a sequence, as the other programs that use the table do.
+func ExampleOpenSequence() {
+	numbers, err := postgres.OpenSequence(os.Getenv("RKCY_POSTGRES_DSN"), "invoice_id_seq")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer numbers.Close()
+	fmt.Println(numbers.Next(context.Background()))
 }

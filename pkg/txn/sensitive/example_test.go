@@ -1,19 +1,14 @@
 package sensitive_test
 
 import (
-	"log/slog"
+	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
-	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 )
 
+// The field card has the option debug_redact.
 func ExampleMasked() {
-	logChange := func(instance proto.Message) {
-		if safe, err := sensitive.Masked(instance); err == nil {
-			slog.Info("changed", "instance", safe) // sensitive fields show as (masked)
-		}
-	}
-	logChange(&rpgv1.Player{Username: "brock01"})
+	fmt.Println(sensitive.Masked(&shopv1.CheckoutRequest{Card: "4242424242424242"}))
+	// Output: map[card:(masked)] <nil>
 }
