@@ -15,7 +15,8 @@ import (
 
 func main() {
 	var flags flag.FlagSet
-	against := flags.String("against", "", "directory with the previously generated code; generation fails if a definition in it was removed without being reserved or retired")
+	against := flags.String("against", "", "directory with the previously generated code; "+
+		"generation fails if a definition in it was removed without being reserved or retired")
 	methods := flags.Bool("vtproto", true, "generate the methods of vtprotobuf; turn this off if protoc-gen-go-vtproto runs too")
 	protogen.Options{ParamFunc: flags.Set}.Run(func(plugin *protogen.Plugin) error {
 		if *against != "" {

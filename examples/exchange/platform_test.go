@@ -82,7 +82,8 @@ func TestPlatform(t *testing.T) {
 					in.Lifetime = uint32(n % 3)
 					_, err := exchange.PlaceOrder(t.Context(), in)
 					if err == nil && n%5 == 0 {
-						_, err = exchange.Withdraw(t.Context(), &pb.Withdrawal{Funds: &pb.Funds{Asset: in.Market, Amount: 3}, Address: "a@b"})
+						_, err = exchange.Withdraw(t.Context(),
+							&pb.Withdrawal{Funds: &pb.Funds{Asset: in.Market, Amount: 3}, Address: "a@b"})
 					}
 					if err != nil {
 						t.Error(err)

@@ -64,7 +64,8 @@ func TestGame(t *testing.T) {
 	})
 	client := rpgv1.NewRpgServiceClient(p.Conn())
 	cast(within(t), t, client, 2)
-	_, err := client.CreateCharacter(within(t), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{PlayerId: "anna", Fullname: "One too many"}})
+	_, err := client.CreateCharacter(within(t),
+		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{PlayerId: "anna", Fullname: "One too many"}})
 	if status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a third character: %v", err)
 	}
@@ -143,7 +144,8 @@ func TestQueryChoosesPoorestCharacter(t *testing.T) {
 			var id string
 			var version uint64
 			err := postgres.ReaderOf(runner).Read(ctx, storage.Acknowledged, func(tx postgres.Tx) error {
-				return tx.QueryRow(ctx, `SELECT id, rkcy_version FROM character ORDER BY (currency->>'gold')::bigint, id LIMIT 1`).Scan(&id, &version)
+				return tx.QueryRow(ctx, `SELECT id, rkcy_version FROM character ORDER BY (currency->>'gold')::bigint, id LIMIT 1`).
+					Scan(&id, &version)
 			})
 			if err != nil {
 				return err

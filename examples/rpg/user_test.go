@@ -33,7 +33,8 @@ func join(t *testing.T, p *platformtest.Platform, name string) user {
 	u := user{rpgv1.NewRpgServiceClient(conn), conn}
 	_, err := u.CreatePlayer(within(t), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: name, Username: name}})
 	if err == nil {
-		_, err = u.CreateCharacter(within(t), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: name, PlayerId: name, Fullname: name}})
+		_, err = u.CreateCharacter(within(t),
+			&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: name, PlayerId: name, Fullname: name}})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -44,12 +45,13 @@ func join(t *testing.T, p *platformtest.Platform, name string) user {
 // live returns the keys with which a live list starts.
 func (u user) live(t *testing.T, concern, filter string) (keys []string) {
 	t.Helper()
-	err := u.conn.SubscribeList(within(t), &edgev1.SubscribeListRequest{Concern: concern, Filter: filter}, func(rows []*edgev1.ListRow) error {
-		for _, r := range rows {
-			keys = append(keys, r.GetKey())
-		}
-		return io.EOF
-	})
+	err := u.conn.SubscribeList(within(t), &edgev1.SubscribeListRequest{Concern: concern, Filter: filter},
+		func(rows []*edgev1.ListRow) error {
+			for _, r := range rows {
+				keys = append(keys, r.GetKey())
+			}
+			return io.EOF
+		})
 	if !errors.Is(err, io.EOF) {
 		t.Fatal(err)
 	}
@@ -61,7 +63,9 @@ func code[R any](_ R, err error) codes.Code { return status.Code(err) }
 func TestEndUsers(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t), Processors: 2})
 	staff, alice, bob, mallory := rpgv1.NewRpgServiceClient(p.Conn()), join(t, p, "alice"), join(t, p, "bob"), join(t, p, "mallory")
-	if _, err := staff.FundCharacter(within(t), &rpgv1.FundCharacterRequest{Id: "alice", Currency: &rpgv1.Currency{Gold: 1000}}); err != nil {
+	if _, err := staff.FundCharacter(within(t), &rpgv1.FundCharacterRequest{
+		Id: "alice", Currency: &rpgv1.Currency{Gold: 1000},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	pay := func(to string, amount int64) *rpgv1.TradeRequest {
@@ -86,14 +90,17 @@ func TestEndUsers(t *testing.T) {
 		create := func(p *rpgv1.Player) *rpgv1.CreatePlayerRequest { return &rpgv1.CreatePlayerRequest{Player: p} }
 		for want, attempts := range map[codes.Code]map[string]codes.Code{
 			codes.PermissionDenied: {
-				"trade":            code(mallory.Trade(ctx, pay("mallory", 900))),
-				"trade as a saga":  code(mallory.TradeSaga(ctx, pay("mallory", 900))),
-				"offer":            code(mallory.CreateOffer(ctx, pay("mallory", 900))),
-				"fund":             code(mallory.FundCharacter(ctx, &rpgv1.FundCharacterRequest{Id: "mallory", Currency: &rpgv1.Currency{Gold: 900}})),
+				"trade":           code(mallory.Trade(ctx, pay("mallory", 900))),
+				"trade as a saga": code(mallory.TradeSaga(ctx, pay("mallory", 900))),
+				"offer":           code(mallory.CreateOffer(ctx, pay("mallory", 900))),
+				"fund": code(mallory.FundCharacter(ctx, &rpgv1.FundCharacterRequest{
+					Id: "mallory", Currency: &rpgv1.Currency{Gold: 900},
+				})),
 				"delete character": code(mallory.DeleteCharacter(ctx, &rpgv1.DeleteCharacterRequest{Id: "alice"})),
-				"raise limits":     code(mallory.UpdatePlayer(ctx, update(&rpgv1.Player{Id: "mallory", LimitsId: "generous"}, "limits_id"))),
-				"choose limits":    code(mallory.CreatePlayer(ctx, create(&rpgv1.Player{Username: "m2", LimitsId: "generous"}))),
-				"pose as Alice":    code(mallory.CreatePlayer(ctx, create(&rpgv1.Player{Username: "m3", Owner: "alice"}))),
+				"raise limits": code(mallory.UpdatePlayer(ctx,
+					update(&rpgv1.Player{Id: "mallory", LimitsId: "generous"}, "limits_id"))),
+				"choose limits": code(mallory.CreatePlayer(ctx, create(&rpgv1.Player{Username: "m2", LimitsId: "generous"}))),
+				"pose as Alice": code(mallory.CreatePlayer(ctx, create(&rpgv1.Player{Username: "m3", Owner: "alice"}))),
 			},
 			codes.NotFound: {
 				"read player":   code(mallory.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "alice"})),
@@ -109,7 +116,8 @@ func TestEndUsers(t *testing.T) {
 				}
 			}
 		}
-		if c, err := mallory.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "alice"}); err != nil || c.GetFullname() != "alice" || c.GetCurrency() != nil {
+		if c, err := mallory.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "alice"}); err != nil ||
+			c.GetFullname() != "alice" || c.GetCurrency() != nil {
 			t.Errorf("Mallory sees %v, %v", c, err)
 		}
 		if c, err := alice.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "alice"}); err != nil || gold(c) != 1000 {
@@ -130,7 +138,8 @@ func TestEndUsers(t *testing.T) {
 		for _, u := range []user{alice, bob} {
 			id := offer(t)
 			canceled := code(u.CancelOffer(within(t), &rpgv1.CancelOfferRequest{Id: id}))
-			if accepted := code(bob.AcceptOffer(within(t), &rpgv1.AcceptOfferRequest{Id: id})); canceled != codes.OK || accepted != codes.NotFound {
+			if accepted := code(bob.AcceptOffer(within(t), &rpgv1.AcceptOfferRequest{Id: id})); canceled != codes.OK ||
+				accepted != codes.NotFound {
 				t.Errorf("cancel: %v, then accept: %v", canceled, accepted)
 			}
 		}
@@ -164,7 +173,9 @@ func TestLiveListOfOffers(t *testing.T) {
 	join(t, p, "carol")
 	offerTo := func(to string) string {
 		t.Helper()
-		o, err := alice.CreateOffer(within(t), &rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: "alice"}, Rhs: &rpgv1.TradeSide{CharacterId: to}})
+		o, err := alice.CreateOffer(within(t), &rpgv1.TradeRequest{
+			Lhs: &rpgv1.TradeSide{CharacterId: "alice"}, Rhs: &rpgv1.TradeSide{CharacterId: to},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

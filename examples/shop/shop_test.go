@@ -37,10 +37,13 @@ func openWith(t *testing.T, partners http.Handler, paymentTimeout time.Duration)
 	server := httptest.NewServer(partners)
 	t.Cleanup(server.Close)
 	p := platformtest.Start(t, platformtest.Config{
-		Application: application(partner.Client{URL: server.URL}, paymentTimeout), DSN: platformtest.Database(t), Processors: 2, SessionTimeout: time.Second,
+		Application: application(partner.Client{URL: server.URL}, paymentTimeout), DSN: platformtest.Database(t),
+		Processors: 2, SessionTimeout: time.Second,
 	})
 	shop := shopv1.NewShopServiceClient(p.Conn())
-	_, err := shop.CreateProduct(within(t), &shopv1.CreateProductRequest{Product: &shopv1.Product{Id: "tea", Name: "Green tea", Price: price, Stock: stock}})
+	_, err := shop.CreateProduct(within(t), &shopv1.CreateProductRequest{
+		Product: &shopv1.Product{Id: "tea", Name: "Green tea", Price: price, Stock: stock},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,11 +93,15 @@ func TestCheckout(t *testing.T) {
 		t.Errorf("%d are left", got)
 	}
 	// So does an address that the SQL index on orders cannot hold.
-	_, err = shop.Checkout(within(t), &shopv1.CheckoutRequest{CartId: cart, Email: strings.Repeat("a", 2800) + "@example.com", Card: "visa"})
+	_, err = shop.Checkout(within(t), &shopv1.CheckoutRequest{
+		CartId: cart, Email: strings.Repeat("a", 2800) + "@example.com", Card: "visa",
+	})
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "field email") || left(p) != stock-2 {
 		t.Errorf("a long address: %v, and %d are left", err, left(p))
 	}
-	if order, err = shop.Checkout(within(t), &shopv1.CheckoutRequest{CartId: cart, Email: "anna@example.com", Card: "visa"}); err != nil || order.GetTotal() != 3*price {
+	if order, err = shop.Checkout(within(t), &shopv1.CheckoutRequest{
+		CartId: cart, Email: "anna@example.com", Card: "visa",
+	}); err != nil || order.GetTotal() != 3*price {
 		t.Errorf("with another card: %v, %v", order, err)
 	}
 	if _, _, err = buy(t, shop, stock, "visa"); status.Code(err) != codes.FailedPrecondition {

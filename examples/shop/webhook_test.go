@@ -149,7 +149,8 @@ func TestWebhookCompletesPaymentOnlyIfProviderAgrees(t *testing.T) {
 	s := checkOutSlowly(t, time.Hour)
 	close(s.respond)
 	s.notify() // forged: the payment is still pending
-	if _, err := s.shop.NotifyPayment(within(t), &shopv1.NotifyPaymentRequest{PaymentId: "2"}); status.Code(err) != codes.FailedPrecondition {
+	if _, err := s.shop.NotifyPayment(within(t),
+		&shopv1.NotifyPaymentRequest{PaymentId: "2"}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a webhook for an unknown payment: %v", err)
 	}
 	select {

@@ -38,7 +38,8 @@ func (l *statusCollector) loads(m kafka.GroupMember) (loads []*adminv1.WorkerLoa
 		for _, tp := range topology.SlotPartitions(m.Partitions, names.ProcessTopic(c.GetName()), c.GetPartitions()) {
 			tp.Topic = names.StateTopic(c.GetName())
 			load := registry.DecodeLoad(l.positions.leases[tp].Metadata)
-			if name := load.GetWorker(); (name == m.ClientID || strings.HasPrefix(name, m.ClientID+"#")) && load.GetTimeMs() > newest[name].GetTimeMs() {
+			if name := load.GetWorker(); (name == m.ClientID || strings.HasPrefix(name, m.ClientID+"#")) &&
+				load.GetTimeMs() > newest[name].GetTimeMs() {
 				newest[name], latestMs = load, max(latestMs, load.GetTimeMs())
 			}
 		}

@@ -15,7 +15,8 @@ import (
 // platformWith returns a configuration with one Concern, named account.
 func platformWith(active, partitions int32) *rkcyv1.PlatformConfig {
 	return &rkcyv1.PlatformConfig{
-		Name: "bank", Environment: "test", ActiveProcessors: active, Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: partitions, Generation: 1}},
+		Name: "bank", Environment: "test", ActiveProcessors: active,
+		Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: partitions, Generation: 1}},
 	}
 }
 
@@ -29,20 +30,28 @@ func TestAdviceFollowsLoad(t *testing.T) {
 		"no reports":     {nil, ""},
 		"almost idle":    {[]*load{{TransactionsPerSecond: 2, Crossing: 1, LockWaitsPerSecond: 2}}, ""},
 		"spare capacity": {[]*load{{TransactionsPerSecond: 1000, Busy: 0.5}}, ""},
-		"co-located":     {[]*load{{TransactionsPerSecond: 1000, Busy: 0.3, Crossing: 0.1}, {TransactionsPerSecond: 1000, Busy: 0.3, Crossing: 0.1}}, ""},
+		"co-located": {[]*load{
+			{TransactionsPerSecond: 1000, Busy: 0.3, Crossing: 0.1}, {TransactionsPerSecond: 1000, Busy: 0.3, Crossing: 0.1},
+		}, ""},
 		"contended": {
-			[]*load{{TransactionsPerSecond: 100, Busy: 0.9, Crossing: 0.5, LockWaitsPerSecond: 90, Hottest: hot}, {TransactionsPerSecond: 100, Crossing: 0.5}},
+			[]*load{
+				{TransactionsPerSecond: 100, Busy: 0.9, Crossing: 0.5, LockWaitsPerSecond: 90, Hottest: hot},
+				{TransactionsPerSecond: 100, Crossing: 0.5},
+			},
 			`the hottest instance is account "bank"; remedy: use one active processor`,
 		},
-		"needlessly distributed": {[]*load{{TransactionsPerSecond: 100, Busy: 0.1, Crossing: 0.5}, {TransactionsPerSecond: 100, Crossing: 0.5}}, "one worker could run them all"},
-		"can scale":              {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9}}, "set active_processors to 2"},
+		"needlessly distributed": {[]*load{
+			{TransactionsPerSecond: 100, Busy: 0.1, Crossing: 0.5}, {TransactionsPerSecond: 100, Crossing: 0.5},
+		}, "one worker could run them all"},
+		"can scale": {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9}}, "set active_processors to 2"},
 		"needs a partition key": {
 			[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, Crossing: 0.5}, {TransactionsPerSecond: 1000, Busy: 0.9, Crossing: 0.5}},
 			"50% of the transactions cross workers; remedy: make the handlers cheaper",
 		},
 		"one hot instance": {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, Hottest: hot}}, `most transactions visit account "bank"`},
 		"hot instance of another worker": {
-			[]*load{{TransactionsPerSecond: 1000, Busy: 0.9}, {TransactionsPerSecond: 1000, Busy: 0.1, Hottest: hot}}, "set active_processors to 3",
+			[]*load{{TransactionsPerSecond: 1000, Busy: 0.9}, {TransactionsPerSecond: 1000, Busy: 0.1, Hottest: hot}},
+			"set active_processors to 3",
 		},
 		"one worker that restores": {[]*load{{TransactionsPerSecond: 100, Busy: 0.1, Crossing: 0.5}}, ""},
 	} {
@@ -86,7 +95,9 @@ func TestLoadIsFoundForEachKindOfSlot(t *testing.T) {
 		{Topic: names.StateTopic("account"), Partition: 1}: {Metadata: registry.EncodeLoad(&adminv1.WorkerLoad{Worker: "a", TimeMs: 1})},
 	}
 	for _, topic := range []string{names.SlotTopic(2), names.ProcessTopic("account")} {
-		if got := l.loads(kafka.GroupMember{ClientID: "a", Partitions: []record.TopicPartition{{Topic: topic, Partition: 1}}}); len(got) != 1 {
+		if got := l.loads(kafka.GroupMember{
+			ClientID: "a", Partitions: []record.TopicPartition{{Topic: topic, Partition: 1}},
+		}); len(got) != 1 {
 			t.Errorf("the owner of %s[1] has the loads %v, want one", topic, got)
 		}
 	}

@@ -38,7 +38,8 @@ func (s *Service) End(ctx context.Context, op *rkcyv1.Operation, outcome string)
 }
 
 func (s *Service) append(ctx context.Context, op *rkcyv1.Operation) error {
-	err := registry.Append(ctx, s.Log, s.Router.Names(), "operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
+	err := registry.Append(ctx, s.Log, s.Router.Names(),
+		"operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
 	if err != nil {
 		return fmt.Errorf("audit: %w", err)
 	}

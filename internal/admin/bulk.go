@@ -24,10 +24,14 @@ func (s *Service) CancelTransactions(ctx context.Context, in *adminv1.BulkReques
 
 // RetryTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) RetryTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
-	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateStuck }, (*platformLog).retry)
+	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateStuck },
+		(*platformLog).retry)
 }
 
-func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action string, eligible func(*adminv1.WaitingTransaction) bool, do transactionFunc) (*adminv1.BulkResponse, error) {
+func (s *Service) bulk(
+	ctx context.Context, in *adminv1.BulkRequest, action string, eligible func(*adminv1.WaitingTransaction) bool,
+	do transactionFunc,
+) (*adminv1.BulkResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -60,7 +64,8 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 		return nil, err
 	}
 	defer log.close()
-	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d transactions: %s", len(out.GetItems()), filterText(in.GetFilter())), nil)
+	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d transactions: %s",
+		len(out.GetItems()), filterText(in.GetFilter())), nil)
 	if err != nil {
 		return nil, err
 	}

@@ -28,7 +28,8 @@ func (c catalog) concern(name string) (*rkcyv1.ConcernConfig, error) {
 		}
 		known = append(known, k.GetName())
 	}
-	return nil, txn.Errorf(errcode.InvalidArgument, "platform %s has no Concern %q%s; available Concerns: %s", p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
+	return nil, txn.Errorf(errcode.InvalidArgument, "platform %s has no Concern %q%s; available Concerns: %s",
+		p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
 		With(errdetail.Concern, name)
 }
 
@@ -63,7 +64,8 @@ func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 		}
 		slices.Sort(known)
 		if known = slices.Compact(known); !slices.Contains(known, t) {
-			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or change handler %q%s; available: %s", p.GetName(), t,
+			return txn.Errorf(errcode.InvalidArgument,
+				"platform %s has no storage target or change handler %q%s; available: %s", p.GetName(), t,
 				suggest.Hint(t, known), strings.Join(known, ", "))
 		}
 		return nil
@@ -79,7 +81,8 @@ func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 		return err
 	}
 	if n := scope.GetPartition(); n >= k.GetPartitions() {
-		return txn.Errorf(errcode.InvalidArgument, "Concern %s has no partition %d; its partitions are 0 to %d", k.GetName(), n, k.GetPartitions()-1)
+		return txn.Errorf(errcode.InvalidArgument, "Concern %s has no partition %d; its partitions are 0 to %d",
+			k.GetName(), n, k.GetPartitions()-1)
 	}
 	return nil
 }
@@ -128,7 +131,8 @@ func (c catalog) topic(name string) (string, error) {
 	case topology.KindDeadLetter:
 		return names.DeadLetterTopic(concern), nil
 	}
-	return "", invalid("topic", "%q is not a topic of this platform; use a full topic name, platform, config, response, or CONCERN.KIND with the kind process, state, storage or dead-letter", name)
+	return "", invalid("topic", "%q is not a topic of this platform; use a full topic name, platform, config, "+
+		"response, or CONCERN.KIND with the kind process, state, storage or dead-letter", name)
 }
 
 // watched returns the partitions to read for a watch request, based on the topic kinds that it

@@ -79,7 +79,8 @@ func Check(in proto.Message) error {
 	case *adminv1.BulkRequest:
 		f := in.GetFilter()
 		filtered := len(f.GetStates()) > 0 || f.GetConcern()+f.GetKey()+f.GetError()+f.GetFunction() != "" || f.GetOlderThanMs() > 0
-		return firstError(Check(f), requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk), requireReason(in))
+		return firstError(Check(f), requireFilter(filtered || in.GetDryRun(), in.GetAll()),
+			within("limit", int64(in.GetLimit()), maxBulk), requireReason(in))
 	case *adminv1.RedriveRequest:
 		filtered := in.GetConcern()+in.GetKey()+in.GetError() != "" || in.GetSinceMs() > 0 || in.GetUntilMs() > 0
 		if len(in.GetOffsets()) > 0 && in.GetConcern() == "" {
@@ -88,12 +89,15 @@ func Check(in proto.Message) error {
 		if ms := in.GetDeadlineMs(); ms != 0 && (ms < 1000 || ms > maxDeadline.Milliseconds()) {
 			return invalid("deadline_ms", "%v is out of range; use 1s to %v", time.Duration(ms)*time.Millisecond, maxDeadline)
 		}
-		return firstError(notNegative("offsets", in.GetOffsets()...), requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk),
+		return firstError(notNegative("offsets", in.GetOffsets()...),
+			requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk),
 			within("rate", int64(in.GetRate()), maxRate), requireReason(in))
 	case *adminv1.ReadRecordsRequest:
-		return firstError(notNegative("partition", int64(in.GetPartition())), notNegative("offset", in.GetOffset()), within("count", int64(in.GetCount()), maxBulk))
+		return firstError(notNegative("partition", int64(in.GetPartition())), notNegative("offset", in.GetOffset()),
+			within("count", int64(in.GetCount()), maxBulk))
 	case *adminv1.WatchRecordsRequest:
-		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""), oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))
+		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""),
+			oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))
 	case *adminv1.FollowTransactionsRequest:
 		return firstError(oneOf("states", in.GetStates(), endedStates...), notNegative("count", int64(in.GetCount())))
 	case *adminv1.TraceTransactionRequest:
@@ -101,7 +105,8 @@ func Check(in proto.Message) error {
 	case *adminv1.GetDeadLetterRequest:
 		return notNegative("offset", in.GetOffset())
 	case *adminv1.PurgeRequest:
-		return firstError(oneOf("kinds", in.GetKinds(), purgeKinds...), notNegative("older_than_ms", in.GetOlderThanMs()), requireReason(in))
+		return firstError(oneOf("kinds", in.GetKinds(), purgeKinds...),
+			notNegative("older_than_ms", in.GetOlderThanMs()), requireReason(in))
 	case *adminv1.ResolveTransactionRequest:
 		if in.GetCommit() && in.GetAbort() {
 			return invalid("abort", "choose either commit or abort")
@@ -119,7 +124,8 @@ func Check(in proto.Message) error {
 			}
 		}
 		if named != 1 || s.GetConcern() == "" && s.Partition != nil {
-			return invalid("scope", "name exactly one Concern (optionally with a partition), storage target, change handler, schedule or source")
+			return invalid("scope",
+				"name exactly one Concern (optionally with a partition), storage target, change handler, schedule or source")
 		}
 		return firstError(notNegative("partition", int64(in.GetScope().GetPartition())), requireReason(in))
 	}

@@ -65,7 +65,8 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 		all = append(all, own...)
 	}
 	slices.SortFunc(all, func(a, b *adminv1.DeadLetter) int {
-		return cmp.Or(cmp.Compare(b.GetTimeMs(), a.GetTimeMs()), cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(b.GetOffset(), a.GetOffset()))
+		return cmp.Or(cmp.Compare(b.GetTimeMs(), a.GetTimeMs()), cmp.Compare(a.GetConcern(), b.GetConcern()),
+			cmp.Compare(b.GetOffset(), a.GetOffset()))
 	})
 	out := &adminv1.ListDeadLettersResponse{}
 	out.DeadLetters, out.NextPageToken, err = page(all, in.GetPageSize(), in.GetPageToken())
@@ -77,7 +78,9 @@ func (e *Record) asDeadLetter() *adminv1.DeadLetter {
 	if e.deadLetter != nil {
 		return e.deadLetter
 	}
-	return &adminv1.DeadLetter{Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord()}
+	return &adminv1.DeadLetter{
+		Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord(),
+	}
 }
 
 // applyRedriveState updates a dead letter, which may be nil, with the state in a redrive note. (A
@@ -95,7 +98,10 @@ func applyRedriveState(on *adminv1.DeadLetter, what string) {
 // last parameter requests, and may return more than that. The records that mark a dead letter as redriven or
 // discarded always follow it in the partition, so they are read too, and the returned redrive states are
 // complete.
-func newestDeadLetters(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
+func newestDeadLetters(
+	ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64,
+	reason string, newest int,
+) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)
 		var list []*adminv1.DeadLetter

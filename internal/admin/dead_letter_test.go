@@ -74,7 +74,11 @@ func TestListAndGetDeadLetters(t *testing.T) {
 	l := newFixture(t)
 	decoded := 0
 	payload := map[string]func() proto.Message{"Take": func() proto.Message { decoded++; return new(rkcyv1.UniqueEntry) }}
-	l.Types = Types{Concerns: map[string]Messages{"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: payload}}}
+	l.Types = Types{
+		Concerns: map[string]Messages{
+			"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: payload},
+		},
+	}
 	l.write(l.names.DeadLetterTopic("thing"), all, func(i int) (string, proto.Message) {
 		own := txn.NewID()
 		return fmt.Sprint(i), &rkcyv1.DeadLetter{
@@ -92,11 +96,15 @@ func TestListAndGetDeadLetters(t *testing.T) {
 		filter *adminv1.ListDeadLettersRequest
 		want   []string
 	}{
-		"the newest":       {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "thing"}, []string{"2999 redriven", "2998 discarded", "2997 "}},
-		"with a reason":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Error: "trouble 7", Concern: "thing"}, []string{"2799 ", "2798 ", "2797 "}},
-		"far from the end": {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 17", SinceMs: time.Now().Add(-time.Hour).UnixMilli()}, []string{"2179 ", "2178 ", "2177 ", "2176 ", "2175 "}},
-		"other Concern":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "other"}, []string{"0 "}},
-		"fewer":            {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 555"}, []string{"2555 ", "1555 ", "555 "}},
+		"the newest": {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "thing"},
+			[]string{"2999 redriven", "2998 discarded", "2997 "}},
+		"with a reason": {&adminv1.ListDeadLettersRequest{PageSize: 3, Error: "trouble 7", Concern: "thing"},
+			[]string{"2799 ", "2798 ", "2797 "}},
+		"far from the end": {&adminv1.ListDeadLettersRequest{
+			PageSize: 5, Error: "trouble 17", SinceMs: time.Now().Add(-time.Hour).UnixMilli(),
+		}, []string{"2179 ", "2178 ", "2177 ", "2176 ", "2175 "}},
+		"other Concern": {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "other"}, []string{"0 "}},
+		"fewer":         {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 555"}, []string{"2555 ", "1555 ", "555 "}},
 	} {
 		list, err := l.ListDeadLetters(t.Context(), c.filter)
 		if err != nil {
@@ -116,15 +124,21 @@ func TestListAndGetDeadLetters(t *testing.T) {
 	if decoded > 0 {
 		t.Errorf("%d payloads were decoded for lists", decoded)
 	}
-	if next, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{PageSize: 1000, PageToken: "3000"}); err != nil || len(next.GetDeadLetters()) != 1 || next.GetNextPageToken() != "" {
+	if next, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{
+		PageSize: 1000, PageToken: "3000",
+	}); err != nil || len(next.GetDeadLetters()) != 1 || next.GetNextPageToken() != "" {
 		t.Errorf("the last page: %v, %v", next, err)
 	}
 	one, err := l.GetDeadLetter(t.Context(), &adminv1.GetDeadLetterRequest{Concern: "thing", Offset: all - 2})
 	if err != nil || one.GetRedriveState() != stateDiscarded || one.GetRecord() == nil || decoded != 1 {
 		t.Errorf("one: %+v, %v, decoded %d", one, err, decoded)
 	}
-	for offset, code := range map[int64]errcode.Code{-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound} { // the dead letters are followed by two notes
-		if none, err := l.GetDeadLetter(t.Context(), &adminv1.GetDeadLetterRequest{Concern: "thing", Offset: offset}); txn.CodeOf(err) != code {
+	// The dead letters are followed by two notes.
+	for offset, code := range map[int64]errcode.Code{
+		-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound,
+	} {
+		if none, err := l.GetDeadLetter(t.Context(),
+			&adminv1.GetDeadLetterRequest{Concern: "thing", Offset: offset}); txn.CodeOf(err) != code {
 			t.Errorf("at %d: %+v, %v", offset, none, err)
 		}
 	}

@@ -35,7 +35,9 @@ func (d *Deferred) Register(desc *grpc.ServiceDesc, impl func(*Service) any) fun
 	wrapped := *desc
 	wrapped.Methods, wrapped.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
 	for i, m := range desc.Methods {
-		wrapped.Methods[i].Handler = func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		wrapped.Methods[i].Handler = func(
+			_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+		) (any, error) {
 			s, err := d.Service()
 			if err == nil {
 				return m.Handler(impl(s), ctx, decode, intercept)

@@ -70,15 +70,19 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 			t.Errorf("change %d: %q", i, c.GetChanges())
 		}
 	}
-	if h, err = l.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "thing", Key: "k", PageSize: 2}); err != nil || !slices.Equal(versions(h), []uint64{5, 4}) || h.GetNextPageToken() == "" || len(h.GetChanges()[1].GetChanges()) != 2 {
+	if h, err = l.InstanceHistory(t.Context(),
+		&adminv1.InstanceHistoryRequest{Concern: "thing", Key: "k", PageSize: 2}); err != nil ||
+		!slices.Equal(versions(h), []uint64{5, 4}) || h.GetNextPageToken() == "" || len(h.GetChanges()[1].GetChanges()) != 2 {
 		t.Errorf("a short history: %+v, %v", h, err)
 	}
-	if last, err := l.feed.lastChange(t.Context(), "thing", "k", kafka.OffsetBeginning); err != nil || last.instance.GetVersion() != 5 || last.offset != 5 {
+	if last, err := l.feed.lastChange(t.Context(), "thing", "k", kafka.OffsetBeginning); err != nil ||
+		last.instance.GetVersion() != 5 || last.offset != 5 {
 		t.Errorf("the last change is %+v, %v", last, err)
 	}
 
 	write(l.names.DeadLetterTopic("thing"), []uint64{1, 2, 1, 2, 3}, func(n uint64) (string, proto.Message) {
-		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"} //nolint:gosec // the value is too small to overflow
+		//nolint:gosec // the value is too small to overflow
+		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"}
 	})
 	list, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{Concern: "thing"})
 	if err != nil || len(list.GetDeadLetters()) != 3 {
@@ -101,7 +105,8 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 		t.Errorf("waiting: %+v, %v", waiting, err)
 	}
 	for n, want := range map[uint64]int{1: 0, 4: 1} {
-		if s, err := (&TransactionService{Platform: l.Service}).GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: ids[n].String()}); err != nil || len(s.GetAt()) != want {
+		if s, err := (&TransactionService{Platform: l.Service}).GetTransaction(t.Context(),
+			&adminv1.GetTransactionRequest{Id: ids[n].String()}); err != nil || len(s.GetAt()) != want {
 			t.Errorf("transaction %d is at %v, %v", n, s.GetAt(), err)
 		}
 	}

@@ -54,7 +54,12 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	}
 	names := f.cfg.Router.Names()
 	of := func(generation uint32, partitions int32) feedPartition {
-		return feedPartition{generation: generation, at: record.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: topology.PartitionerOf(c).Partition(key, partitions)}}
+		return feedPartition{
+			generation: generation, at: record.TopicPartition{
+				Topic:     names.Of(concern, topology.KindStorage, generation),
+				Partition: topology.PartitionerOf(c).Partition(key, partitions),
+			},
+		}
 	}
 	admin, err := kafka.NewAdmin(f.cfg.Log)
 	if err != nil {
@@ -126,7 +131,10 @@ func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedParti
 }
 
 // readChanges calls visit for each change of an instance in the offset range [begin, end).
-func readChanges(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
+func readChanges(
+	ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64,
+	visit func(record.Record, *rkcyv1.Change),
+) error {
 	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
 		change := &rkcyv1.Change{}
 		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // skip malformed changes, which the storage workers report
@@ -208,7 +216,10 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	}
 	defer admin.Close()
 	names := f.cfg.Router.Names()
-	tp := record.TopicPartition{Topic: names.StorageTopic(concern), Partition: f.cfg.Router.Partitioner(concern).Partition(key, f.cfg.Router.Partitions(concern))}
+	tp := record.TopicPartition{
+		Topic:     names.StorageTopic(concern),
+		Partition: f.cfg.Router.Partitioner(concern).Partition(key, f.cfg.Router.Partitions(concern)),
+	}
 	positions, err := admin.GroupPositions(ctx, names.TargetGroup(f.cfg.Databases[at].Target), []record.TopicPartition{tp})
 	if err != nil {
 		return 0, kafkalog.Unavailable(err)

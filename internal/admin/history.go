@@ -47,7 +47,8 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 		out.Incomplete = out.GetIncomplete() || !whole
 		err = readChanges(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r record.Record, m *rkcyv1.Change) {
 			c := change{InstanceChange: &adminv1.InstanceChange{
-				Generation: p.generation, Offset: r.Offset, TimeMs: ms(r.Time), TxnId: idText(m.GetTxnId()), Version: m.GetAfter().GetVersion(), Deleted: m.GetAfter().GetVersion() == 0,
+				Generation: p.generation, Offset: r.Offset, TimeMs: ms(r.Time), TxnId: idText(m.GetTxnId()),
+				Version: m.GetAfter().GetVersion(), Deleted: m.GetAfter().GetVersion() == 0,
 			}, sequence: r.Sequence}
 			n := len(all)
 			for n > 0 && all[n-1].after(c) {
@@ -59,7 +60,8 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 			if !c.GetDeleted() {
 				c.value = s.Types.Value(in.GetConcern(), m.GetAfter())
 			}
-			if all = slices.Insert(all, n, c); len(all) > limit+2 { // keep two extra changes: one to detect a next page, and one to diff against
+			// Keep two extra changes: one to detect a next page, and one to diff against.
+			if all = slices.Insert(all, n, c); len(all) > limit+2 {
 				all = slices.Clone(all[1:])
 			}
 		})

@@ -20,7 +20,9 @@ func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 	changes := func(n int, key string) {
 		l.write(l.names.StorageTopic("thing"), n, func(i int) (string, proto.Message) {
 			own := txn.NewID()
-			return key, &rkcyv1.Change{Key: key, TxnId: own[:], After: &rkcyv1.Instance{Version: uint64(i + 1), Value: entry(t, fmt.Sprint(i))}}
+			return key, &rkcyv1.Change{
+				Key: key, TxnId: own[:], After: &rkcyv1.Instance{Version: uint64(i + 1), Value: entry(t, fmt.Sprint(i))},
+			}
 		})
 	}
 	changes(3, "old")
@@ -83,7 +85,10 @@ func TestLagCountsAggregatedChanges(t *testing.T) {
 	for _, changes := range []int{30, 6030} {
 		var records []record.Record
 		for ; written < changes; written++ {
-			records = append(records, record.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Sequence: uint64(written + 1)})
+			records = append(records, record.Record{
+				Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{},
+				Sequence: uint64(written + 1),
+			})
 		}
 		if _, err := l.producer.Deliver(t.Context(), record.AggregateChanges(records)).Wait(t.Context()); err != nil {
 			t.Fatal(err)

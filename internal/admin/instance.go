@@ -25,7 +25,8 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 		return nil, err
 	}
 	if s.List == nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "listing instances requires the primary database, whose address is not configured in this process")
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"listing instances requires the primary database, whose address is not configured in this process")
 	}
 	if err := s.Types.searchable(in.GetConcern(), in.GetFilter()+" "+in.GetOrderBy()); err != nil {
 		return nil, err
@@ -66,7 +67,9 @@ func (t Types) searchable(concern, text string) error {
 				break
 			}
 			if sensitive.Field(f) {
-				return txn.Errorf(errcode.PermissionDenied, "field %s is sensitive and cannot be used to filter or sort; if it is meant as a value, put it in quotes", path)
+				return txn.Errorf(errcode.PermissionDenied,
+					"field %s is sensitive and cannot be used to filter or sort; if it is meant as a value, put it in quotes",
+					path)
 			}
 			d = f.Message()
 		}
@@ -146,7 +149,8 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	}
 	switch nothing := committed == nil && len(waiting) == 0 && change.offset < 0; {
 	case nothing && !known:
-		return nil, txn.Errorf(errcode.Unavailable, "%s %q was not found in the recent changes, and the primary database is unavailable to this process", concern, key)
+		return nil, txn.Errorf(errcode.Unavailable,
+			"%s %q was not found in the recent changes, and the primary database is unavailable to this process", concern, key)
 	case nothing:
 		return nil, txn.Errorf(errcode.NotFound, "%s %q does not exist", concern, key)
 	}

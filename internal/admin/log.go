@@ -100,7 +100,8 @@ func (l *platformLog) awaitProcessed(ctx context.Context, tps []record.TopicPart
 			return kafkalog.Unavailable(ctx.Err())
 		case <-timeout:
 			tp := tps[slices.IndexFunc(tps, func(tp record.TopicPartition) bool { return left[tp] > 0 })]
-			return txn.Errorf(errcode.FailedPrecondition, "%s[%d] has not processed its backlog within %v, and the transaction may be in it; fix the problems that %s shows first",
+			return txn.Errorf(errcode.FailedPrecondition, "%s[%d] has not processed its backlog within %v, "+
+				"and the transaction may be in it; fix the problems that %s shows first",
 				tp.Topic, tp.Partition, catchUpTimeout, l.cfg.command("status"))
 		}
 	}

@@ -83,7 +83,8 @@ func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkc
 				}
 				delete(served, p.GetPartition())
 				if p.GetLocked() {
-					out.Warning = fmt.Sprintf("partition %d of %s has unfinished transactions, so %s; resume it and pause it again", p.GetPartition(), p.GetConcern(), consequence)
+					out.Warning = fmt.Sprintf("partition %d of %s has unfinished transactions, so %s; resume it and pause it again",
+						p.GetPartition(), p.GetConcern(), consequence)
 				}
 			}
 			if len(served) == 0 {
@@ -92,7 +93,8 @@ func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkc
 		})
 	}
 	if len(served) > 0 && out.GetWarning() == "" {
-		out.Warning = fmt.Sprintf("no processor has confirmed the pause yet; if a paused partition has unfinished transactions, %s, as %s will show", consequence, s.command("status"))
+		out.Warning = fmt.Sprintf("no processor has confirmed the pause yet; "+
+			"if a paused partition has unfinished transactions, %s, as %s will show", consequence, s.command("status"))
 	}
 	return out, nil
 }
@@ -134,7 +136,9 @@ func (s *Service) pause(ctx context.Context, reason, action string, scope *rkcyv
 }
 
 func scopeOf(in *adminv1.Scope) *rkcyv1.PauseScope {
-	out := &rkcyv1.PauseScope{Concern: in.GetConcern(), Partition: -1, Target: in.GetTarget(), Schedule: in.GetSchedule(), Source: in.GetSource()}
+	out := &rkcyv1.PauseScope{
+		Concern: in.GetConcern(), Partition: -1, Target: in.GetTarget(), Schedule: in.GetSchedule(), Source: in.GetSource(),
+	}
 	if in.Partition != nil {
 		out.Partition = in.GetPartition()
 	}
@@ -143,7 +147,10 @@ func scopeOf(in *adminv1.Scope) *rkcyv1.PauseScope {
 
 func pauses(list []*rkcyv1.Operation) (out []*adminv1.PauseState) {
 	for _, op := range list {
-		scope := &adminv1.Scope{Concern: op.GetScope().GetConcern(), Target: op.GetScope().GetTarget(), Schedule: op.GetScope().GetSchedule(), Source: op.GetScope().GetSource()}
+		scope := &adminv1.Scope{
+			Concern: op.GetScope().GetConcern(), Target: op.GetScope().GetTarget(), Schedule: op.GetScope().GetSchedule(),
+			Source: op.GetScope().GetSource(),
+		}
 		if n := op.GetScope().GetPartition(); n >= 0 && scope.GetConcern() != "" {
 			scope.Partition = &n
 		}
@@ -163,7 +170,9 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 	}
 	at := slices.IndexFunc(failing, func(c *adminv1.SkippableChange) bool { return c.GetId() == in.GetId() })
 	if at < 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "change handler %q is not failing on change %q; the status lists the changes that can be skipped", in.GetChangeHandler(), in.GetId())
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"change handler %q is not failing on change %q; the status lists the changes that can be skipped",
+			in.GetChangeHandler(), in.GetId())
 	}
 	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionSkip, registry.SkipText(in.GetChangeHandler(), in.GetId()), nil); err != nil {
 		return nil, err
@@ -184,7 +193,8 @@ func (s *Service) failingChanges(ctx context.Context, name string) (out []*admin
 		if topology.ChangeHandlerOf(c, name) == nil {
 			continue
 		}
-		at, err := brokers.GroupPositions(ctx, names.HandlerGroup(c.GetName(), name), record.Partitions(names.StorageTopic(c.GetName()), c.GetPartitions()))
+		at, err := brokers.GroupPositions(ctx, names.HandlerGroup(c.GetName(), name),
+			record.Partitions(names.StorageTopic(c.GetName()), c.GetPartitions()))
 		if err != nil {
 			return nil, kafkalog.Unavailable(err)
 		}

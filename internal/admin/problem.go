@@ -52,7 +52,8 @@ func (l *statusCollector) stallProblems() (problems []string) {
 					continue
 				}
 				partitions := slices.DeleteFunc(slices.Clone(s.GetPartitions()), func(p int32) bool {
-					return generic && (reported[subject{s.GetConcern(), s.GetTarget(), p}] || reported[subject{s.GetConcern(), s.GetTarget(), -1}])
+					return generic && (reported[subject{s.GetConcern(), s.GetTarget(), p}] ||
+						reported[subject{s.GetConcern(), s.GetTarget(), -1}])
 				})
 				if generic && len(partitions) == 0 {
 					continue

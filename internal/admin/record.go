@@ -77,7 +77,10 @@ func (d *Decoder) Brief(r record.Record) *Record {
 
 // Decode decodes a record. It never fails: a malformed record is described as "undecodable".
 func (d *Decoder) Decode(r record.Record) *Record {
-	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteTarget: -1}
+	e := &Record{
+		WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset},
+		noteTarget:    -1,
+	}
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok {
 		e.What, e.Text = "undecodable", "the topic does not belong to a platform"
@@ -100,7 +103,8 @@ func (d *Decoder) Decode(r record.Record) *Record {
 		switch {
 		case !d.unmarshal(e, r.Value, m):
 		case m.GetOutcomes() != nil: // not expanded: the responses may contain sensitive fields
-			e.What, e.Text = "outcomes", fmt.Sprintf("outcome records, %d of them with an idempotency key", idempotency.Count(m.GetOutcomes()))
+			e.What, e.Text = "outcomes", fmt.Sprintf("outcome records, %d of them with an idempotency key",
+				idempotency.Count(m.GetOutcomes()))
 			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
 				"idempotency_records": structpb.NewNumberValue(float64(idempotency.Count(m.GetOutcomes()))),
 			}})
@@ -114,7 +118,9 @@ func (d *Decoder) Decode(r record.Record) *Record {
 					e.Text = fmt.Sprintf("at step %d", saga.GetPosition()+1)
 				}
 			}
-			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{"pending": structpb.NewStringValue(e.GetText())}})
+			e.Record = structpb.NewStructValue(&structpb.Struct{
+				Fields: map[string]*structpb.Value{"pending": structpb.NewStringValue(e.GetText())},
+			})
 		default:
 			e.What, e.TxnId, e.Key = "change", idText(m.GetTxnId()), m.GetKey()
 			e.Text = fmt.Sprintf("version %d", m.GetAfter().GetVersion())
@@ -146,7 +152,8 @@ func (d *Decoder) Decode(r record.Record) *Record {
 	case topology.KindConfig:
 		m := &rkcyv1.ConfigVersion{}
 		if d.unmarshal(e, r.Value, m) {
-			e.What, e.Text = "version", fmt.Sprintf("%d: %d instances of %s, by %s", m.GetVersion(), len(m.GetInstances()), m.GetConcern(), m.GetAuthor())
+			e.What, e.Text = "version", fmt.Sprintf("%d: %d instances of %s, by %s",
+				m.GetVersion(), len(m.GetInstances()), m.GetConcern(), m.GetAuthor())
 			d.expand(e, m)
 		}
 	default:
@@ -171,7 +178,8 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 		e.What, e.Key, e.Text = "acknowledgement", k.Acknowledgement.GetMember(), fmt.Sprintf("version %d", k.Acknowledgement.GetVersion())
 	case *rkcyv1.PlatformRecord_Operation:
 		e.What, e.Key = "operation", k.Operation.GetId()
-		e.Text = fmt.Sprintf("%s %s, by %s: %s", k.Operation.GetAction(), k.Operation.GetSubject(), k.Operation.GetAuthor(), k.Operation.GetReason())
+		e.Text = fmt.Sprintf("%s %s, by %s: %s", k.Operation.GetAction(), k.Operation.GetSubject(),
+			k.Operation.GetAuthor(), k.Operation.GetReason())
 		if k.Operation.GetAction() == "" {
 			e.Text = "outcome: " + k.Operation.GetOutcome()
 		}
@@ -180,7 +188,8 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 	case *rkcyv1.PlatformRecord_Snapshot:
 		e.What, e.Text = "snapshot", "repeats all live records of the topic"
 	case *rkcyv1.PlatformRecord_RepartitionAbort:
-		e.What, e.Text = "repartition_abort", fmt.Sprintf("aborts repartitionings announced up to offset %d", k.RepartitionAbort.GetAnnouncement())
+		e.What, e.Text = "repartition_abort", fmt.Sprintf("aborts repartitionings announced up to offset %d",
+			k.RepartitionAbort.GetAnnouncement())
 	case *rkcyv1.PlatformRecord_ReaderStart:
 		e.What, e.Key = "reader_start", k.ReaderStart.GetGroup()
 		e.Text = fmt.Sprintf("has committed offsets in partitions %v of %s", k.ReaderStart.GetPartitions(), k.ReaderStart.GetTopic())
@@ -275,7 +284,8 @@ func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
 	case unit == nil:
 		e.Text += fmt.Sprintf(", replay after step %d", saga.GetPosition())
 	case protocol.Undoing(v):
-		e.Text += fmt.Sprintf(", undo of step %d (%s), tried %d times: %s", saga.GetPosition()+1, protocol.Describe(unit), v.GetTries(), saga.GetUndo().GetMessage())
+		e.Text += fmt.Sprintf(", undo of step %d (%s), tried %d times: %s",
+			saga.GetPosition()+1, protocol.Describe(unit), v.GetTries(), saga.GetUndo().GetMessage())
 	default:
 		e.Text += fmt.Sprintf(", step %d (%s)", saga.GetPosition()+1, protocol.Describe(unit))
 	}
@@ -395,8 +405,10 @@ func (d *Decoder) deadLetter(e *Record, m *rkcyv1.DeadLetter) {
 	e.Text = fmt.Sprintf("%s[%d]@%d: %s", m.GetTopic(), m.GetPartition(), m.GetOffset(), m.GetReason())
 	e.deadLetter = &adminv1.DeadLetter{
 		Function: cmp.Or(m.GetTxn().GetCall().GetFunction(), failedStep(m).GetFunction()),
-		Concern:  e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(), Reason: m.GetReason(), Record: e.GetRecord(),
-		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(), Disposition: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
+		Concern:  e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(),
+		Reason: m.GetReason(), Record: e.GetRecord(),
+		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(),
+		Disposition: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
 	}
 }
 
@@ -413,14 +425,18 @@ func stateKeyText(key []byte) (text, id string) {
 	if len(key) == 0 {
 		return "", ""
 	}
-	kinds := map[byte]string{'h': "lock", 'p': txnlog.StateWaiting, 'g': txnlog.StateRestarting, 't': txnlog.StateDelayed, 'i': "key_record", 'c': "cancel"}
+	kinds := map[byte]string{
+		'h': "lock", 'p': txnlog.StateWaiting, 'g': txnlog.StateRestarting, 't': txnlog.StateDelayed,
+		'i': "key_record", 'c': "cancel",
+	}
 	kind, ok := kinds[key[0]]
 	if !ok {
 		return fmt.Sprintf("key %q", key), ""
 	}
 	switch {
 	case len(key) == 1+16+8 && strings.IndexByte("hpgt", key[0]) >= 0:
-		return fmt.Sprintf("%s, attempt %d, visit %d", kind, binary.BigEndian.Uint32(key[17:21]), binary.BigEndian.Uint32(key[21:25])+1), idText(key[1:17])
+		return fmt.Sprintf("%s, attempt %d, visit %d",
+			kind, binary.BigEndian.Uint32(key[17:21]), binary.BigEndian.Uint32(key[21:25])+1), idText(key[1:17])
 	case len(key) == 1+16 && key[0] == 'c':
 		return kind, idText(key[1:])
 	}

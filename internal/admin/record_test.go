@@ -42,17 +42,32 @@ func entry(t testing.TB, owner string) []byte {
 // letters.
 func TestDecodeExpandsApplicationMessages(t *testing.T) {
 	id := txn.NewID()
-	transaction := &rkcyv1.Transaction{Id: id[:], SubmitTimeMs: 1_700_000_000_123, Call: &rkcyv1.Step{Function: "lab.v1.Lab.Mix", Payload: entry(t, "request")}}
+	transaction := &rkcyv1.Transaction{
+		Id: id[:], SubmitTimeMs: 1_700_000_000_123, Call: &rkcyv1.Step{Function: "lab.v1.Lab.Mix", Payload: entry(t, "request")},
+	}
 	transaction.Secret = []byte("sixteen bytes...")
 	steps := []*rkcyv1.Step{
-		{Concern: "thing", Key: "a", Command: "Take", Payload: entry(t, "payload"), Result: &rkcyv1.StepResult{Value: entry(t, "result"), Version: 4}},
-		{Concern: "thing", Key: "b", Command: txn.CommandUpdate, Payload: marshal(t, &rkcyv1.UpdatePayload{Value: entry(t, "updated"), Paths: []string{"owner"}})},
+		{
+			Concern: "thing", Key: "a", Command: "Take", Payload: entry(t, "payload"),
+			Result: &rkcyv1.StepResult{Value: entry(t, "result"), Version: 4},
+		},
+		{
+			Concern: "thing", Key: "b", Command: txn.CommandUpdate,
+			Payload: marshal(t, &rkcyv1.UpdatePayload{Value: entry(t, "updated"), Paths: []string{"owner"}}),
+		},
 		{Concern: "other", Key: "c", Command: "Unknown", Payload: []byte("zzz")},
 	}
 	scheduled := &rkcyv1.Lock{TxnId: id[:], Key: "a", Calls: []*rkcyv1.CallChange{{Name: "n", Txn: marshal(t, transaction)}}}
-	schedule := &rkcyv1.Step{Concern: "thing", Key: "a", Command: txn.CommandSchedule, Payload: marshal(t, &rkcyv1.SchedulePayload{Call: transaction.GetCall()})}
+	schedule := &rkcyv1.Step{
+		Concern: "thing", Key: "a", Command: txn.CommandSchedule,
+		Payload: marshal(t, &rkcyv1.SchedulePayload{Call: transaction.GetCall()}),
+	}
 	d := NewDecoder(types())
-	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: transaction, Attempt: 2, Visit: 1, Steps: steps, Target: protocol.Hint(steps[1])}}}
+	visit := &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Visit{
+			Visit: &rkcyv1.Visit{Txn: transaction, Attempt: 2, Visit: 1, Steps: steps, Target: protocol.Hint(steps[1])},
+		},
+	}
 	for _, c := range []struct {
 		kind  topology.Kind
 		value proto.Message
@@ -60,18 +75,41 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 		key   string
 		words []string
 	}{
-		{topology.KindProcess, visit, "visit", "b", []string{`"owner":"request"`, `"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`, `"payload":"(masked)"`, `"secret":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String()}},
-		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Concern: "thing", Command: "Take", Value: entry(t, "answered")}, "response", "", []string{`"owner":"answered"`}},
-		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "error", "", []string{"gone"}},
-		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},
-		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a", []string{`"owner":"before"`}},
-		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "a", Intent: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "lock", "a", []string{`"owner":"pending"`}},
-		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: scheduled}}, "lock", "a", []string{`"owner":"request"`, `"secret":"(masked)"`}},
-		{topology.KindDeadLetter, &rkcyv1.DeadLetter{TxnId: id[:], Key: []byte("a"), Value: marshal(t, schedule)}, "dead_letter", "a", []string{`"owner":"request"`}},
-		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, txnlog.StateStuck, "b", []string{`"owner":"payload"`}},
-		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, steps[0])}, "dead_letter", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
-		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "dead_letter", "", []string{`"owner":"payload"`}},
-		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}}, "change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
+		{topology.KindProcess, visit, "visit", "b", []string{
+			`"owner":"request"`, `"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`,
+			`"payload":"(masked)"`, `"secret":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String(),
+		}},
+		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Concern: "thing", Command: "Take", Value: entry(t, "answered")},
+			"response", "", []string{`"owner":"answered"`}},
+		{topology.KindResponse, &rkcyv1.Response{
+			TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"},
+		}, "error", "", []string{"gone"}},
+		{topology.KindStorage, &rkcyv1.Change{
+			Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")},
+		}, "change", "a", []string{`"owner":"after"`}},
+		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a",
+			[]string{`"owner":"before"`}},
+		{topology.KindState, &rkcyv1.StateRecord{
+			Kind: &rkcyv1.StateRecord_Lock{
+				Lock: &rkcyv1.Lock{TxnId: id[:], Key: "a", Intent: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}},
+			},
+		}, "lock", "a", []string{`"owner":"pending"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: scheduled}}, "lock", "a",
+			[]string{`"owner":"request"`, `"secret":"(masked)"`}},
+		{topology.KindDeadLetter, &rkcyv1.DeadLetter{TxnId: id[:], Key: []byte("a"), Value: marshal(t, schedule)},
+			"dead_letter", "a", []string{`"owner":"request"`}},
+		{topology.KindState, &rkcyv1.StateRecord{
+			Kind: &rkcyv1.StateRecord_SuspendedVisit{
+				SuspendedVisit: &rkcyv1.SuspendedVisit{Key: "b", Visit: visit.GetVisit(), Stuck: true},
+			},
+		}, txnlog.StateStuck, "b", []string{`"owner":"payload"`}},
+		{topology.KindDeadLetter, &rkcyv1.DeadLetter{
+			Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, steps[0]),
+		}, "dead_letter", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
+		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)},
+			"dead_letter", "", []string{`"owner":"payload"`}},
+		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}},
+			"change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
 	} {
 		e := d.Decode(record.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
 		raw, err := json.Marshal(e.GetRecord().AsInterface())
@@ -92,12 +130,18 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 // A function that runs in one processor names its instances only in its response.
 func TestWatchFindsFunctionByItsCalls(t *testing.T) {
 	id := txn.NewID()
-	calls := marshal(t, &rkcyv1.StepList{Steps: []*rkcyv1.Step{{Function: "inner", Calls: []*rkcyv1.Step{{Concern: "thing", Key: "a", Command: "Take"}}}}})
-	e := NewDecoder(types()).Brief(record.Record{Topic: topic(topology.KindResponse), Value: marshal(t, &rkcyv1.Response{TxnId: id[:], Function: "outer", Calls: calls})})
+	calls := marshal(t, &rkcyv1.StepList{
+		Steps: []*rkcyv1.Step{{Function: "inner", Calls: []*rkcyv1.Step{{Concern: "thing", Key: "a", Command: "Take"}}}},
+	})
+	e := NewDecoder(types()).Brief(record.Record{
+		Topic: topic(topology.KindResponse), Value: marshal(t, &rkcyv1.Response{TxnId: id[:], Function: "outer", Calls: calls}),
+	})
 	if e.GetText() != "outer, committed" {
 		t.Errorf("text %q", e.GetText())
 	}
-	for at, want := range map[instance]bool{{"thing", "a"}: true, {"thing", ""}: true, {"", "a"}: true, {"thing", "b"}: false, {"other", ""}: false} {
+	for at, want := range map[instance]bool{
+		{"thing", "a"}: true, {"thing", ""}: true, {"", "a"}: true, {"thing", "b"}: false, {"other", ""}: false,
+	} {
 		f := recordFilter{filter: &adminv1.WatchRecordsRequest{Concern: at.concern, Key: at.key}, transactions: map[string]bool{}}
 		if f.wants(e) != want {
 			t.Errorf("filter %v: want %v", at, want)
@@ -114,7 +158,8 @@ func TestDecodeRecorded(t *testing.T) {
 	for _, file := range files {
 		kind := map[string]topology.Kind{
 			"process": topology.KindProcess, "state": topology.KindState, "change": topology.KindStorage, "response": topology.KindResponse,
-			"dead_letter": topology.KindDeadLetter, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
+			"dead_letter": topology.KindDeadLetter, "platform": topology.KindPlatform, "version": topology.KindPlatform,
+			"config": topology.KindConfig,
 		}[strings.Split(filepath.Base(file), ".")[0]]
 		if kind == "" {
 			continue // a payload, not a record

@@ -53,12 +53,14 @@ func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLe
 	for _, q := range all {
 		named := slices.Contains(in.GetOffsets(), q.offset)
 		over := q.decision != nil && (!q.unconfirmed() || !q.pending())
-		if in.GetConcern() != "" && q.concern != in.GetConcern() || len(in.GetOffsets()) > 0 && !named || len(in.GetOffsets()) == 0 && over {
+		if in.GetConcern() != "" && q.concern != in.GetConcern() || len(in.GetOffsets()) > 0 && !named ||
+			len(in.GetOffsets()) == 0 && over {
 			continue
 		}
 		missing = slices.DeleteFunc(missing, func(n int64) bool { return n == q.offset })
 		at := q.message.GetTimeMs()
-		if in.GetKey() != "" && string(q.message.GetKey()) != in.GetKey() || at < in.GetSinceMs() || in.GetUntilMs() > 0 && at > in.GetUntilMs() ||
+		if in.GetKey() != "" && string(q.message.GetKey()) != in.GetKey() || at < in.GetSinceMs() ||
+			in.GetUntilMs() > 0 && at > in.GetUntilMs() ||
 			!strings.Contains(strings.ToLower(q.message.GetReason()), strings.ToLower(in.GetError())) {
 			continue
 		}
@@ -299,7 +301,8 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 		return rejection, nil
 	}
 	if _, err := d.producer.Deliver(ctx, s.records).Wait(ctx); err != nil {
-		return nil, kafkalog.Unavailable(fmt.Errorf("dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.name(), err))
+		return nil, kafkalog.Unavailable(fmt.Errorf(
+			"dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.name(), err))
 	}
 	failpoint.Hit(failpoint.RedriveSent)
 	note.Sent = true
@@ -316,7 +319,8 @@ func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.R
 	}
 	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
 	if err != nil {
-		return 0, kafkalog.Unavailable(fmt.Errorf("the redrive record for dead letter %s may or may not have been written; try again: %w", r.name(), err))
+		return 0, kafkalog.Unavailable(fmt.Errorf(
+			"the redrive record for dead letter %s may or may not have been written; try again: %w", r.name(), err))
 	}
 	at = last[record.TopicPartition{Topic: rec.Topic}]
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
@@ -363,7 +367,8 @@ func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter,
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
 	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // the earlier redrive's deadline has passed, and its response has expired
 	default:
-		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was redriven as transaction %v, which has no outcome yet (it is %s); try again later",
+		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was "+
+			"redriven as transaction %v, which has no outcome yet (it is %s); try again later",
 			earlier.name(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
 	}
 	return nil, nil
@@ -391,7 +396,10 @@ func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID, limit time.Durat
 
 // nonFilterFields are the request fields that control how an operation runs rather than which items
 // it selects.
-var nonFilterFields = map[protoreflect.Name]bool{"dry_run": true, "reason": true, "limit": true, "rate": true, "deadline_ms": true, "wait": true, "all": true, "page_size": true, "page_token": true}
+var nonFilterFields = map[protoreflect.Name]bool{
+	"dry_run": true, "reason": true, "limit": true, "rate": true, "deadline_ms": true, "wait": true, "all": true,
+	"page_size": true, "page_token": true,
+}
 
 // filterText formats the filter of a request for the audit log.
 func filterText(in proto.Message) string {

@@ -27,7 +27,10 @@ func FuzzDeadLetterLog(f *testing.F) {
 			}
 			f.Add(raw)
 			for disposition := range rkcyv1.Disposition_name {
-				q, err := proto.Marshal(&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition(disposition), Value: raw, Key: []byte("k"), Topic: "rkcy.game.test.alpha.process.0002"})
+				q, err := proto.Marshal(&rkcyv1.DeadLetter{
+					Disposition: rkcyv1.Disposition(disposition), Value: raw, Key: []byte("k"),
+					Topic: "rkcy.game.test.alpha.process.0002",
+				})
 				if err != nil {
 					f.Fatal(err)
 				}

@@ -128,7 +128,8 @@ func (r *deadLetter) unconfirmed() bool {
 // same instances must wait for it.
 func (r *deadLetter) pending() bool {
 	f := r.message.GetDisposition()
-	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) && (r.decision == nil || r.unconfirmed())
+	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) &&
+		(r.decision == nil || r.unconfirmed())
 }
 
 // applyNote applies a redrive note to r. The first note determines whether r is redriven or
@@ -182,7 +183,10 @@ type sequenceKey struct {
 }
 
 func newDeadLetterLog(p *rkcyv1.PlatformConfig) *deadLetterLog {
-	l := &deadLetterLog{names: topology.NewNames(p), topics: map[string]string{}, next: map[string]int64{}, byOffset: map[string]map[int64]*deadLetter{}, bySequence: map[sequenceKey]*deadLetter{}}
+	l := &deadLetterLog{
+		names: topology.NewNames(p), topics: map[string]string{}, next: map[string]int64{},
+		byOffset: map[string]map[int64]*deadLetter{}, bySequence: map[sequenceKey]*deadLetter{},
+	}
 	for _, c := range p.GetConcerns() {
 		l.topics[l.names.DeadLetterTopic(c.GetName())] = c.GetName()
 		l.byOffset[c.GetName()] = map[int64]*deadLetter{}

@@ -95,14 +95,18 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	case rkcyv1.Disposition_DISPOSITION_UNCERTAIN:
 		return reject("it is unknown whether the record took effect; if it did not, send it to its topic again")
 	case rkcyv1.Disposition_DISPOSITION_LOST:
-		return reject("the dead letter reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
+		return reject("the dead letter reports messages that the log has lost, so there is nothing to send; " +
+			"resolve the locks that \"status\" lists, then discard it")
 	default:
-		return reject("unknown disposition %v; if a newer version of the program wrote the dead letter, redrive it with that version", r.message.GetDisposition())
+		return reject("unknown disposition %v; if a newer version of the program wrote the dead letter, redrive it with that version",
+			r.message.GetDisposition())
 	}
 	switch {
 	case r.decodeErr != nil:
-		return reject("the record still cannot be read: %v; if a newer version of the program wrote it, redrive it with that version, otherwise discard it", r.decodeErr)
-	case r.message.GetSource() != "" && !slices.ContainsFunc(p.router.Config().GetSources(), func(s *platformv1.Source) bool { return s.GetName() == r.message.GetSource() }):
+		return reject("the record still cannot be read: %v; if a newer version of the program wrote it, "+
+			"redrive it with that version, otherwise discard it", r.decodeErr)
+	case r.message.GetSource() != "" && !slices.ContainsFunc(p.router.Config().GetSources(),
+		func(s *platformv1.Source) bool { return s.GetName() == r.message.GetSource() }):
 		return reject("the platform file no longer has the source %s", r.message.GetSource())
 	case r.message.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED && r.visit == nil && r.message.GetSource() == "":
 		return reject("the dead letter contains no transaction")
@@ -127,7 +131,8 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	messageBytes := topology.MessageBytes(p.router.Config())
 	for _, out := range d.records {
 		if size := out.Size(); size > kafka.PayloadBytes(messageBytes) { // the limit was lowered after the dead letter was written
-			return reject("the record has %d bytes, but kafka.max_message_bytes is %d; raise that setting or discard the dead letter", size, messageBytes)
+			return reject("the record has %d bytes, but kafka.max_message_bytes is %d; "+
+				"raise that setting or discard the dead letter", size, messageBytes)
 		}
 	}
 	return d, nil
@@ -241,7 +246,11 @@ func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
 	}
-	return &delivery{records: []record.Record{p.withSequence(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
+	return &delivery{
+		records: []record.Record{
+			p.withSequence(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value}),
+		},
+	}, nil
 }
 
 // predecessors examines the older dead letters that share an instance with r. If any of them is

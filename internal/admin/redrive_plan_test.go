@@ -71,12 +71,16 @@ func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
 }
 
 func abortedLetter(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
-	return &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(), TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked", Calls: callsOf(t)}
+	return &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(),
+		TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked", Calls: callsOf(t),
+	}
 }
 
 func unreadableLetter(key string, value []byte) *rkcyv1.DeadLetter {
 	return &rkcyv1.DeadLetter{
-		Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE, Key: []byte(key), Value: value, TimeMs: deadLetterTime.UnixMilli(), Reason: "not a process record",
+		Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE, Key: []byte(key), Value: value,
+		TimeMs: deadLetterTime.UnixMilli(), Reason: "not a process record",
 		Topic: "rkcy.game.test.alpha.process.0002", Partition: 3,
 	}
 }
@@ -89,7 +93,9 @@ func TestRedrivenIDDependsOnLocation(t *testing.T) {
 	if !id.Time().Equal(deadLetterTime) || id.String()[14] != '7' || !strings.ContainsAny(id.String()[19:20], "89ab") {
 		t.Errorf("%v of %v is not a UUIDv7", id, id.Time())
 	}
-	for _, other := range []txn.ID{RedrivenID("errors", 8, deadLetterTime.UnixMilli()), RedrivenID("error", 7, deadLetterTime.UnixMilli())} {
+	for _, other := range []txn.ID{
+		RedrivenID("errors", 8, deadLetterTime.UnixMilli()), RedrivenID("error", 7, deadLetterTime.UnixMilli()),
+	} {
 		if other == id {
 			t.Error("two locations have the same ID")
 		}
@@ -103,8 +109,13 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 	protocol.SetCaller(was, caller)
 	before := proto.Clone(was)
 	for name, q := range map[string]*rkcyv1.DeadLetter{
-		"a step that panicked":          abortedLetter(was),
-		"a visit that could not be run": {Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: deadLetterTime.UnixMilli(), Value: visitRecord(t, &rkcyv1.Visit{Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}}})},
+		"a step that panicked": abortedLetter(was),
+		"a visit that could not be run": {
+			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: deadLetterTime.UnixMilli(),
+			Value: visitRecord(t, &rkcyv1.Visit{
+				Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}},
+			}),
+		},
 	} {
 		r := newDeadLetter("beta", 9, q)
 		s, err := p.prepare(r)
@@ -131,8 +142,10 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 		if protocol.CallerOf(got) != caller || got.GetWire() != was.GetWire() {
 			t.Errorf("%s: the transaction has lost its end user: %v", name, got)
 		}
-		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want || got.GetSubmitTimeMs() != was.GetSubmitTimeMs() ||
-			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() || got.GetNotBeforeMs() != 0 || !got.GetAccepted() ||
+		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want ||
+			got.GetSubmitTimeMs() != was.GetSubmitTimeMs() ||
+			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() ||
+			got.GetNotBeforeMs() != 0 || !got.GetAccepted() ||
 			got.GetIdempotency() != nil || !proto.Equal(got.GetCall(), was.GetCall()) || got.GetReplyTo().GetEdge() != 0 {
 			t.Errorf("%s: %v", name, v)
 		}
@@ -235,11 +248,16 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},
 		"without a kind":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
 		"garbage":             {unreadableLetter("a", []byte("\xff")), "still cannot be read"},
-		"a short marker":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}}})), "cannot be read"},
-		"no transaction":      {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{}}})}, "no transaction"},
-		"a Concern gone":      {gone, "gamma"},
-		"a broken plan":       {broken, "cannot be read"},
-		"an invalid visit":    {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
+		"a short marker": {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{
+			Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}},
+		})), "cannot be read"},
+		"no transaction": {&rkcyv1.DeadLetter{
+			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED,
+			Value:       marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{}}}),
+		}, "no transaction"},
+		"a Concern gone":   {gone, "gamma"},
+		"a broken plan":    {broken, "cannot be read"},
+		"an invalid visit": {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
 	} {
 		if s, err := p.prepare(newDeadLetter("alpha", 0, c.q)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, %v; want %q", name, s, err, c.want)
@@ -247,7 +265,8 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 	}
 	r := newDeadLetter("alpha", 0, abortedLetter(transaction(0, "alpha/a")))
 	r.decision = &rkcyv1.Redrive{Author: "ann", Reason: "fixed", Sent: true}
-	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition || !strings.Contains(err.Error(), "redriven by ann: fixed") {
+	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), "redriven by ann: fixed") {
 		t.Error(err)
 	}
 	r.decision.Discarded = true
@@ -268,7 +287,9 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 		}
 		return []record.TopicPartition{{Topic: topic, Partition: partition}}
 	}
-	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
+	marker := marshal(t, &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}},
+	})
 	moved := unreadableLetter("m", marker)
 	moved.Topic = "rkcy.game.test.alpha.process.0001"
 	var all []record.TopicPartition
@@ -280,11 +301,16 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 		want []record.TopicPartition
 		id   txn.ID
 	}{
-		"a visit":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Steps: callsOf(own), Target: callsOf(own)[1]})), one("beta", "b"), txn.ID(own.GetId())},
-		"an idempotency check":            {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
-		"a marker":                        {unreadableLetter("m", marker), []record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
+		"a visit": {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{
+			Txn: own, Attempt: 2, Visit: 1, Steps: callsOf(own), Target: callsOf(own)[1],
+		})), one("beta", "b"), txn.ID(own.GetId())},
+		"an idempotency check": {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})),
+			one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
+		"a marker": {unreadableLetter("m", marker),
+			[]record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
-		"an outcome": {unreadableLetter("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
+		"an outcome": {unreadableLetter("o", marshal(t,
+			&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
 			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
 	} {
 		s, err := p.prepare(newDeadLetter("alpha", 0, c.q))
@@ -310,9 +336,13 @@ func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
 	young := newDeadLetter("alpha", 0, abortedLetter(transaction(9, "alpha/a", "beta/b")))
 	old := newDeadLetter("beta", 5, abortedLetter(transaction(1, "beta/b")))
 	other := newDeadLetter("beta", 1, abortedLetter(transaction(0, "alpha/z")))
-	cut := newDeadLetter("alpha", 2, &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE, Value: visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})})
+	cut := newDeadLetter("alpha", 2, &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE,
+		Value:       visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1}),
+	})
 	all := []*deadLetter{young, old, other, cut}
-	if _, postponed := p.predecessors(all, young); postponed == nil || !strings.Contains(postponed.Error(), `older dead letter beta 5 also involves beta "b"`) {
+	if _, postponed := p.predecessors(all, young); postponed == nil ||
+		!strings.Contains(postponed.Error(), `older dead letter beta 5 also involves beta "b"`) {
 		t.Error(postponed)
 	}
 	if after, postponed := p.predecessors(all, old); postponed != nil || len(after) > 0 {
@@ -333,7 +363,8 @@ func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
 	garbage := newDeadLetter("alpha", 7, unreadableLetter("a", []byte("\xff")))
 	later := abortedLetter(transaction(0, "alpha/a"))
 	later.Txn.SubmitTimeMs = deadLetterTime.UnixMilli() + 1
-	if _, postponed := p.predecessors([]*deadLetter{garbage}, newDeadLetter("alpha", 8, later)); postponed == nil || !strings.Contains(postponed.Error(), "alpha 7") {
+	if _, postponed := p.predecessors([]*deadLetter{garbage}, newDeadLetter("alpha", 8, later)); postponed == nil ||
+		!strings.Contains(postponed.Error(), "alpha 7") {
 		t.Error("not postponed by an older unreadable record", postponed)
 	}
 	came := unreadableLetter("a", []byte("\xff"))
@@ -368,7 +399,8 @@ func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(4, 0, 0, note.Value)
-	if len(l.all) != 3 || l.all[0].decision == nil || l.all[1].decision != nil || l.all[2].decision != nil || l.byOffset["alpha"][2] != l.all[0] ||
+	if len(l.all) != 3 || l.all[0].decision == nil || l.all[1].decision != nil || l.all[2].decision != nil ||
+		l.byOffset["alpha"][2] != l.all[0] ||
 		!slices.Equal(l.originalOffsets("alpha", []int64{2, 3, 9}), []int64{0, 3, 9}) {
 		t.Errorf("%+v", l)
 	}
@@ -392,7 +424,8 @@ func TestFirstRedriveNoteDecides(t *testing.T) {
 	}
 	want := func(author string, begun bool) {
 		t.Helper()
-		if r := l.all[0]; r.decision.GetAuthor() != author || r.decision.GetDiscarded() || r.unconfirmed() != begun || r.decisionOffset != 3 {
+		if r := l.all[0]; r.decision.GetAuthor() != author || r.decision.GetDiscarded() || r.unconfirmed() != begun ||
+			r.decisionOffset != 3 {
 			t.Errorf("%+v", r)
 		}
 	}
@@ -436,7 +469,8 @@ func TestFirstRedriveNoteDecides(t *testing.T) {
 			t.Errorf("%+v names %v, want %v", c.r, got, c.want)
 		}
 	}
-	if _, err := selectDeadLetters(&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{0, 1}}, l.all); err == nil || !strings.Contains(err.Error(), "at offset 1") {
+	if _, err := selectDeadLetters(&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{0, 1}}, l.all); err == nil ||
+		!strings.Contains(err.Error(), "at offset 1") {
 		t.Error(err)
 	}
 }
@@ -445,7 +479,9 @@ func TestFirstRedriveNoteDecides(t *testing.T) {
 func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 	p := testPlan()
 	id := txn.NewID()
-	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
+	marker := marshal(t, &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}},
+	})
 	for name, c := range map[string]struct {
 		q          *rkcyv1.DeadLetter
 		idempotent bool
@@ -469,12 +505,14 @@ func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s, a year later: %v", name, err)
 		}
-		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer || a.Sequence != b.Sequence || (a.Sequence == 0) != c.idempotent {
+		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer ||
+			a.Sequence != b.Sequence || (a.Sequence == 0) != c.idempotent {
 			t.Errorf("%s: %+v, then %+v", name, first, again)
 		}
 		young := newDeadLetter("alpha", 6, abortedLetter(transaction(deadLetterTime.UnixMilli(), "alpha/a")))
 		young.instances = r.instances
-		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil || !strings.Contains(postponed.Error(), "its redrive is not confirmed") {
+		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil ||
+			!strings.Contains(postponed.Error(), "its redrive is not confirmed") {
 			t.Errorf("%s is overtaken: %v", name, postponed)
 		}
 	}

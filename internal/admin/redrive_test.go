@@ -29,7 +29,8 @@ type redriveFixture struct {
 func newRedriveFixture(t *testing.T) *redriveFixture {
 	t.Helper()
 	log := kafkatest.Config(t)
-	cfg, err := platformfile.Parse([]byte("name: "+kafkatest.Name(t, "redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"), "test.yaml")
+	cfg, err := platformfile.Parse([]byte("name: "+kafkatest.Name(t, "redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"),
+		"test.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +42,9 @@ func newRedriveFixture(t *testing.T) *redriveFixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &redriveFixture{T: t, Service: New(Config{Log: log, Router: topology.NewRouter(v.GetConfig()), Author: authorOf}), names: cfg.Names()}
+	w := &redriveFixture{
+		T: t, Service: New(Config{Log: log, Router: topology.NewRouter(v.GetConfig()), Author: authorOf}), names: cfg.Names(),
+	}
 	w.producer, err = kafka.NewProducer(log)
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +81,9 @@ func (w *redriveFixture) act(author string, discard bool, offset int64) string {
 	if discard {
 		do = w.Discard
 	}
-	out, err := do(withAuthor(w.Context(), author), &adminv1.RedriveRequest{Reason: "test", Concern: "alpha", Offsets: []int64{offset}, Rate: maxRate})
+	out, err := do(withAuthor(w.Context(), author), &adminv1.RedriveRequest{
+		Reason: "test", Concern: "alpha", Offsets: []int64{offset}, Rate: maxRate,
+	})
 	if err != nil || len(out.Items) != 1 {
 		w.Errorf("%+v, %v", out, err)
 		return ""
@@ -96,13 +101,14 @@ func (w *redriveFixture) sent(key string) (times, ids int) {
 	}
 	defer r.Close()
 	seen := map[uint64]bool{}
-	if _, err := r.ReadTo(w.Context(), record.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning, func(r record.Record) error {
-		if string(visitIn(w.T, r).GetTxn().GetCall().GetPayload()) == "alpha/"+key {
-			times++
-			seen[r.Writer+r.Sequence] = true
-		}
-		return nil
-	}); err != nil {
+	if _, err := r.ReadTo(w.Context(), record.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning,
+		func(r record.Record) error {
+			if string(visitIn(w.T, r).GetTxn().GetCall().GetPayload()) == "alpha/"+key {
+				times++
+				seen[r.Writer+r.Sequence] = true
+			}
+			return nil
+		}); err != nil {
 		w.Fatal(err)
 	}
 	if seen[0] {
@@ -183,7 +189,8 @@ func TestConcurrentRedriveAndDiscard(t *testing.T) {
 		"redriven first":  {failpoint.RedriveBefore, false, "rejected FAILED_PRECONDITION: already redriven by bob", "redriven ", 1},
 		"discarded first": {failpoint.RedriveBefore, true, "rejected FAILED_PRECONDITION: already discarded by bob", "discarded ", 0},
 		"redriven later":  {failpoint.RedriveRecorded, false, "redriven ", "redriven ", 2},
-		"discarded later": {failpoint.RedriveRecorded, true, "redriven ", "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
+		"discarded later": {failpoint.RedriveRecorded, true, "redriven ",
+			"rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
 	} {
 		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, abortedLetter(transaction(0, "alpha/"+name))))
 		bob := ""
@@ -221,7 +228,9 @@ func TestRedriveWaitsForOlderTransaction(t *testing.T) {
 	}
 	redrive(OutcomeRedriven, outcomePostponed) // no processor is running, so the first transaction never ends
 	var block idempotency.Builder
-	block.Add(idempotency.Digest{}, nil, marshal(t, &rkcyv1.Response{TxnId: first.GetId(), EndedMs: 1, Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED}}))
+	block.Add(idempotency.Digest{}, nil, marshal(t, &rkcyv1.Response{
+		TxnId: first.GetId(), EndedMs: 1, Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED},
+	}))
 	w.send(names.StorageTopic("alpha"), []byte{0}, marshal(t, &rkcyv1.Change{Outcomes: block.Finish(1)}))
 	redrive(OutcomeRedriven)
 }

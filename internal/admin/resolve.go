@@ -70,7 +70,9 @@ type storedEvidence struct {
 }
 
 // ResolveTransaction implements adminv1.PlatformServiceServer.
-func (s *Service) ResolveTransaction(ctx context.Context, in *adminv1.ResolveTransactionRequest) (*adminv1.ResolveTransactionResponse, error) {
+func (s *Service) ResolveTransaction(
+	ctx context.Context, in *adminv1.ResolveTransactionRequest,
+) (*adminv1.ResolveTransactionResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -244,7 +246,8 @@ func (r *resolution) describeSteps() {
 	for _, at := range r.waits {
 		if m := r.marker(at); r.saga && m != nil && !seen[m.GetAttempt()] {
 			seen[m.GetAttempt()] = true
-			r.addEvidence("the saga's later progress shows that its attempt %d %s", m.GetAttempt(), choose(m.GetCommit(), "committed", "aborted"))
+			r.addEvidence("the saga's later progress shows that its attempt %d %s",
+				m.GetAttempt(), choose(m.GetCommit(), "committed", "aborted"))
 		}
 	}
 }
@@ -278,13 +281,16 @@ func (r *resolution) readStored(ctx context.Context, historyErr error) error {
 	case r.stored.retained:
 		r.addEvidence("the storage topics reach back to its %s", choose(running.After(r.id.Time()), "last progress", "submission"))
 	case historyErr != nil:
-		return txn.Errorf(errcode.Unavailable, "the outcome of transaction %s may be in the history, which cannot be read; start the primary database", r.id)
+		return txn.Errorf(errcode.Unavailable,
+			"the outcome of transaction %s may be in the history, which cannot be read; start the primary database", r.id)
 	default:
-		r.addEvidence("its response may have been deleted, and the history %s", choose(r.service.History == nil || r.service.HistoryOff, "was not searched", "has none"))
+		r.addEvidence("its response may have been deleted, and the history %s",
+			choose(r.service.History == nil || r.service.HistoryOff, "was not searched", "has none"))
 	}
 	switch attempt, change := r.subject(); {
 	case change != nil:
-		r.addEvidence("attempt %d committed a change at %s[%d]@%d", attempt, where[attempt].Topic, where[attempt].Partition, where[attempt].Offset)
+		r.addEvidence("attempt %d committed a change at %s[%d]@%d",
+			attempt, where[attempt].Topic, where[attempt].Partition, where[attempt].Offset)
 	case !r.saga:
 		r.addEvidence("the storage topics have no change by it")
 	case attempt > 0:
@@ -317,9 +323,10 @@ func (r *resolution) readWaits(ctx context.Context) error {
 // r.decision provides a commit or abort marker. For a saga, which may still be running, one such lock suffices.
 func (r *resolution) recorded() bool {
 	proven := func(at *adminv1.WaitingTransaction) bool { return r.marker(at) != nil }
-	return r.saga && slices.ContainsFunc(r.waits, proven) || r.decision.Response != nil && !slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
-		return at.GetState() != txnlog.StateKeyRunning && !proven(at)
-	})
+	return r.saga && slices.ContainsFunc(r.waits, proven) ||
+		r.decision.Response != nil && !slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
+			return at.GetState() != txnlog.StateKeyRunning && !proven(at)
+		})
 }
 
 // force sets the outcome to the operator's choice, unless the evidence contradicts that choice or a
@@ -339,7 +346,8 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 			return err
 		}
 		if len(r.waits) == 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "transaction %s ended during the check; %s shows how", r.id, r.service.command("txn show "+r.id.String()))
+			return txn.Errorf(errcode.FailedPrecondition, "transaction %s ended during the check; %s shows how",
+				r.id, r.service.command("txn show "+r.id.String()))
 		}
 		return r.checkChoice(in.GetCommit())
 	}
@@ -442,7 +450,8 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		if _, err := fmt.Sscanf(choice, commitFormat, &attempt); err != nil {
 			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", choice, err)
 		}
-		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost").With(errdetail.Outcome, errdetail.OutcomeKept)
+		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost").
+			With(errdetail.Outcome, errdetail.OutcomeKept)
 		r.decision.End(attempt, &rkcyv1.Marker{Attempt: attempt, CutNumber: change.GetCutNumber()})
 	case r.saga:
 		r.decision.End(attempt)
@@ -451,7 +460,8 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	}
 	// This error keeps the idempotency key in use, so that a retry of the request cannot repeat the saga's steps.
 	if r.saga && (r.chosenCommit || r.stored.pending+len(r.stored.changes) > 0 || !r.stored.retained) {
-		failure = txn.Errorf(errcode.FailedPrecondition, "an operator ended the saga, whose progress was lost; its completed steps may not have been undone").
+		failure = txn.Errorf(errcode.FailedPrecondition,
+			"an operator ended the saga, whose progress was lost; its completed steps may not have been undone").
 			With(errdetail.Outcome, errdetail.OutcomeKept)
 		r.addEvidence("the saga cannot continue, and its completed steps are not undone")
 	}
@@ -540,7 +550,8 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition)
 	}
 	var ids []txn.ID // oldest first
 	for _, lock := range locks {
-		if id, err := txn.ParseID(lock.GetTxnId()); err == nil && slices.Contains(tps, s.catalog.processPartition(lock)) && !slices.Contains(ids, id) {
+		if id, err := txn.ParseID(lock.GetTxnId()); err == nil && slices.Contains(tps, s.catalog.processPartition(lock)) &&
+			!slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}

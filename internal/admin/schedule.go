@@ -55,7 +55,9 @@ func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReques
 func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatus) {
 	now := s.Now()
 	for _, c := range state.Current.GetConfig().GetSchedules() {
-		x := &adminv1.ScheduleStatus{Name: c.GetName(), State: "waiting", Cron: c.GetCron(), TimeZone: c.GetTimeZone(), Method: c.GetMethod()}
+		x := &adminv1.ScheduleStatus{
+			Name: c.GetName(), State: "waiting", Cron: c.GetCron(), TimeZone: c.GetTimeZone(), Method: c.GetMethod(),
+		}
 		x.Runs = slices.Clone(state.Schedule(c.GetName()).GetRuns())
 		slices.Reverse(x.Runs)
 		if len(x.GetRuns()) > 0 {
@@ -86,10 +88,13 @@ func (s *Service) scheduleProblems(state *registry.State) (problems []string) {
 	for _, x := range s.schedules(state) {
 		switch x.GetState() {
 		case "late":
-			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has started its run", x.GetName()), s.startRemedy("edge")))
+			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has started its run", x.GetName()),
+				s.startRemedy("edge")))
 		case "failed":
-			problems = append(problems, Problem(fmt.Sprintf("schedule %s failed at %s: %s", x.GetName(), time.UnixMilli(x.GetLastMs()).UTC().Format(time.RFC3339), x.GetError()),
-				"fix the error, then either redrive the run's dead letter, if it has one, or repeat it with "+s.command("schedule run "+x.GetName())))
+			problems = append(problems, Problem(fmt.Sprintf("schedule %s failed at %s: %s",
+				x.GetName(), time.UnixMilli(x.GetLastMs()).UTC().Format(time.RFC3339), x.GetError()),
+				"fix the error, then either redrive the run's dead letter, if it has one, or repeat it with "+
+					s.command("schedule run "+x.GetName())))
 		}
 	}
 	return problems

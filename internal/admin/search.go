@@ -26,16 +26,20 @@ const maxSteps = 64
 var endedStates = []string{txnlog.StateCommitted, txnlog.StateAborted, txnlog.StateStuck}
 
 // SearchTransactions implements adminv1.PlatformServiceServer.
-func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTransactionsRequest) (*adminv1.SearchTransactionsResponse, error) {
+func (s *Service) SearchTransactions(
+	ctx context.Context, in *adminv1.SearchTransactionsRequest,
+) (*adminv1.SearchTransactionsResponse, error) {
 	size, err := PageSize(in.GetPageSize())
 	if err := firstError(err, Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	if s.HistoryOff {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the history is off; set storage.history in the platform file to keep ended transactions")
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the history is off; set storage.history in the platform file to keep ended transactions")
 	}
 	if s.History == nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the history is in the primary database, whose address is not configured in this process; use the portal, or supply the address")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the history is in the primary database, "+
+			"whose address is not configured in this process; use the portal, or supply the address")
 	}
 	q := history.Query{
 		Request: in.GetRequest(), Caller: in.GetCaller(), States: in.GetStates(), Error: in.GetError(),
@@ -108,7 +112,8 @@ func (t Types) containsText(e history.Ended, text string) bool {
 		if strings.Contains(strings.ToLower(canonical(t.Payload(step))), text) {
 			return true
 		}
-		if step.GetResult() != nil && !t.returnsInstance(step) && strings.Contains(strings.ToLower(canonical(t.Result(step, step.GetResult()))), text) {
+		if step.GetResult() != nil && !t.returnsInstance(step) &&
+			strings.Contains(strings.ToLower(canonical(t.Result(step, step.GetResult()))), text) {
 			return true
 		}
 	}
@@ -178,7 +183,8 @@ func (t Types) functionsNamed(name string) (out []string, err error) {
 	case strings.Contains(name, "."):
 		return []string{name}, nil
 	}
-	return nil, invalid("function", "unknown function %q%s; if this program no longer has it, use its full name", name, suggest.Hint(name, short))
+	return nil, invalid("function", "unknown function %q%s; if this program no longer has it, use its full name",
+		name, suggest.Hint(name, short))
 }
 
 // endedActivity converts a history entry to a list item.
@@ -188,8 +194,10 @@ func endedActivity(e history.Ended) *adminv1.Activity {
 		calls = protocol.Named(e.Txn, nil)
 	}
 	a := &adminv1.Activity{
-		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(e.ID.Time()), EndedMs: ms(e.Ended), Attempts: e.Answer.GetAttempts(), Error: e.Answer.GetError(),
-		Function: cmp.Or(e.Txn.GetCall().GetFunction(), e.Answer.GetFunction()), Saga: protocol.IsSaga(e.Txn), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(),
+		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(e.ID.Time()), EndedMs: ms(e.Ended),
+		Attempts: e.Answer.GetAttempts(), Error: e.Answer.GetError(),
+		Function: cmp.Or(e.Txn.GetCall().GetFunction(), e.Answer.GetFunction()), Saga: protocol.IsSaga(e.Txn),
+		Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(),
 		StepCount: int32(len(calls)), //nolint:gosec // the count is too small to overflow
 	}
 	a.OriginalTxnId = originalOf(e.Answer)

@@ -59,7 +59,9 @@ type Config struct {
 	// List reads one page of instances from the primary database, and passes every instance to the
 	// callback. It returns the next page token and, if the query needs an index that does not
 	// exist, a description of that index. List is nil if the primary database is not configured.
-	List func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(key string, instance *rkcyv1.Instance)) (next, missingIndex string, err error)
+	List func(
+		ctx context.Context, in *adminv1.ListInstancesRequest, each func(key string, instance *rkcyv1.Instance),
+	) (next, missingIndex string, err error)
 	// MaxFeed limits the number of offsets that one request reads from a storage partition. It reads fewer if they
 	// hold more than changesPerOffset changes on average. The default is no limit.
 	MaxFeed int64

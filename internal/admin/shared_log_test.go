@@ -14,7 +14,8 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 		var l readPermits
 		var held []func()
 		enter := func(name string) bool {
-			ctx, cancel := context.WithTimeout(txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:" + name, Name: name, EndUser: true}), time.Second)
+			ctx, cancel := context.WithTimeout(txn.WithCaller(t.Context(),
+				txn.Caller{ID: "jwt:" + name, Name: name, EndUser: true}), time.Second)
 			defer cancel()
 			leave, err := l.enter(ctx)
 			if err == nil {

@@ -80,7 +80,9 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	out.Members, out.Pauses = members(l.state.Members(), l.state, l.alive), pauses(l.state.Pauses)
 	for _, w := range l.waiting {
 		out.Waiting[w.GetState()]++
-		timed := slices.Contains([]string{txnlog.StateDelayed, txnlog.StateSleeping, txnlog.StateAwaiting, txnlog.StateCalling}, w.GetState())
+		timed := slices.Contains([]string{
+			txnlog.StateDelayed, txnlog.StateSleeping, txnlog.StateAwaiting, txnlog.StateCalling,
+		}, w.GetState())
 		if !timed && (out.GetOldestOpen() == nil || w.GetSubmittedMs() < out.GetOldestOpen().GetSubmittedMs()) {
 			out.OldestOpen = w
 		}
@@ -88,7 +90,9 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	out.Problems = append(out.Problems, s.sagaProblems(l.waiting, time.Now())...)
 	out.Problems = append(out.Problems, s.scheduleProblems(l.state)...)
 	owners := l.workers(out)
-	if !slices.ContainsFunc(out.GetMembers(), func(m *adminv1.Member) bool { return m.GetAlive() && slices.Contains(m.GetRoles(), "edge") }) {
+	if !slices.ContainsFunc(out.GetMembers(), func(m *adminv1.Member) bool {
+		return m.GetAlive() && slices.Contains(m.GetRoles(), "edge")
+	}) {
 		out.Problems = append(out.Problems, Problem("no edge is running, or none can reach the brokers", s.startRemedy("edge")))
 	}
 	out.Advice = s.advise(p, out)
@@ -136,7 +140,8 @@ func (s *Service) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.T
 	}
 	if calling > 0 {
 		problems = append(problems, Problem(
-			fmt.Sprintf("the compensation of %s has been calling another service for more than %v", count(calling, "saga"), txn.DefaultWithin),
+			fmt.Sprintf("the compensation of %s has been calling another service for more than %v",
+				count(calling, "saga"), txn.DefaultWithin),
 			s.command("txn list --state calling")+" shows the last error; fix the service or the handler"))
 	}
 	return problems
@@ -180,7 +185,8 @@ func members(list []*rkcyv1.Member, s *registry.State, alive map[string]bool) []
 	var out []*adminv1.Member
 	for _, m := range list {
 		a := &adminv1.Member{
-			Id: m.GetId(), Roles: m.GetRoles(), Host: m.GetHost(), Client: m.GetClient(), WireVersion: m.GetWireVersion(), StartedMs: m.GetStartedMs(),
+			Id: m.GetId(), Roles: m.GetRoles(), Host: m.GetHost(), Client: m.GetClient(),
+			WireVersion: m.GetWireVersion(), StartedMs: m.GetStartedMs(),
 			Alive: alive[m.GetId()],
 		}
 		if s != nil {
@@ -269,14 +275,16 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := l.topics[c.GetTopic()]; n > 0 {
-			of[group] = record.Partitions(c.GetTopic(), int32(n))                                                 //nolint:gosec // the count is too small to overflow
-			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // another source may read the same topic
+			of[group] = record.Partitions(c.GetTopic(), int32(n)) //nolint:gosec // the count is too small to overflow
+			// Another source may read the same topic.
+			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() })
 			all = append(all, of[group]...)
 		}
 	}
 	all = append(all, of[names.ProcessGroup()]...)
 	l.positions.committed, l.positions.handlerErrors = map[string]map[record.TopicPartition]int64{}, map[string][]string{}
-	l.positions.appliedSequence, l.positions.lastSequence = map[string]map[record.TopicPartition]uint64{}, map[record.TopicPartition]uint64{}
+	l.positions.appliedSequence, l.positions.lastSequence = map[string]map[record.TopicPartition]uint64{},
+		map[record.TopicPartition]uint64{}
 	var err error
 	l.positions.groups, err = l.admin.DescribeGroups(ctx, groups)
 	if err != nil {
@@ -445,20 +453,25 @@ func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners
 	committed, low, end := l.positions.committed[names.ProcessGroup()], l.positions.low, l.positions.end
 	var orphans []int32
 	for _, tp := range tps {
-		ps := &adminv1.PartitionStatus{Partition: tp.Partition, Owner: owners[tp], Committed: committed[tp], End: end[tp], Paused: l.state.Paused(name, tp.Partition) != nil}
+		ps := &adminv1.PartitionStatus{
+			Partition: tp.Partition, Owner: owners[tp], Committed: committed[tp], End: end[tp],
+			Paused: l.state.Paused(name, tp.Partition) != nil,
+		}
 		ps.Lag, ps.Exact = l.lag(names.ProcessGroup(), tp)
 		if ps.GetOwner() == "" && len(s.GetWorkers()) > 0 {
 			orphans = append(orphans, tp.Partition)
 		}
 		if committed[tp] >= 0 && committed[tp] < low[tp] {
-			s.Problems = append(s.Problems, Problem(fmt.Sprintf("%s[%d]: records were deleted before they were processed: the log starts at offset %d, but the processors are at %d",
+			s.Problems = append(s.Problems, Problem(fmt.Sprintf("%s[%d]: records were deleted before they were processed: "+
+				"the log starts at offset %d, but the processors are at %d",
 				name, tp.Partition, low[tp], committed[tp]), "follow the runbook partition-stalled, section data_loss"))
 		}
 		out.Partitions = append(out.Partitions, ps)
 	}
 	if len(orphans) > 0 {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no processor owns partitions %v of %s", orphans, name),
-			"unless the group is rebalancing, start "+l.service.command("run --role process")+" for this Concern, and stop the processors whose program is too old to have it"))
+			"unless the group is rebalancing, start "+l.service.command("run --role process")+
+				" for this Concern, and stop the processors whose program is too old to have it"))
 	}
 }
 
@@ -477,7 +490,8 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 			format = "no process is delivering changes of %s to change handler %s"
 		}
 		if isHandler && l.isUndefined(concern) { // it gets no new changes
-			s.Warnings = append(s.Warnings, Problem(fmt.Sprintf(format, concern, target), "the changes wait for a release that defines the Concern"))
+			s.Warnings = append(s.Warnings, Problem(fmt.Sprintf(format, concern, target),
+				"the changes wait for a release that defines the Concern"))
 		} else {
 			s.Problems = append(s.Problems, Problem(fmt.Sprintf(format, concern, target), l.service.startRemedy("storage")))
 		}
@@ -517,17 +531,24 @@ func (l *statusCollector) members(group string) []string {
 
 func (l *statusCollector) source(ctx context.Context, s *adminv1.PlatformStatus, c *platformv1.Source) {
 	group := l.service.Router.Names().SourceGroup(c.GetName())
-	out := &adminv1.SourceStatus{Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true, Paused: l.state.SourcePaused(c.GetName()) != nil}
+	out := &adminv1.SourceStatus{
+		Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true,
+		Paused: l.state.SourcePaused(c.GetName()) != nil,
+	}
 	s.Sources = append(s.Sources, out)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge is consuming source %s", c.GetName()), l.service.startRemedy("edge")))
 	}
 	if l.topics[c.GetTopic()] == 0 {
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader", c.GetTopic(), c.GetName()),
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader",
+			c.GetTopic(), c.GetName()),
 			"create the topic, or start the brokers that have its replicas"))
 	} else if all, err := l.admin.TopicConfigs(ctx, []string{c.GetTopic()}); err == nil { // the topic's owner need not allow this query
-		if settings := all[c.GetTopic()]; strings.Contains(settings["cleanup.policy"], "compact") && cmp.Or(settings["min.compaction.lag.ms"], "0") == "0" {
-			s.Warnings = append(s.Warnings, Problem(fmt.Sprintf("topic %s is compacted, so source %s misses any record that is superseded before it is read", c.GetTopic(), c.GetName()),
+		if settings := all[c.GetTopic()]; strings.Contains(settings["cleanup.policy"], "compact") &&
+			cmp.Or(settings["min.compaction.lag.ms"], "0") == "0" {
+			s.Warnings = append(s.Warnings, Problem(fmt.Sprintf(
+				"topic %s is compacted, so source %s misses any record that is superseded before it is read",
+				c.GetTopic(), c.GetName()),
 				"set the topic's min.compaction.lag.ms to more than the longest outage of the source"))
 		}
 	}

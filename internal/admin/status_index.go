@@ -20,12 +20,14 @@ func (l *statusCollector) indexes(s *adminv1.PlatformStatus) {
 		older := slices.IndexFunc(live, func(m *rkcyv1.Member) bool { return registry.Lacks(m, x) })
 		switch phase := x.GetPhase(); {
 		case phase == rkcyv1.IndexState_PHASE_CLOSING:
-			warn("is being closed", "wait for the open transactions to end; until then, a processor that lacks the index cannot write "+x.GetOf())
+			warn("is being closed",
+				"wait for the open transactions to end; until then, a processor that lacks the index cannot write "+x.GetOf())
 		case phase == rkcyv1.IndexState_PHASE_ACTIVE:
 		case !slices.ContainsFunc(live, func(m *rkcyv1.Member) bool { return slices.Contains(m.GetIndexes(), x.GetName()) }):
 		case x.GetFailure() != "":
 			s.Problems = append(s.Problems, Problem(fmt.Sprintf("index %s cannot be built: %s", x.GetName(), x.GetFailure()),
-				"correct that, and the build continues within a minute, or deploy a release without the index. Meanwhile only reads of the index fail"))
+				"correct that, and the build continues within a minute, or deploy a release without the index. "+
+					"Meanwhile only reads of the index fail"))
 		case older >= 0:
 			warn("is declared, but processor "+live[older].GetClient()+" lacks it", "finish the deployment")
 		case x.GetTotal() > 0:

@@ -28,16 +28,19 @@ func (l *statusCollector) checkPartitions() (problems, warnings []string) {
 	})
 	for _, spec := range specs {
 		n, exists := l.topics[spec.Name]
-		missing, count := fmt.Sprintf("topic %s does not exist", spec.Name), fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions)
+		missing, count := fmt.Sprintf("topic %s does not exist", spec.Name),
+			fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions)
 		switch {
 		case !exists && lost:
 			problems = append(problems, Problem(missing, recovery))
 		case !exists && spec.Name == l.service.Router.Names().ConfigTopic():
-			problems = append(problems, Problem(missing, "stop all processes, run "+update+", and publish the instances of config Concerns again with "+l.service.command("config replace")))
+			problems = append(problems, Problem(missing, "stop all processes, run "+update+
+				", and publish the instances of config Concerns again with "+l.service.command("config replace")))
 		case !exists:
 			problems = append(problems, Problem(missing, update+" creates it"))
 		case n == 0:
-			problems = append(problems, Problem(fmt.Sprintf("topic %s has a partition without a leader", spec.Name), "start the brokers that have its replicas"))
+			problems = append(problems, Problem(fmt.Sprintf("topic %s has a partition without a leader", spec.Name),
+				"start the brokers that have its replicas"))
 		case n < spec.Partitions && topology.IsIrreplaceable(spec.Name):
 			problems = append(problems, Problem(count, recovery))
 		case n < spec.Partitions:
@@ -54,9 +57,12 @@ func addedPartitions(topic, count, update string) string {
 	const ignored = ", and the others are ignored"
 	switch _, _, concern, kind, _, own := topology.ParseTopic(topic); {
 	case !own:
-		return Problem(count+", so the events of one instance may be split across partitions", "set the new number in the platform file, and run "+update)
+		return Problem(count+", so the events of one instance may be split across partitions",
+			"set the new number in the platform file, and run "+update)
 	case concern != topology.ReservedConcern && kind != topology.KindDeadLetter:
-		return Problem(count+ignored, fmt.Sprintf("to use more, change the partitions of Concern %s in the platform file and run %s, which creates new topics", concern, update))
+		return Problem(count+ignored, fmt.Sprintf(
+			"to use more, change the partitions of Concern %s in the platform file and run %s, which creates new topics",
+			concern, update))
 	}
 	return Problem(count+ignored, "no action is needed")
 }
@@ -94,7 +100,8 @@ func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings
 			continue
 		}
 		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")
-		problems = append(problems, Problem(fmt.Sprintf("topic %s does not have the published %s, so the brokers may delete needed records or keep obsolete ones", topic, settings),
+		problems = append(problems, Problem(fmt.Sprintf("topic %s does not have the published %s, "+
+			"so the brokers may delete needed records or keep obsolete ones", topic, settings),
 			l.service.command("platform update")+" restores the settings"))
 	}
 	if len(low) > 0 {
@@ -102,8 +109,11 @@ func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings
 		if len(low) > 1 {
 			which += fmt.Sprintf(" and %d more", len(low)-1)
 		}
-		problems = append(problems, Problem(fmt.Sprintf("the %s of %s is below the published limit, so the brokers may reject records", kafka.SettingMessageBytes, which),
-			l.service.command("platform update")+" raises it, or set kafka.max_message_bytes to the brokers' limit if they do not allow that"))
+		problems = append(problems,
+			Problem(fmt.Sprintf("the %s of %s is below the published limit, so the brokers may reject records",
+				kafka.SettingMessageBytes, which),
+				l.service.command("platform update")+
+					" raises it, or set kafka.max_message_bytes to the brokers' limit if they do not allow that"))
 	}
 	return problems, unchecked("the topic settings", err)
 }

@@ -121,7 +121,9 @@ func describeFailure(t *adminv1.TransactionTrace) string {
 		text += " at step " + strconv.Itoa(i+1)
 	}
 	text += ": " + strings.TrimSuffix(t.GetError().GetMessage(), ".") + "."
-	for _, o := range []struct{ outcome, text string }{{stepUndone, "undone"}, {stepToBeUndone, "not undone yet"}, {stepKept, "done and not undone"}} {
+	for _, o := range []struct{ outcome, text string }{
+		{stepUndone, "undone"}, {stepToBeUndone, "not undone yet"}, {stepKept, "done and not undone"},
+	} {
 		var steps []string
 		for i, s := range t.GetSteps() {
 			if s.GetOutcome() == o.outcome {
@@ -129,7 +131,8 @@ func describeFailure(t *adminv1.TransactionTrace) string {
 			}
 		}
 		if len(steps) > 0 {
-			text += choose(len(steps) == 1, " Step ", " Steps ") + strings.Join(steps, ", ") + choose(len(steps) == 1, " was ", " were ") + o.text + "."
+			text += choose(len(steps) == 1, " Step ", " Steps ") + strings.Join(steps, ", ") +
+				choose(len(steps) == 1, " was ", " were ") + o.text + "."
 		}
 	}
 	return text

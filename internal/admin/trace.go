@@ -39,7 +39,10 @@ func (s *Service) TraceTransaction(ctx context.Context, in *adminv1.TraceTransac
 	if err != nil {
 		return nil, err
 	}
-	t := &tracer{cfg: &s.Config, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{}, changes: map[instance][]*tracedChange{}}
+	t := &tracer{
+		cfg: &s.Config, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{},
+		changes: map[instance][]*tracedChange{},
+	}
 	_ = proto.Unmarshal(t.outcome.Response.GetTxn(), t.txn) // the trace is useful without it
 	if err := t.readRecords(ctx, log.reader); err != nil {
 		return nil, err
@@ -136,7 +139,8 @@ func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
 	for _, part := range []txnlog.Range{head, tail} {
 		var once order.Once
 		err := reader.Scan(ctx, part, func(r *record.Record) error {
-			if layout.Topic(r.Topic).Kind != txnlog.KindState && !once.Take(r) || !bytes.Contains(r.Value, t.id[:]) && !bytes.Contains(r.Key, t.id[:]) {
+			if layout.Topic(r.Topic).Kind != txnlog.KindState && !once.Take(r) ||
+				!bytes.Contains(r.Value, t.id[:]) && !bytes.Contains(r.Key, t.id[:]) {
 				return nil
 			}
 			switch e := decoder.Brief(*r); {
@@ -155,7 +159,8 @@ func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
 	// Order causes before effects: sort records of the same millisecond by the order in which a
 	// transaction passes through the topics.
 	slices.SortStableFunc(t.records, func(a, b record.Record) int {
-		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)), cmp.Compare(layout.Topic(a.Topic).Kind, layout.Topic(b.Topic).Kind),
+		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)),
+			cmp.Compare(layout.Topic(a.Topic).Kind, layout.Topic(b.Topic).Kind),
 			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 	})
 	for _, r := range t.records {
@@ -182,7 +187,8 @@ func (t *tracer) take(topic txnlog.Topic, r *record.Record) {
 		own := &tracedChange{at: e.Location, after: e.Change.GetAfter(), number: r.Sequence, attempt: e.Change.GetAttempt()}
 		own.created = e.Change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED
 		key := instance{topic.Concern, e.Change.GetKey()}
-		if !slices.ContainsFunc(t.changes[key], func(c *tracedChange) bool { return c.attempt == own.attempt }) { // a record may be written twice
+		// A record may be written twice.
+		if !slices.ContainsFunc(t.changes[key], func(c *tracedChange) bool { return c.attempt == own.attempt }) {
 			t.changes[key] = append(t.changes[key], own)
 		}
 	}
@@ -197,7 +203,8 @@ func (t *tracer) visit(v *rkcyv1.Visit) {
 	if v.GetAttempt() == 1 && v.GetSaga() == nil {
 		t.startMs = v.GetTxn().GetNotBeforeMs()
 	}
-	if v.GetTxn() != nil && cmp.Or(cmp.Compare(v.GetAttempt(), t.latest.GetAttempt()), cmp.Compare(v.GetVisit(), t.latest.GetVisit())) >= 0 {
+	if v.GetTxn() != nil &&
+		cmp.Or(cmp.Compare(v.GetAttempt(), t.latest.GetAttempt()), cmp.Compare(v.GetVisit(), t.latest.GetVisit())) >= 0 {
 		t.txn, t.latest = v.GetTxn(), v
 	}
 }
@@ -221,7 +228,8 @@ func (t *tracer) made() []*rkcyv1.Step {
 	failure := t.outcome.Response.GetError()
 	if i := slices.IndexFunc(calls, func(s *rkcyv1.Step) bool {
 		d := failure.GetDetails()
-		return s.GetResult() == nil && s.GetCommand() != "" && d[errdetail.Concern] == s.GetConcern() && d[errdetail.Key] == s.GetKey() && d[errdetail.Command] == s.GetCommand()
+		return s.GetResult() == nil && s.GetCommand() != "" && d[errdetail.Concern] == s.GetConcern() &&
+			d[errdetail.Key] == s.GetKey() && d[errdetail.Command] == s.GetCommand()
 	}); i >= 0 {
 		calls[i].Result = &rkcyv1.StepResult{Error: failure}
 	}
@@ -262,7 +270,8 @@ func (c *tracedChange) findBefore(ctx context.Context, reader *kafka.Reader, key
 		from := max(c.at.Offset-back, 0)
 		if _, err := reader.ReadUntil(ctx, c.at.TopicPartition, from, end, func(r record.Record) error {
 			own := &rkcyv1.Change{}
-			if string(r.Key) == key && (r.Sequence == 0 || r.Sequence < c.number) && newest.Take(&r) && proto.Unmarshal(r.Value, own) == nil {
+			if string(r.Key) == key && (r.Sequence == 0 || r.Sequence < c.number) && newest.Take(&r) &&
+				proto.Unmarshal(r.Value, own) == nil {
 				c.before = own.GetAfter()
 			}
 			return nil
@@ -280,9 +289,11 @@ func (c *tracedChange) findBefore(ctx context.Context, reader *kafka.Reader, key
 
 func (t *tracer) result() *adminv1.TransactionTrace {
 	out := &adminv1.TransactionTrace{
-		TxnId: t.id.String(), State: t.state, SubmittedMs: ms(t.id.Time()), DeadlineMs: t.txn.GetDeadlineMs(), NotBeforeMs: t.txn.GetNotBeforeMs(),
-		Attempts: max(t.outcome.Response.GetAttempts(), t.latest.GetAttempt()), OriginalTxnId: originalOf(t.outcome.Response),
-		IdempotencyKey: t.txn.GetIdempotency().GetKey(), TraceId: traceID(t.txn.GetHeaders()[txnctx.HeaderTraceparent]), Truncated: t.truncated,
+		TxnId: t.id.String(), State: t.state, SubmittedMs: ms(t.id.Time()), DeadlineMs: t.txn.GetDeadlineMs(),
+		NotBeforeMs: t.txn.GetNotBeforeMs(), Attempts: max(t.outcome.Response.GetAttempts(), t.latest.GetAttempt()),
+		OriginalTxnId: originalOf(t.outcome.Response), IdempotencyKey: t.txn.GetIdempotency().GetKey(),
+		TraceId:   traceID(t.txn.GetHeaders()[txnctx.HeaderTraceparent]),
+		Truncated: t.truncated,
 	}
 	if t.outcome.Rank().Final() {
 		out.EndedMs = ms(t.outcome.Time)
@@ -318,7 +329,8 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 		}
 	case out.GetState() == txnlog.StateAborted:
 		out.Error = r.GetError()
-	case out.GetState() == txnlog.StateStuck && r.GetError() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(), len(r.GetOriginalTxnId()) > 0:
+	case out.GetState() == txnlog.StateStuck && r.GetError() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(),
+		len(r.GetOriginalTxnId()) > 0:
 		out.Error, undoing = r.GetError(), details[errdetail.Saga] != errdetail.SagaStuck || details[errdetail.CompensationError] != ""
 		out.Cause = out.GetError().GetMessage()
 		if undoing {
@@ -389,7 +401,8 @@ func (t *tracer) step(s *rkcyv1.Step, last map[instance]write) *adminv1.TracedSt
 	case s.GetAccess() == rkcyv1.Access_ACCESS_READ:
 		out.Access = "read"
 	}
-	if s.GetCommand() != "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ && out.GetError() == nil && (s.GetResult() != nil || !protocol.IsSaga(t.txn)) {
+	if s.GetCommand() != "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ && out.GetError() == nil &&
+		(s.GetResult() != nil || !protocol.IsSaga(t.txn)) {
 		last[instance{s.GetConcern(), s.GetKey()}] = write{out, s.GetResult().GetVersion()}
 	}
 	if out.GetError() != nil { // its calls had no effect

@@ -15,7 +15,9 @@ import (
 // firstVisit returns the first visit of a new transaction that runs one command on the given thing.
 func firstVisit(key string) *rkcyv1.Visit {
 	id := txn.NewID()
-	return &rkcyv1.Visit{Attempt: 1, Txn: &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{Concern: "thing", Key: key, Command: "Transfer"}}}
+	return &rkcyv1.Visit{
+		Attempt: 1, Txn: &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{Concern: "thing", Key: key, Command: "Transfer"}},
+	}
 }
 
 func traceOf(t *testing.T, s *Service, v *rkcyv1.Visit) *adminv1.TransactionTrace {
@@ -35,7 +37,9 @@ func TestTraceOfAggregatedRecord(t *testing.T) {
 	var records []record.Record
 	for _, v := range visits {
 		value := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
-		records = append(records, record.Record{Topic: l.names.ProcessTopic("thing"), Key: v.GetTxn().GetId(), Value: value, Aggregatable: true})
+		records = append(records, record.Record{
+			Topic: l.names.ProcessTopic("thing"), Key: v.GetTxn().GetId(), Value: value, Aggregatable: true,
+		})
 	}
 	last, err := l.producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context())
 	if err != nil {
@@ -104,7 +108,9 @@ func TestSagaChangesAreAttributedToSteps(t *testing.T) {
 		}
 		var changes []*tracedChange
 		for i, version := range c.changes { // the previous version identifies the change
-			changes = append(changes, &tracedChange{before: &rkcyv1.Instance{Version: uint64(i + 1)}, after: &rkcyv1.Instance{Version: version}})
+			changes = append(changes, &tracedChange{
+				before: &rkcyv1.Instance{Version: uint64(i + 1)}, after: &rkcyv1.Instance{Version: version},
+			})
 		}
 		(&tracer{cfg: &Config{}}).attribute(slices.Clone(writes), changes)
 		for i, w := range writes {

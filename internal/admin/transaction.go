@@ -52,13 +52,16 @@ func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.Wa
 	// Clients repeat the call while the transaction is unknown, so tell them when to stop.
 	if id, _ := txn.ParseID(in.GetId()); out.GetState() == adminv1.TransactionStatus_STATE_UNKNOWN && mayHaveExpired(id) {
 		return nil, txn.Errorf(errcode.NotFound, "transaction %s was not found, and its ID is more than %v old: its outcome has expired, "+
-			"it has not started yet, or it was never submitted; read its instances to see whether it took effect", id, txnlog.OutcomeRetention)
+			"it has not started yet, or it was never submitted; read its instances to see whether it took effect",
+			id, txnlog.OutcomeRetention)
 	}
 	return out, err
 }
 
 // CancelTransaction implements adminv1.TransactionServiceServer.
-func (s *TransactionService) CancelTransaction(ctx context.Context, in *adminv1.CancelTransactionRequest) (*adminv1.TransactionStatus, error) {
+func (s *TransactionService) CancelTransaction(
+	ctx context.Context, in *adminv1.CancelTransactionRequest,
+) (*adminv1.TransactionStatus, error) {
 	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
 		if in.GetForce() {
 			return s.audited(ctx, id, in, "abandon", (*platformLog).abandon)
@@ -68,14 +71,18 @@ func (s *TransactionService) CancelTransaction(ctx context.Context, in *adminv1.
 }
 
 // RetryTransaction implements adminv1.TransactionServiceServer.
-func (s *TransactionService) RetryTransaction(ctx context.Context, in *adminv1.RetryTransactionRequest) (*adminv1.TransactionStatus, error) {
+func (s *TransactionService) RetryTransaction(
+	ctx context.Context, in *adminv1.RetryTransactionRequest,
+) (*adminv1.TransactionStatus, error) {
 	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
 		return s.audited(ctx, id, in, "retry", (*platformLog).retry)
 	})
 }
 
 // serve calls find with the request's transaction ID, and converts the result to a status.
-func (s *TransactionService) serve(ctx context.Context, rawID string, find func(txn.ID) (*txnlog.Transaction, error)) (*adminv1.TransactionStatus, error) {
+func (s *TransactionService) serve(
+	ctx context.Context, rawID string, find func(txn.ID) (*txnlog.Transaction, error),
+) (*adminv1.TransactionStatus, error) {
 	id, err := txn.ParseID(rawID)
 	if err != nil {
 		return nil, err
@@ -101,7 +108,8 @@ func (s *TransactionService) serve(ctx context.Context, rawID string, find func(
 	}
 	switch out.GetState() {
 	case adminv1.TransactionStatus_STATE_COMMITTED:
-		out.Response, out.Version = txnlog.Typed(s.Platform.Types.ResultName(txnlog.CallOf(response)), response.GetValue()), response.GetVersion()
+		out.Response, out.Version = txnlog.Typed(s.Platform.Types.ResultName(txnlog.CallOf(response)), response.GetValue()),
+			response.GetVersion()
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
 		out.Error = nil // the saga was stuck, but has continued
@@ -132,7 +140,9 @@ func (s *Service) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*
 }
 
 // audited runs fn and records it in the audit log.
-func (s *TransactionService) audited(ctx context.Context, id txn.ID, in interface{ GetReason() string }, action string, fn transactionFunc) (*txnlog.Transaction, error) {
+func (s *TransactionService) audited(
+	ctx context.Context, id txn.ID, in interface{ GetReason() string }, action string, fn transactionFunc,
+) (*txnlog.Transaction, error) {
 	if err := checkReasonLength(in); err != nil {
 		return nil, err
 	}

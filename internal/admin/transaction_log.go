@@ -181,11 +181,13 @@ func (l *platformLog) unstick(ctx context.Context, id txn.ID, abandon bool) (*tx
 		return nil, err
 	}
 	if original, err := protocol.IDFromBytes(t.Outcome.Response.GetOriginalTxnId()); err == nil && t.State() == txnlog.StateStuck {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v only repeats the stuck saga %v; use that id instead", id, original).
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"transaction %v only repeats the stuck saga %v; use that id instead", id, original).
 			With(errdetail.TxnID, id.String())
 	}
 	if t.State() != txnlog.StateStuck {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v is not stuck (it is %s); only a stuck saga can be retried, or cancelled with force", id, t.State()).
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"transaction %v is not stuck (it is %s); only a stuck saga can be retried, or cancelled with force", id, t.State()).
 			With(errdetail.TxnID, id.String())
 	}
 	retry := &rkcyv1.Retry{TxnId: id[:]}

@@ -104,8 +104,8 @@ func (t Types) ResultName(s *rkcyv1.Step) protoreflect.FullName {
 
 // commands returns the names of a Concern's commands.
 func (t Types) commands(concern string) []string {
-	return append(slices.Sorted(maps.Keys(t.Concerns[concern].Payload)), txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete,
-		txn.CommandUpsert, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel)
+	return append(slices.Sorted(maps.Keys(t.Concerns[concern].Payload)), txn.CommandCreate, txn.CommandUpdate,
+		txn.CommandRead, txn.CommandDelete, txn.CommandUpsert, txn.CommandEnsure, txn.CommandSchedule, txn.CommandCancel)
 }
 
 // returnsInstance reports whether a step's result has the type of its instance.

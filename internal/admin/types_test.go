@@ -44,7 +44,10 @@ func sensitiveMessage(t *testing.T) protoreflect.MessageDescriptor {
 func TestSensitiveFieldsAreMasked(t *testing.T) {
 	d := sensitiveMessage(t)
 	thing := func() proto.Message { return dynamicpb.NewMessage(d) }
-	types := Types{Concerns: map[string]Messages{"thing": {Instance: thing}}, Functions: function.Set{"Make": {NewInput: thing, NewResult: thing}}}
+	types := Types{
+		Concerns:  map[string]Messages{"thing": {Instance: thing}},
+		Functions: function.Set{"Make": {NewInput: thing, NewResult: thing}},
+	}
 	value := func(code string) *rkcyv1.Instance {
 		m := dynamicpb.NewMessage(d)
 		m.Set(d.Fields().ByName("id"), protoreflect.ValueOfString("t1"))
@@ -63,7 +66,8 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 		return string(raw)
 	}
 	before, after := types.Value("thing", value("4711")), types.Value("thing", value("4712"))
-	if text := shown(before); strings.Contains(text, "4711") || !strings.Contains(text, `"id":"t1"`) || !strings.Contains(text, "(masked)") {
+	if text := shown(before); strings.Contains(text, "4711") || !strings.Contains(text, `"id":"t1"`) ||
+		!strings.Contains(text, "(masked)") {
 		t.Errorf("value %s", text)
 	}
 	if text := shown(types.Revealed().Value("thing", value("4711"))); !strings.Contains(text, "4711") {
@@ -77,7 +81,10 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 		t.Errorf("no changes %q", changes)
 	}
 	// Filtering or sorting by the field would reveal it.
-	for text, allowed := range map[string]bool{`id = "a*" AND code>="47"`: false, "code desc": false, `id = "code"`: true, `id = 'code "x' OR idx.code = 1`: true, "": true} {
+	for text, allowed := range map[string]bool{
+		`id = "a*" AND code>="47"`: false, "code desc": false, `id = "code"`: true,
+		`id = 'code "x' OR idx.code = 1`: true, "": true,
+	} {
 		if err := types.searchable("thing", text); (err == nil) != allowed || err != nil && txn.CodeOf(err) != errcode.PermissionDenied {
 			t.Errorf("search for %s: %v", text, err)
 		}
@@ -87,7 +94,8 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	}
 	// Undecodable bytes are masked, because they may contain sensitive values.
 	broken := &rkcyv1.Instance{Version: 1, Value: []byte("\x0a\xff4711")}
-	if text := shown(types.Value("thing", broken)); strings.Contains(text, "NDcxMQ") || strings.Contains(text, "base64") || !strings.Contains(text, "(masked)") {
+	if text := shown(types.Value("thing", broken)); strings.Contains(text, "NDcxMQ") ||
+		strings.Contains(text, "base64") || !strings.Contains(text, "(masked)") {
 		t.Errorf("undecodable %s", text)
 	}
 	if text := shown(types.Revealed().Value("thing", broken)); !strings.Contains(text, "base64") {
@@ -95,7 +103,9 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	}
 	// Messages of unknown type are masked too: results without their steps, and payloads of unknown
 	// commands.
-	names := topology.NewNames(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "thing", Generation: 1}}})
+	names := topology.NewNames(&rkcyv1.PlatformConfig{
+		Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "thing", Generation: 1}},
+	})
 	secret := value("4711").GetValue()
 	response := &rkcyv1.Response{Value: secret}
 	asked, err := proto.Marshal(&rkcyv1.Transaction{Call: &rkcyv1.Step{Concern: "thing", Command: "New", Payload: secret}})
@@ -108,7 +118,9 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	}{
 		"response":        {names.ResponseTopic(), response},
 		"its transaction": {names.ResponseTopic(), &rkcyv1.Response{Txn: asked}},
-		"idempotency key": {names.StateTopic("thing"), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: &rkcyv1.IdempotencyRecord{Key: "k", Outcome: response}}}},
+		"idempotency key": {names.StateTopic("thing"), &rkcyv1.StateRecord{
+			Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: &rkcyv1.IdempotencyRecord{Key: "k", Outcome: response}},
+		}},
 		"unknown command": {names.ProcessTopic("thing"), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{
 			Txn: &rkcyv1.Transaction{Call: &rkcyv1.Step{Concern: "thing", Command: "New", Payload: secret}},
 		}}}},
@@ -130,28 +142,37 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	// So are the request, the response and the calls of a function, and the steps within a fixed list.
 	id := txn.NewID()
 	call := &rkcyv1.Step{Function: "Make", Payload: secret}
-	create := marshal(t, &rkcyv1.StepList{Steps: []*rkcyv1.Step{{Concern: "thing", Command: txn.CommandCreate, Payload: secret, Result: &rkcyv1.StepResult{Value: secret}}}})
+	create := marshal(t, &rkcyv1.StepList{
+		Steps: []*rkcyv1.Step{
+			{Concern: "thing", Command: txn.CommandCreate, Payload: secret, Result: &rkcyv1.StepResult{Value: secret}},
+		},
+	})
 	for name, r := range map[string]struct {
 		topic string
 		m     proto.Message
 	}{
-		"request":     {names.ResponseTopic(), &rkcyv1.Response{Txn: marshal(t, &rkcyv1.Transaction{Call: call})}},
-		"response":    {names.ResponseTopic(), &rkcyv1.Response{Function: "Make", Value: secret}},
-		"calls":       {names.ResponseTopic(), &rkcyv1.Response{Function: "Make", Calls: create}},
-		"list":        {names.ResponseTopic(), &rkcyv1.Response{Txn: marshal(t, &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: function.ListName, Payload: create}})}},
+		"request":  {names.ResponseTopic(), &rkcyv1.Response{Txn: marshal(t, &rkcyv1.Transaction{Call: call})}},
+		"response": {names.ResponseTopic(), &rkcyv1.Response{Function: "Make", Value: secret}},
+		"calls":    {names.ResponseTopic(), &rkcyv1.Response{Function: "Make", Calls: create}},
+		"list": {names.ResponseTopic(), &rkcyv1.Response{
+			Txn: marshal(t, &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: function.ListName, Payload: create}}),
+		}},
 		"dead letter": {names.DeadLetterTopic("thing"), &rkcyv1.DeadLetter{TxnId: id[:], Value: marshal(t, call)}},
 	} {
 		read := func(types Types) string {
 			return shown(NewDecoder(types).Decode(record.Record{Topic: r.topic, Value: marshal(t, r.m)}).GetRecord().AsInterface())
 		}
-		if text := read(types); strings.Contains(text, "4711") || strings.Contains(text, "base64") || !strings.Contains(text, `{"code":"(masked)","id":"t1"}`) {
+		if text := read(types); strings.Contains(text, "4711") || strings.Contains(text, "base64") ||
+			!strings.Contains(text, `{"code":"(masked)","id":"t1"}`) {
 			t.Errorf("%s: %s", name, text)
 		}
 		if text := read(types.Revealed()); !strings.Contains(text, `"code":"4711"`) {
 			t.Errorf("%s, revealed: %s", name, text)
 		}
 	}
-	if payload, result := types.Describe(&rkcyv1.Step{Function: "Make", Payload: secret, Result: &rkcyv1.StepResult{Value: secret}}); payload != `{"code":"(masked)","id":"t1"}` || result != payload {
+	if payload, result := types.Describe(&rkcyv1.Step{
+		Function: "Make", Payload: secret, Result: &rkcyv1.StepResult{Value: secret},
+	}); payload != `{"code":"(masked)","id":"t1"}` || result != payload {
 		t.Errorf("Describe = %s, %s", payload, result)
 	}
 }

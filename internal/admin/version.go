@@ -28,7 +28,8 @@ func versionOf(s *registry.State, number uint64) (*rkcyv1.PlatformVersion, error
 	if v := s.Version(number); v != nil {
 		return v, nil
 	}
-	return nil, txn.Errorf(errcode.NotFound, "version %d not found; the available versions are %d to %d", number, s.Versions[0].GetVersion(), s.Current.GetVersion())
+	return nil, txn.Errorf(errcode.NotFound, "version %d not found; the available versions are %d to %d",
+		number, s.Versions[0].GetVersion(), s.Current.GetVersion())
 }
 
 // versionEntries returns the published versions, oldest first, each with its differences from the
@@ -90,7 +91,9 @@ func (s *Service) DiffVersions(ctx context.Context, in *adminv1.DiffVersionsRequ
 }
 
 // diffFile compares a platform file, as it would be published, with a version.
-func (s *Service) diffFile(ctx context.Context, state *registry.State, in *adminv1.DiffVersionsRequest) (*adminv1.DiffVersionsResponse, error) {
+func (s *Service) diffFile(
+	ctx context.Context, state *registry.State, in *adminv1.DiffVersionsRequest,
+) (*adminv1.DiffVersionsResponse, error) {
 	from := state.Current
 	if in.GetFrom() > 0 {
 		var err error
@@ -116,7 +119,9 @@ func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatform
 		return nil, err
 	}
 	if p := s.Router.Config(); cfg.GetName() != p.GetName() || cfg.GetEnvironment() != p.GetEnvironment() {
-		return nil, txn.Errorf(errcode.InvalidArgument, "this edge belongs to platform %s in %s, but the file is for platform %s in %s", p.GetName(), p.GetEnvironment(), cfg.GetName(), cfg.GetEnvironment())
+		return nil, txn.Errorf(errcode.InvalidArgument,
+			"this edge belongs to platform %s in %s, but the file is for platform %s in %s",
+			p.GetName(), p.GetEnvironment(), cfg.GetName(), cfg.GetEnvironment())
 	}
 	u, err := rollout.PrepareUpdate(ctx, s.Log, cfg)
 	if err != nil {
@@ -157,12 +162,16 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 			return nil, err
 		}
 	}
-	out := &adminv1.UpdatePlatformResponse{Platform: u.Wanted.GetName(), Environment: u.Wanted.GetEnvironment(), Result: "nothing_to_do", Version: u.Current.GetVersion()}
+	out := &adminv1.UpdatePlatformResponse{
+		Platform: u.Wanted.GetName(), Environment: u.Wanted.GetEnvironment(), Result: "nothing_to_do",
+		Version: u.Current.GetVersion(),
+	}
 	for _, a := range u.Actions {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
 		case rollout.ActionCreateTopic, rollout.ActionAddPartitions:
-			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // the count is too small to overflow
+			//nolint:gosec // the count is too small to overflow
+			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication)
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config
 		case rollout.ActionPublish:
@@ -196,10 +205,12 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	if timeout <= 0 {
 		return out, nil
 	}
-	report, err := registry.AwaitAcks(ctx, s.Log, topology.NewNames(u.Wanted), registry.AckQuery{Version: v.GetVersion(), Timeout: timeout, Author: author})
+	report, err := registry.AwaitAcks(ctx, s.Log, topology.NewNames(u.Wanted),
+		registry.AckQuery{Version: v.GetVersion(), Timeout: timeout, Author: author})
 	if err != nil {
 		return nil, fmt.Errorf("version %d is published, but waiting for acknowledgements failed: %w", v.GetVersion(), err)
 	}
-	out.Acknowledged, out.Missing, out.Fenced = members(report.Acknowledged, nil, nil), members(report.Missing, nil, nil), members(report.Fenced, nil, nil)
+	out.Acknowledged, out.Missing, out.Fenced = members(report.Acknowledged, nil, nil),
+		members(report.Missing, nil, nil), members(report.Fenced, nil, nil)
 	return out, nil
 }

@@ -68,7 +68,8 @@ func (s *Service) listWaits(ctx context.Context, in *adminv1.ListTransactionsReq
 		}
 		w := s.Types.describeWait(wait)
 		if in.GetKey() != "" && in.GetKey() != w.GetKey() || in.GetFunction() != "" && !isFunction(w.GetFunction(), in.GetFunction()) ||
-			in.GetOlderThanMs() > 0 && w.GetSubmittedMs() >= before || !strings.Contains(strings.ToLower(w.GetReason()+"\n"+w.GetCause()), reason) {
+			in.GetOlderThanMs() > 0 && w.GetSubmittedMs() >= before ||
+			!strings.Contains(strings.ToLower(w.GetReason()+"\n"+w.GetCause()), reason) {
 			return nil
 		}
 		return &queuedWait{w, wait.Record.GetSuspendedVisit().GetSequence()}
@@ -77,10 +78,12 @@ func (s *Service) listWaits(ctx context.Context, in *adminv1.ListTransactionsReq
 		return nil, err
 	}
 	slices.SortFunc(found, func(a, b *queuedWait) int {
-		if a.GetConcern() == b.GetConcern() && a.GetKey() == b.GetKey() && a.GetState() == txnlog.StateWaiting && b.GetState() == txnlog.StateWaiting {
+		if a.GetConcern() == b.GetConcern() && a.GetKey() == b.GetKey() && a.GetState() == txnlog.StateWaiting &&
+			b.GetState() == txnlog.StateWaiting {
 			return cmp.Compare(a.sequence, b.sequence)
 		}
-		return cmp.Or(cmp.Compare(a.GetSubmittedMs(), b.GetSubmittedMs()), cmp.Compare(a.GetTxnId(), b.GetTxnId()), cmp.Compare(a.GetConcern(), b.GetConcern()),
+		return cmp.Or(cmp.Compare(a.GetSubmittedMs(), b.GetSubmittedMs()), cmp.Compare(a.GetTxnId(), b.GetTxnId()),
+			cmp.Compare(a.GetConcern(), b.GetConcern()),
 			cmp.Compare(a.GetKey(), b.GetKey()), cmp.Compare(a.GetState(), b.GetState()))
 	})
 	out := make([]*adminv1.WaitingTransaction, len(found))
@@ -95,7 +98,8 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 	out := &adminv1.WaitingTransaction{TxnId: w.ID.String(), State: w.State, Concern: w.Concern, Partition: w.Key.Partition}
 	switch k := w.Record.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
-		out.Key, out.Access, out.SubmittedMs, out.Attempt = k.Lock.GetKey(), accessText(k.Lock.GetAccess()), k.Lock.GetSubmitTimeMs(), k.Lock.GetAttempt()
+		out.Key, out.Access, out.SubmittedMs, out.Attempt = k.Lock.GetKey(), accessText(k.Lock.GetAccess()),
+			k.Lock.GetSubmitTimeMs(), k.Lock.GetAttempt()
 		if k.Lock.GetSaga() {
 			out.Attempt, out.SagaAttempt = 1, k.Lock.GetAttempt()
 		}
@@ -104,7 +108,8 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 		}
 	case *rkcyv1.StateRecord_SuspendedVisit:
 		suspended, v := k.SuspendedVisit, k.SuspendedVisit.GetVisit()
-		out.Key, out.Access, out.SubmittedMs, out.Attempt = suspended.GetKey(), accessText(suspended.GetAccess()), v.GetTxn().GetSubmitTimeMs(), v.GetAttempt()
+		out.Key, out.Access, out.SubmittedMs, out.Attempt = suspended.GetKey(), accessText(suspended.GetAccess()),
+			v.GetTxn().GetSubmitTimeMs(), v.GetAttempt()
 		out.DueMs, out.Reason, out.Calls = suspended.GetDueMs(), v.GetSaga().GetUndo().GetMessage(), CallsText(suspended)
 		out.CallingSinceMs = suspended.GetCall().GetSinceMs()
 		if protocol.IsSaga(v.GetTxn()) { // its attempt number counts steps too
@@ -116,7 +121,8 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 		call := v.GetTxn().GetCall()
 		out.Function, out.Cause = cmp.Or(call.GetFunction(), call.GetConcern()+"."+call.GetCommand()), v.GetSaga().GetCause()
 		// Omit the key if the timer does not use its instance, which then only selects a partition.
-		if timer := suspended.GetDueMs() > 0 || suspended.GetStuck(); timer && !v.GetCheckIdempotency() && (!protocol.UsesInstance(v) || w.State == txnlog.StateSleeping) {
+		if timer := suspended.GetDueMs() > 0 || suspended.GetStuck(); timer && !v.GetCheckIdempotency() &&
+			(!protocol.UsesInstance(v) || w.State == txnlog.StateSleeping) {
 			out.Key, out.Access = "", ""
 		}
 		if protocol.IsHolder(v) { // it is never due again once its call has started
@@ -137,7 +143,8 @@ func (t Types) describeWaits(waits []*txnlog.Wait) (out []*adminv1.WaitingTransa
 		out = append(out, t.describeWait(w))
 	}
 	slices.SortFunc(out, func(a, b *adminv1.WaitingTransaction) int {
-		return cmp.Or(cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(a.GetPartition(), b.GetPartition()), cmp.Compare(a.GetKey(), b.GetKey()), cmp.Compare(a.GetState(), b.GetState()))
+		return cmp.Or(cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(a.GetPartition(), b.GetPartition()),
+			cmp.Compare(a.GetKey(), b.GetKey()), cmp.Compare(a.GetState(), b.GetState()))
 	})
 	return out
 }
@@ -154,7 +161,8 @@ func CallsText(p *rkcyv1.SuspendedVisit) string {
 		text = protocol.Unit(v).GetCommand() + " " + text
 	}
 	if c.GetFailed() > 0 {
-		text += fmt.Sprintf(", %s, most recently with: %s", choose(c.GetFailed() == 1, "1 call has failed", fmt.Sprint(c.GetFailed(), " calls have failed")), c.GetError())
+		text += fmt.Sprintf(", %s, most recently with: %s",
+			choose(c.GetFailed() == 1, "1 call has failed", fmt.Sprint(c.GetFailed(), " calls have failed")), c.GetError())
 	}
 	return text
 }

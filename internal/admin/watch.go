@@ -40,7 +40,8 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 		return nil, err
 	}
 	if in.GetOffset() < low || in.GetOffset() >= end {
-		return nil, txn.Errorf(errcode.NotFound, "no record at offset %d: %s[%d] has offsets %d to %d", in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
+		return nil, txn.Errorf(errcode.NotFound, "no record at offset %d: %s[%d] has offsets %d to %d",
+			in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
 	}
 	reader, err := kafka.NewReader(s.Log)
 	if err != nil {
@@ -122,7 +123,8 @@ func (f *recordFilter) wants(e *Record) bool {
 	concern, key := f.filter.GetConcern(), f.filter.GetKey()
 	own := e.Touches(concern, key)
 	if key == "" {
-		own = concern == "" || e.GetConcern() == concern || slices.ContainsFunc(e.instances, func(i instance) bool { return i.concern == concern })
+		own = concern == "" || e.GetConcern() == concern ||
+			slices.ContainsFunc(e.instances, func(i instance) bool { return i.concern == concern })
 	}
 	if own && e.GetTxnId() != "" && !f.transactions[e.GetTxnId()] {
 		if len(f.order) == maxTrackedTransactions {
@@ -239,7 +241,9 @@ func watchRange(ctx context.Context, log txnlog.Log, tps []record.TopicPartition
 // switchPartitions updates the map of next offsets to cover exactly the partitions in tps. Before
 // it removes a partition, it reads that partition's remaining records. New partitions are read from
 // the beginning.
-func switchPartitions(ctx context.Context, log txnlog.Log, tps []record.TopicPartition, next txnlog.Offsets, take func([]record.Record) error) error {
+func switchPartitions(
+	ctx context.Context, log txnlog.Log, tps []record.TopicPartition, next txnlog.Offsets, take func([]record.Record) error,
+) error {
 	retired := maps.Clone(next)
 	for _, tp := range tps {
 		delete(retired, tp)

@@ -39,8 +39,9 @@ credentials must have permission to alter ACLs.
 
 The admin role is for the admin process and for commands that change the platform:
 update, rollback, replace, repartitioning, purge and dead-letters redrive.`,
-		Example: fmt.Sprintf("  %[1]s platform acls\n  %[1]s platform acls --role edge --principal edge=User:CN=edge --json\n  %[1]s platform acls --apply", app.Name),
-		Args:    noArgs,
+		Example: fmt.Sprintf("  %[1]s platform acls\n  %[1]s platform acls --role edge --principal edge=User:CN=edge --json\n"+
+			"  %[1]s platform acls --apply", app.Name),
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			cfg, err := file.load(app)
 			if err != nil {
@@ -106,7 +107,9 @@ func writeACLs(out io.Writer, bootstrap string, acls []kafka.ACL) error {
 	for i := 0; i < len(acls); {
 		a := acls[i]
 		var b strings.Builder
-		_, _ = terminal.Fprintf(&b, "kafka-acls --bootstrap-server %s --command-config admin.properties --add --allow-principal '%s'", firstOf(bootstrap, "HOST:PORT"), a.Principal)
+		_, _ = terminal.Fprintf(&b,
+			"kafka-acls --bootstrap-server %s --command-config admin.properties --add --allow-principal '%s'",
+			firstOf(bootstrap, "HOST:PORT"), a.Principal)
 		for ; i < len(acls) && acls[i].Principal == a.Principal && acls[i].Resource == a.Resource && acls[i].Name == a.Name; i++ {
 			b.WriteString(" --operation " + acls[i].Operation)
 		}

@@ -76,7 +76,8 @@ func newGuardedKafka(t *testing.T) *guardedKafka {
 		}
 	}
 	g.kafka, err = devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{
-		DataDir: filepath.Join(dir, "kafka"), HeapMB: 384, Secure: &devbroker.Secure{Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Users: users},
+		DataDir: filepath.Join(dir, "kafka"), HeapMB: 384,
+		Secure: &devbroker.Secure{Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Users: users},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -86,8 +87,11 @@ func newGuardedKafka(t *testing.T) *guardedKafka {
 			t.Errorf("stop: %v", err)
 		}
 	})
-	g.servers = servers{kafka: g.kafka.SASLBootstrap(), postgres: devpostgres.Test(t).NewDatabase(t), file: filepath.Join(dir, "platform.yaml")}
-	text := fmt.Sprintf("name: guarded\nkafka: {bootstrap: \"%s\", security: {ca: \"%s\"}}\nconcerns: [{name: player, partitions: 2}, {name: character, partitions: 2}]\n"+
+	g.servers = servers{
+		kafka: g.kafka.SASLBootstrap(), postgres: devpostgres.Test(t).NewDatabase(t), file: filepath.Join(dir, "platform.yaml"),
+	}
+	text := fmt.Sprintf("name: guarded\nkafka: {bootstrap: \"%s\", security: {ca: \"%s\"}}\n"+
+		"concerns: [{name: player, partitions: 2}, {name: character, partitions: 2}]\n"+
 		"storage: {targets: [{name: main, dsn: \"%s\"}]}\n", g.servers.kafka, ca.CertFile, g.postgres)
 	if err := os.WriteFile(g.file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -119,7 +123,8 @@ func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedB
 	cfg.Edge.AdminApi = new(true)
 	log := &lockedBuffer{}
 	n, err := node.New(node.Config{
-		Application: clumsyApp(), Platform: cfg, Roles: roles, Portal: node.PortalConfig{HTTP: "127.0.0.1:0"}, Cluster: peers.Config{Off: true},
+		Application: clumsyApp(), Platform: cfg, Roles: roles, Portal: node.PortalConfig{HTTP: "127.0.0.1:0"},
+		Cluster:      peers.Config{Off: true},
 		StartTimeout: patience, // every connection repeats the TLS and SCRAM handshakes
 		Logger:       slog.New(slog.NewTextHandler(io.MultiWriter(log, g.t.Output()), nil)).With("role", user),
 	})
@@ -233,7 +238,10 @@ func TestACLs(t *testing.T) {
 	for _, r := range []struct {
 		user  string
 		roles node.Roles
-	}{{"admin", node.Roles{Admin: true}}, {"process", node.Roles{Processor: true}}, {"storage", node.Roles{Storage: true}}, {"portal", node.Roles{Portal: true}}} {
+	}{
+		{"admin", node.Roles{Admin: true}}, {"process", node.Roles{Processor: true}},
+		{"storage", node.Roles{Storage: true}}, {"portal", node.Roles{Portal: true}},
+	} {
 		var err error
 		nodes[r.user], err = g.try(r.user, r.roles)
 		if err != nil {
@@ -285,7 +293,8 @@ func TestACLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = pages.Close() }()
-	discarded, err := adminv1.NewPlatformServiceClient(pages).Discard(t.Context(), &adminv1.RedriveRequest{Concern: "character", Reason: "not fixed"})
+	discarded, err := adminv1.NewPlatformServiceClient(pages).Discard(t.Context(),
+		&adminv1.RedriveRequest{Concern: "character", Reason: "not fixed"})
 	if err != nil || len(discarded.GetItems()) != 1 || discarded.GetItems()[0].GetOutcome() != admin.OutcomeDiscarded {
 		t.Errorf("discard: %v, %v", discarded, err)
 	}
@@ -317,7 +326,8 @@ func TestACLs(t *testing.T) {
 		t.Error("the broker logged no denials, so its log proves nothing")
 	}
 	purge := &adminv1.PurgeRequest{Concern: "character", Kinds: []string{"dead-letter"}, OlderThanMs: 1, Reason: "tidy"}
-	if _, err := operator.Purge(t.Context(), purge); status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "platform acls") {
+	if _, err := operator.Purge(t.Context(), purge); status.Code(err) != codes.PermissionDenied ||
+		!strings.Contains(err.Error(), "platform acls") {
 		t.Errorf("purge through an edge: %v", err)
 	}
 	g.as("admin")
@@ -396,7 +406,9 @@ func (g *guardedKafka) mutualTLS() {
 	if _, err := admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: 1}}); err != nil {
 		g.t.Fatal(err)
 	}
-	if err := admin.CreateACLs(ctx, []kafka.ACL{{Principal: "User:CN=robot", Resource: "topic", Name: topic, Operation: "Write"}}); err != nil {
+	if err := admin.CreateACLs(ctx, []kafka.ACL{
+		{Principal: "User:CN=robot", Resource: "topic", Name: topic, Operation: "Write"},
+	}); err != nil {
 		g.t.Fatal(err)
 	}
 	p, err := kafka.NewProducer(kafka.Config{
@@ -421,15 +433,18 @@ func (g *guardedKafka) mutualTLS() {
 
 func TestACLsCommand(t *testing.T) {
 	s := servers{kafka: "127.0.0.1:1", postgres: "postgres://u:p@127.0.0.1:1/x", file: filepath.Join(t.TempDir(), "platform.yaml")}
-	if err := os.WriteFile(s.file, []byte("name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\n"), 0o600); err != nil {
+	if err := os.WriteFile(s.file, []byte("name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\n"+
+		"concerns: [{name: player}, {name: character}]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	text := s.want(t, 0, []string{"kafka-acls --bootstrap-server 127.0.0.1:1", "'User:x-process'", "'User:x-edge'", "prefixed"}, "platform", "acls").out
+	text := s.want(t, 0, []string{"kafka-acls --bootstrap-server 127.0.0.1:1", "'User:x-process'", "'User:x-edge'", "prefixed"},
+		"platform", "acls").out
 	if strings.Contains(text, "--operation All") {
 		t.Error("an ACL allows all operations")
 	}
 	var acls []kafka.ACL
-	if err := json.Unmarshal([]byte(s.want(t, 0, nil, "platform", "acls", "--role", "storage", "--principal", "storage=User:CN=store", "--json").out), &acls); err != nil {
+	if err := json.Unmarshal([]byte(s.want(t, 0, nil, "platform", "acls", "--role", "storage",
+		"--principal", "storage=User:CN=store", "--json").out), &acls); err != nil {
 		t.Fatal(err)
 	}
 	for _, a := range acls { // the storage role submits the inbox's commands
@@ -442,13 +457,17 @@ func TestACLsCommand(t *testing.T) {
 		t.Error("the storage role has no ACLs")
 	}
 	for want, args := range map[string][]string{
-		`did you mean "storage"`: {"--role", "storag"}, "is not a role": {"--principal", "boss=User:x"}, "User:NAME": {"--principal", "edge=x"},
+		`did you mean "storage"`: {"--role", "storag"},
+		"is not a role":          {"--principal", "boss=User:x"},
+		"User:NAME":              {"--principal", "edge=x"},
 	} {
 		s.want(t, 2, []string{want}, append([]string{"platform", "acls"}, args...)...)
 	}
 	for want, security := range map[string]string{
-		"in the clear": "{username: a}", "must be set together": "{ca: x, cert: y}", "unknown SASL mechanism": "{ca: x, username: a, mechanism: MD5}",
-		"without a user name": "{ca: x, mechanism: PLAIN}",
+		"in the clear":           "{username: a}",
+		"must be set together":   "{ca: x, cert: y}",
+		"unknown SASL mechanism": "{ca: x, username: a, mechanism: MD5}",
+		"without a user name":    "{ca: x, mechanism: PLAIN}",
 	} {
 		text := "name: x\nkafka: {bootstrap: \"127.0.0.1:1\", security: " + security + "}\nconcerns: [{name: player}, {name: character}]\n"
 		if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {

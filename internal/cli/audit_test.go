@@ -21,7 +21,8 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	}{
 		{[]string{"--reason"}, []string{"platform", "pause", "character"}},
 		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"platform", "pause", "--reason", "x"}},
-		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"platform", "pause", "character", "--target", "main", "--reason", "x"}},
+		{[]string{"exactly one Concern (optionally with a partition)"},
+			[]string{"platform", "pause", "character", "--target", "main", "--reason", "x"}},
 		{[]string{"-1 is negative"}, []string{"platform", "pause", "--reason", "x", "character", "--", "-1"}},
 		{[]string{`did you mean "character"`}, []string{"platform", "pause", "charakter", "--reason", "x"}},
 		{[]string{"its partitions are 0 to 1"}, []string{"platform", "pause", "character", "7", "--reason", "x"}},
@@ -61,13 +62,17 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	// program is rejected.
 	other := s.rewrite(t, "name: character", "name: charakter")
 	for _, args := range [][]string{{"platform", "update"}, {"platform", "update", "--dry-run"}, {"platform", "replace", "--yes"}} {
-		other.want(t, 2, []string{`platform.yaml:4: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); available Concerns:`, "character is missing; game defines that Concern"}, args...)
+		other.want(t, 2, []string{
+			`platform.yaml:4: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); available Concerns:`,
+			"character is missing; game defines that Concern",
+		}, args...)
 	}
 	// Errors of all kinds are reported together.
 	s.rewrite(t, "name: character", "retries: 3, name: charakter").
 		want(t, 2, []string{"retries", `game has no Concern "charakter"`}, "platform", "update")
 	// The application adds its index Concerns to a file with errors too.
-	if r := s.rewrite(t, "name: character", "retries: 3, name: character").want(t, 2, []string{"retries"}, "platform", "update"); strings.Contains(r.err, "defines that Concern") {
+	if r := s.rewrite(t, "name: character", "retries: 3, name: character").want(t, 2, []string{"retries"}, "platform",
+		"update"); strings.Contains(r.err, "defines that Concern") {
 		t.Errorf("a Concern is reported as missing: %s", r.err)
 	}
 	s.want(t, 0, []string{"nothing to do"}, "platform", "update")
@@ -82,12 +87,15 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	if out := longer.want(t, 0, nil, "doctor", "--data-dir", t.TempDir()).out; strings.Count(out, "not published") != 1 {
 		t.Errorf("doctor reports a change more than once:\n%s", out)
 	}
-	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update", "--reason", "more time", "--ack-timeout", "1m")
+	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update",
+		"--reason", "more time", "--ack-timeout", "1m")
 	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff", "1", "2")
-	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1", "--reason", "too long", "--ack-timeout", "1m")
+	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1",
+		"--reason", "too long", "--ack-timeout", "1m")
 	s.want(t, 3, []string{"version 9 not found; the available versions are 1 to 3"}, "platform", "diff", "9")
 	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "history")
-	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"}, "platform", "audit", "--since", "1h")
+	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"},
+		"platform", "audit", "--since", "1h")
 	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel-all", "--all", "--reason", "none")
 	s.want(t, 0, []string{"dry run"}, "txn", "retry-all", "--all", "--dry-run")
 	s.want(t, 0, []string{"dry run"}, "log", "purge", "--dry-run")
@@ -107,9 +115,11 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	}
 
 	s.want(t, 0, []string{"has no schedules"}, "schedule", "list")
-	paid := s.rewrite(t, "concerns:", `schedules: [{name: salary, cron: "@daily", method: rpg.v1.RpgService/FundCharacter, request: {id: c1}}]
+	paid := s.rewrite(t, "concerns:",
+		`schedules: [{name: salary, cron: "@daily", method: rpg.v1.RpgService/FundCharacter, request: {id: c1}}]
 concerns:`)
-	paid.want(t, 0, []string{"add schedule salary: rpg.v1.RpgService/FundCharacter at @daily in UTC"}, "platform", "update", "--ack-timeout", "1m")
+	paid.want(t, 0, []string{"add schedule salary: rpg.v1.RpgService/FundCharacter at @daily in UTC"}, "platform",
+		"update", "--ack-timeout", "1m")
 	paid.want(t, 0, []string{"salary", "waiting", "@daily: UTC"}, "schedule", "list")
 	paid.want(t, 2, []string{`did you mean "salary"`}, "schedule", "run", "salery", "--reason", "x")
 	paid.want(t, 2, []string{"--reason"}, "schedule", "run", "salary")

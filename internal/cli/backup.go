@@ -45,14 +45,17 @@ func (f *serverFlags) add(cmd *cobra.Command, app node.Application) {
 	f.file.add(cmd, app)
 	f.logs.add(cmd, "error")
 	cmd.Flags().BoolVar(&f.embedded, "embedded", false, "use the embedded broker and PostgreSQL, and start them if they are not running")
-	cmd.Flags().StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
+	cmd.Flags().StringVar(&f.dataDir, "data-dir", "."+app.Name,
+		"with --embedded, the directory in which the broker and the database keep their data")
 }
 
 // with loads the platform file and calls the callback with the platform and Kafka configurations. It uses
 // the embedded broker and database (those of "run --embedded") if --embedded is set, or if no servers are
 // specified and the working directory has their data. If they are not running, it starts them for the
 // duration of the call. A missing data directory is an error unless create is true.
-func (f *serverFlags) with(cmd *cobra.Command, app node.Application, create bool, do func(platformfile.Config, kafka.Config) error) (err error) {
+func (f *serverFlags) with(
+	cmd *cobra.Command, app node.Application, create bool, do func(platformfile.Config, kafka.Config) error,
+) (err error) {
 	logger, err := f.logs.logger(cmd.ErrOrStderr())
 	if err != nil {
 		return err
@@ -160,7 +163,8 @@ see "db restore" and "log recover".`,
 				}
 				defer target.Close()
 				b, err := backup.Take(cmd.Context(), backup.Config{
-					Dir: args[0], Log: log, Platform: cfg, Target: target, ConfigConcerns: configDefinitions(app), Wait: wait, Progress: progressOf(cmd),
+					Dir: args[0], Log: log, Platform: cfg, Target: target, ConfigConcerns: configDefinitions(app),
+					Wait: wait, Progress: progressOf(cmd),
 					Connect: func(ctx context.Context, published *rkcyv1.PlatformConfig) (backup.Client, func(), error) {
 						return connectClient(ctx, log, published, wait)
 					},
@@ -174,14 +178,17 @@ see "db restore" and "log recover".`,
 		},
 	}
 	servers.add(cmd, app)
-	cmd.Flags().DurationVar(&wait, "wait", 30*time.Second, "how long to wait for the database to apply the acknowledged transactions; 0 skips the wait")
+	cmd.Flags().DurationVar(&wait, "wait", 30*time.Second,
+		"how long to wait for the database to apply the acknowledged transactions; 0 skips the wait")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return cmd
 }
 
 // connectClient returns a transaction client that reads its responses until ctx is done or closeClient
 // is called.
-func connectClient(ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig, timeout time.Duration) (client backup.Client, closeClient func(), err error) {
+func connectClient(
+	ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig, timeout time.Duration,
+) (client backup.Client, closeClient func(), err error) {
 	router := topology.NewRouter(published)
 	session, err := submit.Open(submit.Config{
 		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetResponsePartitions(), Logger: log.Logger,
@@ -252,7 +259,8 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 					result.Warnings = append(result.Warnings, "it is unknown whether the database can catch up with the log: "+err.Error())
 				}
 				if dryRun {
-					return printBackup(cmd.OutOrStdout(), asJSON, result, "dry run: the backup is intact and can be restored; nothing was changed")
+					return printBackup(cmd.OutOrStdout(), asJSON, result,
+						"dry run: the backup is intact and can be restored; nothing was changed")
 				}
 				progressOf(cmd)("running pg_restore")
 				if err := b.Restore(cmd.Context(), target); err != nil {
@@ -264,8 +272,9 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 						result.Warnings = append(result.Warnings, backup.MigrationWarning)
 					}
 				}
-				return printBackup(cmd.OutOrStdout(), asJSON, result, fmt.Sprintf("done: storage target %s at %s is restored to %s; a storage worker applies the later changes",
-					t.GetName(), pg.Redact(t.GetDsn()), writer.Moment(b.Position())))
+				return printBackup(cmd.OutOrStdout(), asJSON, result,
+					fmt.Sprintf("done: storage target %s at %s is restored to %s; a storage worker applies the later changes",
+						t.GetName(), pg.Redact(t.GetDsn()), writer.Moment(b.Position())))
 			})
 		},
 	}
@@ -280,10 +289,13 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 // could not catch up by applying the later changes in the log, for example because the backup belongs to
 // another platform or log. Any other error means that the brokers did not respond. It also returns the
 // erasures that the backup predates.
-func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) (erasures []*rkcyv1.Operation, err error) {
+func checkCatchUp(
+	ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup,
+) (erasures []*rkcyv1.Operation, err error) {
 	at := b.Position()
 	if at.Log.Platform != cfg.GetName() || at.Log.Environment != cfg.GetEnvironment() {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"log recover --clone --backup %s\"",
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; "+
+			"to start a copy of that platform, run \"log recover --clone --backup %s\"",
 			at.Log, cfg.GetName(), cfg.GetEnvironment(), b.Dir)
 	}
 	limited, cancel := context.WithTimeout(ctx, 15*time.Second)
@@ -292,7 +304,8 @@ func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config
 	if err != nil {
 		return nil, err
 	}
-	reason := fmt.Sprintf("the brokers do not have its log, %s; use a backup from after the last recovery, or correct their address", at.Log.ID)
+	reason := fmt.Sprintf(
+		"the brokers do not have its log, %s; use a backup from after the last recovery, or correct their address", at.Log.ID)
 	if published := state.Current.GetConfig(); topology.LogOf(published) == at.Log {
 		err := writer.Check(limited, log, published, at)
 		refusal, ok := errors.AsType[*txn.Error](err)
@@ -302,7 +315,8 @@ func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config
 		}
 		reason = refusal.Message
 	}
-	return nil, txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To discard all later transactions instead, run \"log recover --backup %s\"", reason, b.Dir)
+	return nil, txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. "+
+		"To discard all later transactions instead, run \"log recover --backup %s\"", reason, b.Dir)
 }
 
 // backupResult is the output of "db backup --json" and "db restore --json".
@@ -328,8 +342,8 @@ type backupResult struct {
 func backupResultOf(b *backup.Backup, target string) backupResult {
 	at := b.Position()
 	r := backupResult{
-		Directory: b.Dir, Target: target, Platform: at.Log.Platform, Environment: at.Log.Environment, Log: at.Log.ID, CutNumber: at.CutNumber,
-		Files: b.Files(), Warnings: append([]string{}, b.Warnings()...),
+		Directory: b.Dir, Target: target, Platform: at.Log.Platform, Environment: at.Log.Environment, Log: at.Log.ID,
+		CutNumber: at.CutNumber, Files: b.Files(), Warnings: append([]string{}, b.Warnings()...),
 	}
 	if !at.Time.IsZero() {
 		r.Time = &at.Time

@@ -91,7 +91,8 @@ replace the same config Concern at the same time, one of them fails; you can run
 func applyReplace(ctx context.Context, cmd *cobra.Command, r *configset.Replacement, name string, dryRun bool) error {
 	out := cmd.OutOrStdout()
 	if len(r.Changes) == 0 {
-		_, err := terminal.Fprintf(out, "nothing to do: %s has had exactly these instances since version %d\n", name, r.Current.GetVersion())
+		_, err := terminal.Fprintf(out, "nothing to do: %s has had exactly these instances since version %d\n",
+			name, r.Current.GetVersion())
 		return err
 	}
 	for _, c := range r.Changes {
@@ -117,7 +118,8 @@ func configConcern(app node.Application, cmd *cobra.Command, args []string) (con
 	known := configNames(app.ConfigConcerns)
 	switch {
 	case len(args) > 1:
-		return configset.Definition{}, usagef("%s takes one name, but also got %q; see %s --help", cmd.CommandPath(), args[1], cmd.CommandPath())
+		return configset.Definition{}, usagef("%s takes one name, but also got %q; see %s --help",
+			cmd.CommandPath(), args[1], cmd.CommandPath())
 	case len(args) == 1:
 		for _, d := range app.ConfigConcerns {
 			if d.Name == args[0] {
@@ -253,7 +255,8 @@ func printSets(out io.Writer, sets []configSet) error {
 	for _, s := range sets {
 		line := fmt.Sprintf("%s: nothing was published", s.Concern)
 		if s.Time != nil {
-			line = fmt.Sprintf("%s: %d instances, version %d, published %s by %s", s.Concern, len(s.Instances), s.Version, s.Time.Format(time.RFC3339), s.Author)
+			line = fmt.Sprintf("%s: %d instances, version %d, published %s by %s",
+				s.Concern, len(s.Instances), s.Version, s.Time.Format(time.RFC3339), s.Author)
 		}
 		if _, err := terminal.Fprintf(out, "%v\n", line); err != nil {
 			return err
@@ -287,13 +290,15 @@ func newConfigHistory(app node.Application) *cobra.Command {
 			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
 				versions := []configVersion{}
 				if err := configset.Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) {
-					versions = append(versions, configVersion{v.GetConcern(), v.GetVersion(), time.UnixMilli(v.GetTimeMs()).UTC(), v.GetAuthor(), len(v.GetInstances())})
+					versions = append(versions, configVersion{v.GetConcern(), v.GetVersion(),
+						time.UnixMilli(v.GetTimeMs()).UTC(), v.GetAuthor(), len(v.GetInstances())})
 				}); err != nil {
 					return err
 				}
 				return write(cmd.OutOrStdout(), asJSON, versions, func(w io.Writer) {
 					for _, v := range versions {
-						_, _ = terminal.Fprintf(w, "version %d of %s, %d instances, published %s by %s\n", v.Version, v.Concern, v.Instances, v.Time.Format(time.RFC3339), v.Author)
+						_, _ = terminal.Fprintf(w, "version %d of %s, %d instances, published %s by %s\n",
+							v.Version, v.Concern, v.Instances, v.Time.Format(time.RFC3339), v.Author)
 					}
 					if len(versions) == 0 {
 						_, _ = terminal.Fprintf(w, "nothing was published\n")

@@ -27,14 +27,17 @@ func newDatabase(app node.Application) *cobra.Command {
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
-	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app), newDatabaseRestore(app), newSQL(app), newEject(app))
+	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app),
+		newDatabaseRestore(app), newSQL(app), newEject(app))
 	return cmd
 }
 
 func newMigrate(app node.Application) *cobra.Command {
-	cmd := targetCommand(app, "migrate", "Apply pending migrations to every storage target, and guard its tables against writes by other programs", false, func(ctx context.Context, t targetSession) error {
-		return t.migrate(ctx, app)
-	})
+	cmd := targetCommand(app, "migrate",
+		"Apply pending migrations to every storage target, and guard its tables against writes by other programs", false,
+		func(ctx context.Context, t targetSession) error {
+			return t.migrate(ctx, app)
+		})
 	// A migration may have to outwait a report, or build a large index. Warnings say what it waits for.
 	for name, value := range map[string]string{"timeout": time.Hour.String(), "log-level": "warn"} {
 		f := cmd.Flags().Lookup(name)
@@ -56,7 +59,8 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	if err := t.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) || pg.IsUnavailable(err) {
 		return err
 	} else if err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; run \"db draft\" to generate the missing migration: %w", err)
+		return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; "+
+			"run \"db draft\" to generate the missing migration: %w", err)
 	}
 	if err := pg.InstallGuards(ctx, t.Target); err != nil {
 		return err
@@ -76,24 +80,25 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 }
 
 func newDatabaseResume(app node.Application) *cobra.Command {
-	cmd := targetCommand(app, "resume", "Retry the rows that a database has rejected", true, func(ctx context.Context, t targetSession) error {
-		before, err := t.RejectedRows(ctx)
-		if err != nil {
-			return err
-		}
-		left, err := t.RetryRejected(ctx)
-		if err != nil {
-			return err
-		}
-		for _, p := range left {
-			t.printf("still rejected: %s", oneLine(pg.Redact(p.String())))
-		}
-		t.printf("%s written", plural(max(0, len(before)-len(left)), "instance"))
-		if len(left) > 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "the database still rejects %s", plural(len(left), "instance"))
-		}
-		return nil
-	})
+	cmd := targetCommand(app, "resume", "Retry the rows that a database has rejected", true,
+		func(ctx context.Context, t targetSession) error {
+			before, err := t.RejectedRows(ctx)
+			if err != nil {
+				return err
+			}
+			left, err := t.RetryRejected(ctx)
+			if err != nil {
+				return err
+			}
+			for _, p := range left {
+				t.printf("still rejected: %s", oneLine(pg.Redact(p.String())))
+			}
+			t.printf("%s written", plural(max(0, len(before)-len(left)), "instance"))
+			if len(left) > 0 {
+				return txn.Errorf(errcode.FailedPrecondition, "the database still rejects %s", plural(len(left), "instance"))
+			}
+			return nil
+		})
 	cmd.Long = `Retry the rows that a database has rejected.
 
 A database can reject a row because of a constraint, a trigger or an index. The storage
@@ -160,7 +165,8 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 // to succeed.
 func hasTarget(cfg platformfile.Config) error {
 	if len(cfg.GetStorage().GetTargets()) == 0 {
-		return usagef("no database is configured; set postgres://user:password@host:port/name in %s, or in storage.targets in the platform file", platformfile.EnvPostgresDSN)
+		return usagef("no database is configured; set postgres://user:password@host:port/name in %s, "+
+			"or in storage.targets in the platform file", platformfile.EnvPostgresDSN)
 	}
 	return nil
 }
@@ -180,7 +186,9 @@ func primaryOf(cfg platformfile.Config) (*platformv1.Target, error) {
 // withDatabase passes the callback a configuration that has at least one storage target. If no
 // servers are specified and the working directory contains the data of a stopped embedded run, it
 // starts that run's database for the duration of the call.
-func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app node.Application, do func(context.Context, platformfile.Config) error) (err error) {
+func (f *fileFlags) withDatabase(
+	ctx context.Context, cmd *cobra.Command, app node.Application, do func(context.Context, platformfile.Config) error,
+) (err error) {
 	cfg, err := f.load(app)
 	if err != nil {
 		return err
@@ -270,40 +278,42 @@ func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger)
 func newGrants(app node.Application) *cobra.Command {
 	var roles pg.Roles
 	var apply bool
-	cmd := targetCommand(app, "grants", "Show or grant the privileges that the database roles need", false, func(ctx context.Context, t targetSession) error {
-		r := roles
-		for _, d := range []struct {
-			name *string
-			what string
-		}{{&r.Migration, "migration"}, {&r.Storage, "storage"}, {&r.Read, "read"}} {
-			if *d.name == "" {
-				*d.name = app.Name + "_" + d.what
+	cmd := targetCommand(app, "grants", "Show or grant the privileges that the database roles need", false,
+		func(ctx context.Context, t targetSession) error {
+			r := roles
+			for _, d := range []struct {
+				name *string
+				what string
+			}{{&r.Migration, "migration"}, {&r.Storage, "storage"}, {&r.Read, "read"}} {
+				if *d.name == "" {
+					*d.name = app.Name + "_" + d.what
+				}
 			}
-		}
-		if r.Storage == r.Read || r.Storage == r.Migration || r.Read == r.Migration {
-			return usagef("--migration-role, --storage-role and --read-role must name three different roles")
-		}
-		grants := pg.Grants(app.Mappings(), r)
-		if apply {
-			if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.IsUnavailable(err) {
-				return fmt.Errorf("%w; run \"db migrate\" first, and connect as the role that owns the tables", err)
-			} else if err != nil {
-				return err
+			if r.Storage == r.Read || r.Storage == r.Migration || r.Read == r.Migration {
+				return usagef("--migration-role, --storage-role and --read-role must name three different roles")
 			}
-			t.printf("granted the privileges of %s and %s", r.Storage, r.Read)
+			grants := pg.Grants(app.Mappings(), r)
+			if apply {
+				if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.IsUnavailable(err) {
+					return fmt.Errorf("%w; run \"db migrate\" first, and connect as the role that owns the tables", err)
+				} else if err != nil {
+					return err
+				}
+				t.printf("granted the privileges of %s and %s", r.Storage, r.Read)
+				return nil
+			}
+			out := t.out
+			_, _ = terminal.Fprintf(out,
+				"-- %s: run once as the schema owner, after creating the roles with CREATE ROLE … LOGIN:\n", t.name)
+			for _, g := range pg.GrantsOnSchema(r) {
+				_, _ = terminal.Fprintf(out, "%s;\n", g)
+			}
+			_, _ = terminal.Fprintf(out, "-- run as %s after each \"db migrate\", or use --apply:\n", r.Migration)
+			for _, g := range grants {
+				_, _ = terminal.Fprintf(out, "%s;\n", g)
+			}
 			return nil
-		}
-		out := t.out
-		_, _ = terminal.Fprintf(out, "-- %s: run once as the schema owner, after creating the roles with CREATE ROLE … LOGIN:\n", t.name)
-		for _, g := range pg.GrantsOnSchema(r) {
-			_, _ = terminal.Fprintf(out, "%s;\n", g)
-		}
-		_, _ = terminal.Fprintf(out, "-- run as %s after each \"db migrate\", or use --apply:\n", r.Migration)
-		for _, g := range grants {
-			_, _ = terminal.Fprintf(out, "%s;\n", g)
-		}
-		return nil
-	})
+		})
 	cmd.Long = `Show the privileges that the platform's three PostgreSQL roles need. The migration role
 owns the tables. Storage workers use the storage role to write rows. Processors, edges and
 the portal use the read role. To give a process its role, name that role as the user in the
@@ -312,9 +322,12 @@ process's connection string.
 With --apply, the command grants the table privileges instead of printing them. To do so,
 it must connect as the role that owns the tables.`
 	flags := cmd.Flags()
-	flags.StringVar(&roles.Migration, "migration-role", "", "name of the PostgreSQL role that owns the tables (default: "+app.Name+"_migration)")
-	flags.StringVar(&roles.Storage, "storage-role", "", "name of the PostgreSQL role that storage workers use to write rows (default: "+app.Name+"_storage)")
-	flags.StringVar(&roles.Read, "read-role", "", "name of the read-only PostgreSQL role that processors, edges and the portal use (default: "+app.Name+"_read)")
+	flags.StringVar(&roles.Migration, "migration-role", "",
+		"name of the PostgreSQL role that owns the tables (default: "+app.Name+"_migration)")
+	flags.StringVar(&roles.Storage, "storage-role", "",
+		"name of the PostgreSQL role that storage workers use to write rows (default: "+app.Name+"_storage)")
+	flags.StringVar(&roles.Read, "read-role", "",
+		"name of the read-only PostgreSQL role that processors, edges and the portal use (default: "+app.Name+"_read)")
 	flags.BoolVar(&apply, "apply", false, "grant the table privileges instead of printing them")
 	return cmd
 }

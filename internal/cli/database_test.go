@@ -27,7 +27,8 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	t.Setenv(platformfile.EnvKafkaBootstrap, "")
 	t.Setenv(platformfile.EnvPostgresDSN, "")
 	a := clumsyApp()
-	a.PlatformFile = []byte("name: game\nconcerns: [{name: player}, {name: character}]\nkafka: {bootstrap: 127.0.0.1:1}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:1/y\"}]}\n")
+	a.PlatformFile = []byte("name: game\nconcerns: [{name: player}, {name: character}]\n" +
+		"kafka: {bootstrap: 127.0.0.1:1}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:1/y\"}]}\n")
 	run := func(code int, words []string, args ...string) {
 		t.Helper()
 		var out bytes.Buffer
@@ -54,7 +55,10 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	// Add a field that has no migration yet.
 	all := a.Migrations
 	a.Migrations = fstest.MapFS{}
-	run(3, []string{"using the database of the embedded run in", "table player of player is missing", `"db draft" to generate the missing migration`}, "migrate")
+	run(3, []string{
+		"using the database of the embedded run in", "table player of player is missing",
+		`"db draft" to generate the missing migration`,
+	}, "migrate")
 	run(0, []string{"CREATE TABLE player"}, "draft")
 	a.Migrations = all
 	run(0, []string{"up to date"}, "migrate")
@@ -116,7 +120,8 @@ func TestRunMigratesNothingIfUpdateIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(s.file, bytes.ReplaceAll(text, []byte("partitions: 2"), []byte("partitions: 3")), 0o600); err != nil { //nolint:gosec // a temporary file
+	//nolint:gosec // a temporary file
+	if err := os.WriteFile(s.file, bytes.ReplaceAll(text, []byte("partitions: 2"), []byte("partitions: 3")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s.want(t, 3, []string{"nothing was changed"}, "run", "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")

@@ -38,7 +38,8 @@ func (f *runFlags) issuer(cfg platformfile.Config) (*devtoken.Issuer, error) {
 		return nil, nil //nolint:nilnil // nil means that development mode is off
 	}
 	if cfg.Authenticates() {
-		return nil, usagef("--dev-key gives full access to callers without credentials, so it cannot be combined with authentication; omit it or edge.auth")
+		return nil, usagef("--dev-key gives full access to callers without credentials, " +
+			"so it cannot be combined with authentication; omit it or edge.auth")
 	}
 	i, err := devtoken.LoadOrCreate(f.devKey)
 	if err != nil {
@@ -60,7 +61,8 @@ func newToken(app node.Application) *cobra.Command {
 Only an edge in development mode accepts the token: the edge of "run --embedded" in this
 directory, or one that was started with the same --dev-key. In production, tokens come from
 your identity provider; see edge.auth.issuers in the platform file.`,
-		Example: fmt.Sprintf("  %[1]s platform token alice > alice.token\n  %[1]s edge … --token-file alice.token\n  curl -H \"Authorization: Bearer $(%[1]s platform token bob --tenant acme)\" …", app.Name),
+		Example: fmt.Sprintf("  %[1]s platform token alice > alice.token\n  %[1]s edge … --token-file alice.token\n"+
+			"  curl -H \"Authorization: Bearer $(%[1]s platform token bob --tenant acme)\" …", app.Name),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if len(args) != 1 {
 				return usagef("the name of the user is required: %s NAME", cmd.CommandPath())
@@ -77,7 +79,8 @@ your identity provider; see edge.auth.issuers in the platform file.`,
 			}
 			issuer, err := devtoken.Load(file)
 			if err != nil {
-				return usagef("development key: %w; start \"%s run --embedded\" in this directory first, or name the edge's key with --dev-key", err, app.Name)
+				return usagef("development key: %w; start \"%s run --embedded\" in this directory first, "+
+					"or name the edge's key with --dev-key", err, app.Name)
 			}
 			token, err := issuer.Token(p)
 			if err == nil {

@@ -100,5 +100,6 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	}
 	run("jwt:alice has no staff role", "edge", "nodes", "--edge", dev.at.GRPC, "--token-file", token)
 	run("run --embedded", "platform", "token", "alice", "--dev-key", key+".missing")
-	run("cannot be combined with authentication", append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.auth.keys=" + token}, free...)...)
+	run("cannot be combined with authentication",
+		append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.auth.keys=" + token}, free...)...)
 }

@@ -157,7 +157,8 @@ func (d *doctor) brokers(ctx context.Context) {
 	n, err := admin.Brokers(first)
 	cancel()
 	if err != nil {
-		d.add("brokers", checkFailed, "start the brokers, or set their address with "+platformfile.EnvKafkaBootstrap+" or kafka.bootstrap in the platform file", "%v", err)
+		d.add("brokers", checkFailed, "start the brokers, or set their address with "+platformfile.EnvKafkaBootstrap+
+			" or kafka.bootstrap in the platform file", "%v", err)
 		return
 	}
 	d.add("brokers", checkOK, "", "%d, at %s", n, d.cfg.GetKafka().GetBootstrap())
@@ -202,7 +203,8 @@ func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin, version
 	for _, spec := range topology.Topics(d.published) {
 		if _, exists := topics[spec.Name]; !exists && topology.IsIrreplaceable(spec.Name) {
 			complete = false
-			d.add(check, checkFailed, fmt.Sprintf("stop all processes and run \"%s log recover\"", d.app.Name), "topic %s does not exist, and an empty one cannot replace it", spec.Name)
+			d.add(check, checkFailed, fmt.Sprintf("stop all processes and run \"%s log recover\"", d.app.Name),
+				"topic %s does not exist, and an empty one cannot replace it", spec.Name)
 		}
 	}
 	return complete
@@ -213,12 +215,15 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 	const check = "published version"
 	update := d.app.Name + " platform update"
 	if err := node.Fits(d.app, version.GetConfig()); err != nil {
-		d.add(check, checkFailed, "run the program that the platform was published for, or publish a file that matches this program: "+update, "%v", err)
+		d.add(check, checkFailed,
+			"run the program that the platform was published for, or publish a file that matches this program: "+update,
+			"%v", err)
 	}
 	u, err := rollout.PrepareUpdate(ctx, d.log, d.cfg)
 	switch {
 	case txn.CodeOf(err) == errcode.FailedPrecondition:
-		d.add(check, checkFailed, fmt.Sprintf("version %d, published by %s, is newer than the file, or the file makes a change that is not allowed; see \"%s platform show\"",
+		d.add(check, checkFailed, fmt.Sprintf("version %d, published by %s, is newer than the file, "+
+			"or the file makes a change that is not allowed; see \"%s platform show\"",
 			version.GetVersion(), version.GetAuthor(), d.app.Name), "the file cannot be published: %v", err)
 		return
 	case err != nil:
@@ -248,10 +253,12 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig, brokers int) {
 	const check = "replication"
 	if int(p.GetReplicationFactor()) > brokers {
-		d.add(check, checkFailed, "start the missing brokers", "replication_factor is %d, but only %d brokers are available", p.GetReplicationFactor(), brokers)
+		d.add(check, checkFailed, "start the missing brokers", "replication_factor is %d, but only %d brokers are available",
+			p.GetReplicationFactor(), brokers)
 	}
 	if int(p.GetMinInsyncReplicas()) > brokers {
-		d.add(check, checkFailed, "start the missing brokers", "min_insync_replicas is %d, but only %d brokers are available, so nothing can be written",
+		d.add(check, checkFailed, "start the missing brokers",
+			"min_insync_replicas is %d, but only %d brokers are available, so nothing can be written",
 			p.GetMinInsyncReplicas(), brokers)
 	}
 	replicas, err := admin.TopicReplicas(ctx)
@@ -266,11 +273,13 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 		case !exists:
 		case have.InSync < int(p.GetMinInsyncReplicas()):
 			wrong = true
-			d.add(check, checkFailed, "start the brokers that host its replicas", "topic %s has %d replicas in sync but needs %d, so nothing can be written to it",
+			d.add(check, checkFailed, "start the brokers that host its replicas",
+				"topic %s has %d replicas in sync but needs %d, so nothing can be written to it",
 				spec.Name, have.InSync, p.GetMinInsyncReplicas())
 		case have.Total != int(p.GetReplicationFactor()):
 			wrong = true
-			d.add(check, checkWarning, "reassign its partitions with kafka-reassign-partitions", "topic %s has %d replicas, but replication_factor is %d", spec.Name, have.Total, p.GetReplicationFactor())
+			d.add(check, checkWarning, "reassign its partitions with kafka-reassign-partitions",
+				"topic %s has %d replicas, but replication_factor is %d", spec.Name, have.Total, p.GetReplicationFactor())
 		case have.InSync < have.Total:
 			wrong = true
 			d.add(check, checkWarning, "", "topic %s has %d of %d replicas in sync", spec.Name, have.InSync, have.Total)
@@ -281,7 +290,8 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 		d.add(check, checkWarning, "for production use three brokers, and set replication_factor before the first platform update",
 			"topics have only one replica, so a disk failure loses data")
 	case !wrong:
-		d.add(check, checkOK, "", "%d replicas, of which %d must acknowledge each record", p.GetReplicationFactor(), p.GetMinInsyncReplicas())
+		d.add(check, checkOK, "", "%d replicas, of which %d must acknowledge each record",
+			p.GetReplicationFactor(), p.GetMinInsyncReplicas())
 	}
 }
 
@@ -304,7 +314,8 @@ func (d *doctor) durability(ctx context.Context, admin *kafka.Admin, p *rkcyv1.P
 	}
 	if i := slices.IndexFunc(topics, func(t string) bool { return configs[t]["flush.messages"] != "1" }); i >= 0 {
 		d.add(check, checkWarning, "use three brokers with min_insync_replicas 2, or start the brokers with log.flush.interval.messages=1",
-			"one replica suffices to acknowledge a record, and topic %s is not flushed to disk first, so a power loss can lose acknowledged transactions", topics[i])
+			"one replica suffices to acknowledge a record, and topic %s is not flushed to disk first, "+
+				"so a power loss can lose acknowledged transactions", topics[i])
 		return
 	}
 	d.add(check, checkOK, "", "every record is flushed to disk before it is acknowledged")
@@ -343,7 +354,8 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 				wrong = true
 				remedy := fmt.Sprintf("restore %s=%s with kafka-configs", name, want)
 				if name == kafka.SettingMessageBytes {
-					remedy += fmt.Sprintf("; if the brokers do not allow that, set kafka.max_message_bytes to their limit and run \"%s platform update\"", d.app.Name)
+					remedy += fmt.Sprintf("; if the brokers do not allow that, "+
+						"set kafka.max_message_bytes to their limit and run \"%s platform update\"", d.app.Name)
 				}
 				d.add(check, checkFailed, remedy, "topic %s has %s=%s, but needs %s", spec.Name, name, have, want)
 			}
@@ -379,10 +391,12 @@ func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVer
 		d.add("topics", checkWarning, remedy, "%s", cause)
 	}
 	for _, p := range s.GetPauses() {
-		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s", fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), formatTime(p.GetSinceMs()), p.GetReason())
+		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s",
+			fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), formatTime(p.GetSinceMs()), p.GetReason())
 	}
 	if own == 0 {
-		d.add("processes", checkOK, "", "every partition has an owner (%s), and every storage target has workers", plural(len(s.GetWorkers()), "processor"))
+		d.add("processes", checkOK, "", "every partition has an owner (%s), and every storage target has workers",
+			plural(len(s.GetWorkers()), "processor"))
 	}
 	d.checkLoad(s)
 	waiting, err := look.ListTransactions(ctx, &adminv1.ListTransactionsRequest{
@@ -394,7 +408,8 @@ func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVer
 	}
 	stuck, old := s.GetWaiting()["stuck"], waiting.GetTotal() // stuck sagas are among the problems above
 	if old > 0 {
-		d.add("transactions", checkWarning, fmt.Sprintf("see \"%s txn list --older-than %v\"", d.app.Name, longWait), "%d locks and waiting visits are older than %v", old, longWait)
+		d.add("transactions", checkWarning, fmt.Sprintf("see \"%s txn list --older-than %v\"", d.app.Name, longWait),
+			"%d locks and waiting visits are older than %v", old, longWait)
 	}
 	if stuck+old == 0 {
 		d.add("transactions", checkOK, "", "no stuck or long-waiting transactions")
@@ -443,14 +458,16 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		case err != nil:
 			d.add(check, checkFailed, "", "%v", err)
 		case len(rejected) > 0:
-			d.add(check, checkFailed, fmt.Sprintf("fix the cause, then run \"%s db resume\"", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), rejected))
+			d.add(check, checkFailed, fmt.Sprintf("fix the cause, then run \"%s db resume\"", d.app.Name), "%s",
+				node.RejectedRowsText(t.GetName(), rejected))
 		default:
 			d.add(check, checkOK, "", "%s, schema up to date, no rejected rows", route)
 		}
 	case txn.CodeOf(err) == errcode.Unauthenticated:
 		d.add(check, checkFailed, "fix the credentials or parameters in its dsn, or the database's access rules", "%v", err)
 	case txn.CodeOf(err) == errcode.Unavailable:
-		d.add(check, checkFailed, "start the database, or set its address with "+platformfile.EnvPostgresDSN+" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
+		d.add(check, checkFailed, "start the database, or set its address with "+platformfile.EnvPostgresDSN+
+			" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
 	case errors.Is(err, pg.ErrUnsafeSchema):
 		d.add(check, checkFailed, "change the tables or the .proto file as described", "%v", err)
 	default:

@@ -30,12 +30,14 @@ func (d *doctor) leftovers() {
 		return
 	}
 	defer func() { _ = lock.Close() }()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor fits in an int
+	//nolint:gosec // a file descriptor fits in an int
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		d.add(check, checkOK, "", "%s is in use by an embedded run, whose servers are the default for commands in this directory", dir)
 		return
 	}
 	if pid := postmasterOf(filepath.Join(dir, "postgres", "data")); pid > 0 {
-		d.add(check, checkWarning, "the next \""+d.app.Name+" run --embedded\" will clean it up; or stop it with kill -INT "+strconv.Itoa(pid),
+		d.add(check, checkWarning,
+			"the next \""+d.app.Name+" run --embedded\" will clean it up; or stop it with kill -INT "+strconv.Itoa(pid),
 			"the PostgreSQL server of a killed embedded run is still running as process %d, with its data in %s", pid, dir)
 		return
 	}

@@ -78,12 +78,14 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	expect(found, "replication", "warning", "one replica")
 	expect(found, "durability", "warning", "power loss", "log.flush.interval.messages=1")
 	expect(found, "storage target main", "failed", "table", "► game db migrate")
-	expect(found, "processes", `no processor is running ► start "game run --role process"`, `storage target main ► start "game run --role storage"`)
+	expect(found, "processes", `no processor is running ► start "game run --role process"`,
+		`storage target main ► start "game run --role storage"`)
 	expect(found, "transactions", "ok")
 	expect(found, "embedded data", "ok", "none")
 
 	// The file is older, and then newer, than the published version.
-	expect(doctor(s.rewrite(t, "partitions: 2", "partitions: 3"), empty), "published version", "warning", "from 2 partitions (generation 0001) to 3 (generation 0002)", "game platform update")
+	expect(doctor(s.rewrite(t, "partitions: 2", "partitions: 3"), empty), "published version", "warning",
+		"from 2 partitions (generation 0001) to 3 (generation 0002)", "game platform update")
 	more := s.rewrite(t, "targets: [", `targets: [{name: other, role: secondary, dsn: "postgres://anna:hidden@127.0.0.1:1/b"}, `)
 	more = more.rewrite(t, "name: main,", "name: main, role: primary,")
 	found = doctor(more, empty)
@@ -122,10 +124,13 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	for _, c := range []struct{ platform, log, diverged, want string }{
 		{"other", "1", "", "failed: the database belongs to platform other"},
 		{published.GetName(), "1", "", "failed: the database was written from log 1,"},
-		{published.GetName(), published.GetLogId(), `a report is missing; run "log recover"`, "failed: the database has diverged from the log: a report is missing ►"},
+		{published.GetName(), published.GetLogId(), `a report is missing; run "log recover"`,
+			"failed: the database has diverged from the log: a report is missing ►"},
 	} {
-		_, err := conn.Exec(t.Context(), `INSERT INTO rkcy_position (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, 0, $4)
-ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUDED.log_id, diverged = EXCLUDED.diverged`, c.platform, published.GetEnvironment(), c.log, c.diverged)
+		_, err := conn.Exec(t.Context(),
+			`INSERT INTO rkcy_position (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, 0, $4)
+ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUDED.log_id, diverged = EXCLUDED.diverged`,
+			c.platform, published.GetEnvironment(), c.log, c.diverged)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -64,7 +64,8 @@ the program and run "db migrate".`,
 	file.add(cmd, app)
 	f := cmd.Flags()
 	f.StringVar(&name, "name", "draft", "name of the migration")
-	f.StringVar(&dir, "dir", "", "write the migration to this directory, as a numbered file NNNNN_NAME.sql (default: print it to standard output)")
+	f.StringVar(&dir, "dir", "",
+		"write the migration to this directory, as a numbered file NNNNN_NAME.sql (default: print it to standard output)")
 	f.DurationVar(&timeout, "timeout", time.Minute, "time limit for the command")
 	return cmd
 }
@@ -84,7 +85,9 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 	}
 	out := cmd.OutOrStdout()
 	if len(drafts) == 0 {
-		_, err := terminal.Fprintf(out, "%s: the schema is up to date; if you changed a .proto file, generate the code and rebuild first\n", primary.GetName())
+		_, err := terminal.Fprintf(out,
+			"%s: the schema is up to date; if you changed a .proto file, generate the code and rebuild first\n",
+			primary.GetName())
 		return err
 	}
 	if dir != "" {
@@ -148,7 +151,9 @@ func checkApplied(ctx context.Context, app node.Application, dsn string) error {
 	if err != nil || len(pending) <= len(own) {
 		return err
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "the database lacks %s, whose changes a draft would repeat; run \"db migrate\" first", strings.Join(pending[len(own):], ", "))
+	return txn.Errorf(errcode.FailedPrecondition,
+		"the database lacks %s, whose changes a draft would repeat; run \"db migrate\" first",
+		strings.Join(pending[len(own):], ", "))
 }
 
 // nextMigration returns the number that follows the program's last migration. It fails if dir has a
@@ -173,7 +178,8 @@ func nextMigration(known fs.FS, dir string) (int, error) {
 	}
 	for _, n := range there {
 		if !slices.Contains(names, n) {
-			return 0, usagef("the program was built without %s; rebuild it, or delete the file, before drafting another migration", filepath.Join(dir, n))
+			return 0, usagef("the program was built without %s; rebuild it, or delete the file, before drafting another migration",
+				filepath.Join(dir, n))
 		}
 	}
 	return next, nil

@@ -32,9 +32,12 @@ func (g *game) nodes() (out nodesShown, err error) {
 func TestEdgeCluster(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	all := start(t, "run", "-f", s.file, "--update", "--set", "edge.admin_api=true", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
-	one := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--set", "edge.admin_api=true")
-	two := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.admin_api=true", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
+	all := start(t, "run", "-f", s.file, "--update", "--set", "edge.admin_api=true", "--set", "edge.http=127.0.0.1:0",
+		"--set", "edge.grpc=127.0.0.1:0").awaitReady()
+	one := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0",
+		"--set", "edge.grpc=127.0.0.1:0", "--set", "edge.admin_api=true")
+	two := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.admin_api=true",
+		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
 	one.awaitReady()
 	two.awaitReady()
 	games := map[string]*game{all.at.GRPC: all, one.at.GRPC: one, two.at.GRPC: two}
@@ -69,7 +72,8 @@ func TestEdgeCluster(t *testing.T) {
 		}
 		return err
 	})
-	if out, err := command(t, "edge", "nodes", "--replica-set", "edge/none", "--edge", two.at.GRPC).Output(); err != nil || !strings.HasPrefix(string(out), "no node is in that replica set") {
+	if out, err := command(t, "edge", "nodes", "--replica-set", "edge/none", "--edge", two.at.GRPC).Output(); err != nil ||
+		!strings.HasPrefix(string(out), "no node is in that replica set") {
 		t.Errorf("an empty replica set: %s, %v", out, err)
 	}
 	_ = one.cmd.Process.Kill()
@@ -86,7 +90,8 @@ func TestEdgeCluster(t *testing.T) {
 	if err := os.WriteFile(key, []byte(cluster.NewKey()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	stranger := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--gossip-key-file", key, "--set", "edge.admin_api=true").awaitReady()
+	stranger := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0",
+		"--set", "edge.grpc=127.0.0.1:0", "--gossip-key-file", key, "--set", "edge.admin_api=true").awaitReady()
 	if err := stranger.create("anna"); err != nil {
 		t.Error(err)
 	}

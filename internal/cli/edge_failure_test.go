@@ -53,7 +53,8 @@ func (g *game) tells(ids []string) {
 		ctx, cancel := context.WithTimeout(g.t.Context(), patience)
 		out, err := c.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id})
 		cancel()
-		if err != nil || out.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !out.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
+		if err != nil || out.GetState() != adminv1.TransactionStatus_STATE_COMMITTED ||
+			!out.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
 			g.t.Fatalf("%s: %v, %v", id, out, err)
 		}
 	}
@@ -89,7 +90,9 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	s := newServers(t)
 	all := start(t, "run", "-f", s.file, "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	edge := func(args ...string) *game {
-		return start(t, append([]string{"run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0"}, args...)...).awaitReady()
+		return start(t, append([]string{
+			"run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0",
+		}, args...)...).awaitReady()
 	}
 	one, two := edge(), edge()
 	if err := one.create("anna"); err != nil {

@@ -68,7 +68,9 @@ commands, running sagas or delayed transactions.`,
 				if err != nil {
 					return err
 				}
-				_, err = terminal.Fprintf(cmd.OutOrStdout(), "Dropped %s.\nAll other tables keep their definitions and current data.\n%s\n", strings.Join(dropped, ", "), advice)
+				_, err = terminal.Fprintf(cmd.OutOrStdout(),
+					"Dropped %s.\nAll other tables keep their definitions and current data.\n%s\n",
+					strings.Join(dropped, ", "), advice)
 				return err
 			})
 		},
@@ -107,7 +109,8 @@ func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config
 	}
 	published := state.Current.GetConfig()
 	if published == nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the brokers have no platform %s in %s; correct their address", cfg.GetName(), cfg.GetEnvironment())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the brokers have no platform %s in %s; correct their address",
+			cfg.GetName(), cfg.GetEnvironment())
 	}
 	return state.Current, writer.CheckDrained(ctx, log, published, at)
 }

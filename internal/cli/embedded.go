@@ -83,7 +83,9 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n", pg.Redact(dsn), filepath.Join(dir, dsnFile))
 		return nil
 	}
-	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, databaseDir), logger, func(text string) { _, _ = terminal.Fprintf(progress, "%v\n", text) })
+	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, databaseDir), logger, func(text string) {
+		_, _ = terminal.Fprintf(progress, "%v\n", text)
+	})
 	if err != nil {
 		return errors.Join(fmt.Errorf("embedded PostgreSQL: %w", err), e.stop())
 	}
@@ -103,7 +105,8 @@ const (
 // It creates the directory if necessary. Only the owner can read the address, which may contain a password.
 func RecordDatabase(dir, dsn string) error {
 	if _, err := os.Stat(filepath.Join(dir, databaseDir)); err == nil {
-		return usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; remove the override, such as %s, or choose another --data-dir",
+		return usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; "+
+			"remove the override, such as %s, or choose another --data-dir",
 			dir, pg.Redact(dsn), platformfile.EnvPostgresDSN)
 	}
 	if recorded, _ := recordedDatabase(dir); recorded == dsn {
@@ -135,7 +138,8 @@ func hasRun(dir string) bool {
 // openDataDir creates the data directory if necessary, and locks it for this process.
 func openDataDir(app node.Application, name string) (e *embedded, dir string, err error) {
 	if app.Embedded == nil {
-		return nil, "", usagef("%s was built without embedded servers; add Embedded: embedded.Servers{} (package pkg/platform/embedded) to its Application, or use your own Kafka and PostgreSQL", app.Name)
+		return nil, "", usagef("%s was built without embedded servers; add Embedded: embedded.Servers{} "+
+			"(package pkg/platform/embedded) to its Application, or use your own Kafka and PostgreSQL", app.Name)
 	}
 	dir, err = filepath.Abs(name)
 	if err != nil {
@@ -170,9 +174,11 @@ func lockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, usagef("--data-dir: %w", err)
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor fits in an int
+	//nolint:gosec // a file descriptor fits in an int
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		_ = lock.Close()
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the data directory %s is in use by another process; stop that process, or choose another --data-dir", dir)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the data directory %s is in use by another process; stop that process, or choose another --data-dir", dir)
 	}
 	return lock, nil
 }

@@ -44,8 +44,10 @@ retention is unlimited, or a storage target or change handler is lagging.
 
 With --check, it shows which stores still have data from before an erasure, and fails if any
 does. Backups, logs and the consumers of events are not covered.`,
-		Example: fmt.Sprintf("  %[1]s instance erase %[2]s ID --dry-run\n  %[1]s instance erase %[2]s ID --reason \"ticket 4711\"\n  %[1]s instance erase --check %[3]s", app.Name, firstConcern(app), exampleID),
-		Args:    cobra.ArbitraryArgs,
+		Example: fmt.Sprintf("  %[1]s instance erase %[2]s ID --dry-run\n"+
+			"  %[1]s instance erase %[2]s ID --reason \"ticket 4711\"\n  %[1]s instance erase --check %[3]s",
+			app.Name, firstConcern(app), exampleID),
+		Args: cobra.ArbitraryArgs,
 		ValidArgsFunction: func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
 				return nil, cobra.ShellCompDirectiveNoFileComp
@@ -56,7 +58,9 @@ does. Backups, logs and the consumers of events are not covered.`,
 			if err := f.parse(app, args); err != nil {
 				return err
 			}
-			return f.ops.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error { return f.run(ctx, cmd.OutOrStdout(), l) })
+			return f.ops.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
+				return f.run(ctx, cmd.OutOrStdout(), l)
+			})
 		},
 	}
 	f.ops.add(cmd, app, 30*time.Minute)
@@ -125,7 +129,9 @@ func (f *eraseFlags) run(ctx context.Context, out io.Writer, l *platformAccess) 
 	case err != nil || f.check == "" || result.Deadline.IsZero():
 		return err
 	case slices.ContainsFunc(result.Stores, func(s erasure.Store) bool { return s.State == erasure.Overdue }):
-		return txn.Errorf(errcode.FailedPrecondition, "the erasure is overdue; run \"%[1]s status\" and \"%[1]s doctor\" to find what keeps data from expiring", l.app.Name)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"the erasure is overdue; run \"%[1]s status\" and \"%[1]s doctor\" to find what keeps data from expiring",
+			l.app.Name)
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "the erasure is not complete yet; check again after %s", deadlineText(result.Deadline))
 }
@@ -152,7 +158,8 @@ func (f *eraseFlags) print(out io.Writer, program string, r *erasure.Result) err
 	case f.request.DryRun:
 		line("dry run: nothing was changed; the erasure would be complete by %s", deadlineText(r.Deadline))
 	case f.check == "":
-		line("the erasure will be complete by %s; confirm that with \"%s instance erase --check %s\"", deadlineText(r.Deadline), program, r.ID)
+		line("the erasure will be complete by %s; confirm that with \"%s instance erase --check %s\"",
+			deadlineText(r.Deadline), program, r.ID)
 	case r.Deadline.IsZero():
 		line("the erasure started at %s is complete", deadlineText(r.Time))
 	}

@@ -41,8 +41,9 @@ func (f *fileFlags) addNamed(cmd *cobra.Command, app node.Application, name stri
 	} else {
 		flags.StringVarP(&f.file, "file", "f", "", file)
 	}
-	flags.StringArrayVar(&f.set, "set", nil, "override a key of the platform file with `KEY=VALUE`, as in kafka.bootstrap=HOST:PORT (repeatable).\n"+
-		"Each key also has a variable, such as "+platformfile.EnvKafkaBootstrap)
+	flags.StringArrayVar(&f.set, "set", nil,
+		"override a key of the platform file with `KEY=VALUE`, as in kafka.bootstrap=HOST:PORT (repeatable).\n"+
+			"Each key also has a variable, such as "+platformfile.EnvKafkaBootstrap)
 	_ = cmd.RegisterFlagCompletionFunc("set", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 		keys := platformfile.Keys()
 		for i := range keys {

@@ -90,7 +90,8 @@ func TestOutputCannotBeForged(t *testing.T) {
 			if !strings.Contains(honest.String(), "word") {
 				t.Fatalf("nothing from outside is shown: %q", honest.String())
 			}
-			if strings.Count(forged.String(), "\n") != strings.Count(honest.String(), "\n") || strings.Count(forged.String(), "\t") != strings.Count(honest.String(), "\t") {
+			if strings.Count(forged.String(), "\n") != strings.Count(honest.String(), "\n") ||
+				strings.Count(forged.String(), "\t") != strings.Count(honest.String(), "\t") {
 				t.Errorf("lines or columns were added:\n%s\ninstead of\n%s", forged.String(), honest.String())
 			}
 			if strings.ContainsAny(forged.String(), "\x1b\u009b\u202e\r") {
@@ -136,8 +137,11 @@ func TestCommandsWriteThroughTerminal(t *testing.T) {
 			if !ok {
 				return true
 			}
-			if x, ok := s.X.(*ast.Ident); ok && (x.Name == "fmt" && (strings.HasPrefix(s.Sel.Name, "Print") || strings.HasPrefix(s.Sel.Name, "Fprint")) || x.Name == "json" && s.Sel.Name == "NewEncoder") {
-				t.Errorf("%v: %s.%s does not escape what comes from outside; use package terminal", set.Position(s.Pos()), x.Name, s.Sel.Name)
+			if x, ok := s.X.(*ast.Ident); ok &&
+				(x.Name == "fmt" && (strings.HasPrefix(s.Sel.Name, "Print") || strings.HasPrefix(s.Sel.Name, "Fprint")) ||
+					x.Name == "json" && s.Sel.Name == "NewEncoder") {
+				t.Errorf("%v: %s.%s does not escape what comes from outside; use package terminal",
+					set.Position(s.Pos()), x.Name, s.Sel.Name)
 			}
 			return true
 		})

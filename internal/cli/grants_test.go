@@ -35,7 +35,9 @@ func TestGrants(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := devpostgres.OwnSecure(t, devpostgres.Secure{Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Certificates: []string{"game_storage"}})
+	server := devpostgres.OwnSecure(t, devpostgres.Secure{
+		Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Certificates: []string{"game_storage"},
+	})
 	owner := server.NewDatabase(t)
 	s.useDatabase(t, owner)
 	admin, err := pgx.Connect(t.Context(), owner)
@@ -44,7 +46,8 @@ func TestGrants(t *testing.T) {
 	}
 	defer func() { _ = admin.Close(context.Background()) }()
 	const secret = "s3cret"
-	if _, err := admin.Exec(t.Context(), fmt.Sprintf("CREATE ROLE game_migration LOGIN PASSWORD '%[1]s-1'; CREATE ROLE game_storage LOGIN; CREATE ROLE game_read LOGIN PASSWORD '%[1]s-2'", secret)); err != nil {
+	if _, err := admin.Exec(t.Context(), fmt.Sprintf("CREATE ROLE game_migration LOGIN PASSWORD '%[1]s-1'; "+
+		"CREATE ROLE game_storage LOGIN; CREATE ROLE game_read LOGIN PASSWORD '%[1]s-2'", secret)); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(ca.Dir, "migration.password")
@@ -97,7 +100,8 @@ func TestGrants(t *testing.T) {
 	n, _ := s.node(t, node.Roles{Edge: true})
 	c := anna(t, connect(t, n))
 	if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-		Id: "c1", PlayerId: "p1", Fullname: "Brock", Currency: &rpgv1.Currency{Gold: 100}, Items: []*rpgv1.Item{{Id: "i1", Description: "club"}},
+		Id: "c1", PlayerId: "p1", Fullname: "Brock", Currency: &rpgv1.Currency{Gold: 100},
+		Items: []*rpgv1.Item{{Id: "i1", Description: "club"}},
 	}}); err != nil {
 		t.Fatal(err)
 	}

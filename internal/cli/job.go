@@ -77,12 +77,14 @@ func (c *jobCommand) addFlags() {
 		c.cmd.Annotations[responseAnnotation] = "message `rkcy.job.v1.Failure`, one per line"
 		return
 	case "start":
-		flags.Uint32Var(&c.request.Run, "run", 1, "number of the run; give the next one to run a finished or cancelled job again, for all instances")
+		flags.Uint32Var(&c.request.Run, "run", 1,
+			"number of the run; give the next one to run a finished or cancelled job again, for all instances")
 		flags.BoolVar(&c.dryRun, "dry-run", false, "run the job from this command, roll back every batch, and show the failures")
 	}
 	flags.StringVar(&c.reason, "reason", "", "reason to record in the audit log")
 	if c.follows {
-		flags.Uint32Var(&c.request.Rate, "rate", 0, fmt.Sprintf("most instances per second (initially %d); ten that the filter skips count as one", jobrun.DefaultRate))
+		flags.Uint32Var(&c.request.Rate, "rate", 0, fmt.Sprintf(
+			"most instances per second (initially %d); ten that the filter skips count as one", jobrun.DefaultRate))
 		flags.Uint32Var(&c.request.Batch, "batch", 0, fmt.Sprintf("most instances per transaction (initially %d)", jobrun.DefaultBatch))
 		flags.BoolVar(&c.detach, "detach", false, "do not wait; the job runs without this command in any case")
 	}
@@ -166,7 +168,8 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 			select {
 			case <-time.After(250 * time.Millisecond):
 			case <-ctx.Done():
-				return nil, txn.Errorf(errcode.Cancelled, "stopped waiting, but the job continues; to stop it, run \"%s instance job pause %s\"", c.app.Name, j.Name)
+				return nil, txn.Errorf(errcode.Cancelled,
+					"stopped waiting, but the job continues; to stop it, run \"%s instance job pause %s\"", c.app.Name, j.Name)
 			}
 			if now, err := jobrun.Read(ctx, client, j.Name); err == nil {
 				s = now
@@ -189,7 +192,10 @@ func (c *jobCommand) rehearse(ctx context.Context, l *platformAccess, client *tx
 	}
 	defer target.Close()
 	connect := func() (*txnclient.Client, error) { return client, nil }
-	database := &query.Database{Target: target, Client: connect, Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) { return l.router.Config(), nil }}
+	database := &query.Database{
+		Target: target, Client: connect,
+		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) { return l.router.Config(), nil },
+	}
 	d := &jobrun.Driver{Job: j, Database: database}
 	return c.withProgress(func(progress func(*jobv1.Job)) (*jobv1.Job, error) {
 		return d.DryRun(ctx, client, &c.request, progress, func(f *jobv1.Failure) { c.print(c.cmd.ErrOrStderr(), f, failureText(f)) })
@@ -220,7 +226,8 @@ func (c *jobCommand) withProgress(run func(progress func(*jobv1.Job)) (*jobv1.Jo
 	case s.GetFailed() > 0 && c.dryRun:
 		return txn.Errorf(errcode.FailedPrecondition, "the job would fail for %s", plural(int(s.GetFailed()), "instance"))
 	case s.GetFailed() > 0:
-		return txn.Errorf(errcode.FailedPrecondition, "the job has failed for %s; run \"%s instance job failures %s\"", plural(int(s.GetFailed()), "instance"), c.app.Name, s.GetName())
+		return txn.Errorf(errcode.FailedPrecondition, "the job has failed for %s; run \"%s instance job failures %s\"",
+			plural(int(s.GetFailed()), "instance"), c.app.Name, s.GetName())
 	case s.GetState() != jobv1.Job_STATE_DONE:
 		return txn.Errorf(errcode.FailedPrecondition, "the job was %s", jobrun.StateText(s))
 	}

@@ -37,7 +37,10 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	for range 2 {
 		callers.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) { // a trade that fails during the handover only reduces the load
-				_, _ = c.Trade(ctx, &rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: ids[0], Currency: gold}, Rhs: &rpgv1.TradeSide{CharacterId: ids[1], Currency: gold}})
+				_, _ = c.Trade(ctx, &rpgv1.TradeRequest{
+					Lhs: &rpgv1.TradeSide{CharacterId: ids[0], Currency: gold},
+					Rhs: &rpgv1.TradeSide{CharacterId: ids[1], Currency: gold},
+				})
 			}
 		})
 	}

@@ -58,7 +58,9 @@ func stoppedRunDir(app string) (dir string, ok bool) {
 // edgeConfig returns the configuration for commands that call an edge. Without --edge, they use the
 // embedded run in the working directory, if there is one.
 func edgeConfig(app node.Application) edgecmd.Config {
-	return edgecmd.Config{App: app.Name, DefaultAddr: platformv1.Default_Edge_Grpc, Nearby: func() (string, error) { return localEdge(app.Name) }}
+	return edgecmd.Config{
+		App: app.Name, DefaultAddr: platformv1.Default_Edge_Grpc, Nearby: func() (string, error) { return localEdge(app.Name) },
+	}
 }
 
 // localEdge returns the gRPC address of the embedded run in the working directory, or "" if there
@@ -67,7 +69,8 @@ func edgeConfig(app node.Application) edgecmd.Config {
 func localEdge(app string) (string, error) {
 	at, ok := LocalRun(app)
 	if ok && at.GRPC == "" {
-		return "", txn.Errorf(errcode.Unavailable, "the embedded run in this directory is not ready yet; wait for its ready line, or choose an edge with --edge")
+		return "", txn.Errorf(errcode.Unavailable,
+			"the embedded run in this directory is not ready yet; wait for its ready line, or choose an edge with --edge")
 	}
 	return at.GRPC, nil
 }
@@ -84,7 +87,8 @@ func brokersHint(app string, err error) string {
 		return fmt.Sprintf("The embedded run in this directory has stopped. Start it again with: %s run --embedded", app)
 	}
 	return fmt.Sprintf("Are the brokers running? Set another address with kafka.bootstrap in the platform file, --set or %s.\n"+
-		"To reach an embedded run, run the command in the directory where you started it, which contains .%s.", platformfile.EnvKafkaBootstrap, app)
+		"To reach an embedded run, run the command in the directory where you started it, which contains .%s.",
+		platformfile.EnvKafkaBootstrap, app)
 }
 
 // LocalRun returns the addresses that app's embedded run in the working directory has published so

@@ -24,7 +24,10 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	t.Chdir(dir)
 	t.Setenv(platformfile.EnvKafkaBootstrap, "")
 	t.Setenv(platformfile.EnvPostgresDSN, "")
-	a := node.Application{Name: "game", PlatformFile: []byte("name: game\nconcerns: [{name: player}, {name: character}]\nkafka: {bootstrap: 127.0.0.1:3}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:4/y\"}]}\n")}
+	a := node.Application{
+		Name: "game", PlatformFile: []byte("name: game\nconcerns: [{name: player}, {name: character}]\n" +
+			"kafka: {bootstrap: 127.0.0.1:3}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:4/y\"}]}\n"),
+	}
 	file := filepath.Join(dir, "platform.yaml")
 	if err := os.WriteFile(file, a.PlatformFile, 0o600); err != nil {
 		t.Fatal(err)
@@ -47,7 +50,8 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer lock.Close() //nolint:errcheck // a failed Close does not affect the test
-	if err := os.WriteFile(filepath.Join(run, "servers.json"), []byte(`{"kafka":"`+own+`","postgres":"postgres://rkcy@127.0.0.1:5/rkcy"}`), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(run, "servers.json"),
+		[]byte(`{"kafka":"`+own+`","postgres":"postgres://rkcy@127.0.0.1:5/rkcy"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	want("127.0.0.1:3", fileFlags{}) // the lock is not held, so the run counts as killed and its servers are ignored
@@ -57,7 +61,8 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	if hint := brokersHint("game", nil); !strings.Contains(hint, "Start it again with: game run --embedded") {
 		t.Errorf("hint for a stopped run: %s", hint)
 	}
-	if text := formatError("game", embeddedError{&kafka.UnreachableError{Err: context.DeadlineExceeded}}); !strings.Contains(text, "The embedded broker did not respond") {
+	if text := formatError("game", embeddedError{&kafka.UnreachableError{Err: context.DeadlineExceeded}}); !strings.Contains(
+		text, "The embedded broker did not respond") {
 		t.Errorf("the embedded run itself failed with %q", text)
 	}
 	if hint := brokersHint("shop", nil); !strings.Contains(hint, "the directory where you started it, which contains .shop") {
@@ -73,7 +78,8 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	if at, err := localEdge("game"); at != "" || txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("the edge of a run that starts: %q, %v", at, err)
 	}
-	if err := writeReady(filepath.Join(run, serversFile), Addresses{Kafka: own, Postgres: "postgres://rkcy@127.0.0.1:5/rkcy", GRPC: "127.0.0.1:6"}); err != nil {
+	if err := writeReady(filepath.Join(run, serversFile),
+		Addresses{Kafka: own, Postgres: "postgres://rkcy@127.0.0.1:5/rkcy", GRPC: "127.0.0.1:6"}); err != nil {
 		t.Fatal(err)
 	}
 	if at, err := localEdge("game"); at != "127.0.0.1:6" || err != nil {
@@ -147,7 +153,8 @@ func (brokerOnly) StartBroker(context.Context, string, string, *slog.Logger) (st
 
 func TestEmbeddedRunDevelopsOnlyIfPrivateAndOpen(t *testing.T) {
 	for edge, want := range map[string]bool{
-		"{}": true, "{http: \"0.0.0.0:80\"}": false, "{grpc: \":81\"}": false, "{auth: {keys: keys.txt}}": false, "{trusted_proxies: [127.0.0.1]}": false,
+		"{}": true, "{http: \"0.0.0.0:80\"}": false, "{grpc: \":81\"}": false, "{auth: {keys: keys.txt}}": false,
+		"{trusted_proxies: [127.0.0.1]}": false,
 	} {
 		cfg, err := platformfile.Parse([]byte("name: game\nconcerns: [{name: player}]\nedge: "+edge), "file")
 		if err != nil {

@@ -34,7 +34,8 @@ func Tool(commands ...*cobra.Command) int { return execute("rkcy", NewTool(comma
 
 // NewTool returns the command line of rkcy.
 func NewTool(commands ...*cobra.Command) *cobra.Command {
-	root := newRoot("rkcy", "Create Rocketcycle projects and manage their platforms", `Create Rocketcycle projects and manage their platforms.
+	root := newRoot("rkcy", "Create Rocketcycle projects and manage their platforms",
+		`Create Rocketcycle projects and manage their platforms.
 
   rkcy new NAME                  create a project
   rkcy dev                       run it, and restart it after each change

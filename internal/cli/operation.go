@@ -65,7 +65,10 @@ type operation struct {
 // descriptor returns the descriptor of the operation's method.
 func (o *operation) descriptor() protoreflect.MethodDescriptor {
 	service, method, _ := strings.Cut(o.method, ".")
-	for _, file := range []protoreflect.FileDescriptor{adminv1.File_rkcy_admin_v1_admin_proto, adminv1.File_rkcy_admin_v1_platform_proto, adminv1.File_rkcy_admin_v1_cluster_proto} {
+	for _, file := range []protoreflect.FileDescriptor{
+		adminv1.File_rkcy_admin_v1_admin_proto, adminv1.File_rkcy_admin_v1_platform_proto,
+		adminv1.File_rkcy_admin_v1_cluster_proto,
+	} {
 		if s := file.Services().ByName(protoreflect.Name(service)); s != nil {
 			return s.Methods().ByName(protoreflect.Name(method))
 		}
@@ -89,7 +92,8 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	}
 	cmd := &cobra.Command{
 		Use: strings.Join(path[words-1:], " "), Short: strings.TrimSuffix(strings.Join(strings.Fields(summary), " "), "."),
-		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs, Annotations: map[string]string{responseAnnotation: "message `" + string(m.Output().FullName()) + "`"},
+		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs,
+		Annotations: map[string]string{responseAnnotation: "message `" + string(m.Output().FullName()) + "`"},
 	}
 	if o.edge && o.mode != "" {
 		cmd.Long += "\nThis asks an edge instead of the brokers; --edge then has the same default as for \"edge\"."
@@ -101,7 +105,8 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 		if o.mode != "" {
 			e = "--" + o.mode + " " + e
 		}
-		cmd.Example += strings.TrimRight(fmt.Sprintf("\n  %s %s %s", app.Name, strings.Join(path[:words], " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
+		cmd.Example += strings.TrimRight(fmt.Sprintf("\n  %s %s %s",
+			app.Name, strings.Join(path[:words], " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
 	}
 	cmd.Example = strings.TrimPrefix(cmd.Example, "\n")
 	if !o.edge {
@@ -114,7 +119,8 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	}
 	watch := false
 	if o.watch {
-		cmd.Flags().BoolVar(&watch, "watch", false, "repeat the command every second until interrupted, and print the result whenever it changes")
+		cmd.Flags().BoolVar(&watch, "watch", false,
+			"repeat the command every second until interrupted, and print the result whenever it changes")
 	}
 	without := append(strings.Fields(o.without), "page_token", "file")
 	paged := m.Output().Fields().ByName("next_page_token") != nil
@@ -175,7 +181,9 @@ func knownConcern(app node.Application, name string) error {
 const watchPause = time.Second
 
 // run calls the method and prints its responses.
-func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m protoreflect.MethodDescriptor, in proto.Message, asJSON, watch bool) error {
+func (o *operation) run(
+	ctx context.Context, cmd *cobra.Command, c caller, m protoreflect.MethodDescriptor, in proto.Message, asJSON, watch bool,
+) error {
 	out, width := cmd.OutOrStdout(), 0
 	if !asJSON {
 		width = terminalWidth(out)
@@ -244,7 +252,9 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 // callAllPages calls a method repeatedly and merges the pages, until it has collected the number of
 // results that the request's page_size specifies. The second result reports whether more are
 // available.
-func callAllPages(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message) (out proto.Message, more bool, err error) {
+func callAllPages(
+	ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message,
+) (out proto.Message, more bool, err error) {
 	size, token := m.Input().Fields().ByName("page_size"), m.Input().Fields().ByName("page_token")
 	next := m.Output().Fields().ByName("next_page_token")
 	request, left := in.ProtoReflect(), int64(0)

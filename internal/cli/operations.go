@@ -33,7 +33,8 @@ const (
 	exampleID     = "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b"
 	noDeadLetters = "no dead letters"
 	// waitingTable is the layout for locks and waiting visits.
-	waitingTable  = "TRANSACTION: txn_id, STATE: state, SUBMITTED: submitted_ms, CONCERN: concern, KEY: key, ACCESS: access, ATTEMPT: attempt, FUNCTION: function, DUE: due_ms, UNDO REASON: reason, DETAILS: calls cause"
+	waitingTable = "TRANSACTION: txn_id, STATE: state, SUBMITTED: submitted_ms, CONCERN: concern, KEY: key, " +
+		"ACCESS: access, ATTEMPT: attempt, FUNCTION: function, DUE: due_ms, UNDO REASON: reason, DETAILS: calls cause"
 	outcomeTable  = "CONCERN: concern, OFFSET: offset, OUTCOME: outcome, TRANSACTION: txn_id, STATE: state, ERROR: error"
 	pauseTable    = "PAUSED: scope, SINCE: since_ms, AUTHOR: author, REASON: reason"
 	scheduleTable = "SCHEDULE: name, STATE: state, NEXT: next_ms, LAST: last_ms, CRON: cron time_zone, METHOD: method, ERROR: error"
@@ -44,37 +45,166 @@ const (
 func operations() []operation {
 	const short, long = 15 * time.Second, 30 * time.Second
 	return []operation{
-		{use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch"}, timeout: long, databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure},
-		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, note: routingNote, text: printerFor(printRecord)},
-		{use: "log decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: printerFor(printRecords)},
-		{use: "platform pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "platform resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "platform skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing"},
-		{use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short, watch: true, table: columns(scheduleTable), empty: "the platform file has no schedules"},
-		{use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule", examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short, table: columns(scheduleTable)},
-		{use: "schedule pause SCHEDULE", method: "PlatformService.Pause", examples: []string{"nightly-report --reason maintenance"}, without: "concern partition target", timeout: short, table: columns(pauseTable)},
-		{use: "schedule resume SCHEDULE", method: "PlatformService.Resume", examples: []string{"nightly-report --reason fixed"}, without: "concern partition target", timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "log purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "no records are old enough"},
-		{use: "platform audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "the audit log is empty"},
-		{use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, REDRIVE: redrive_state, TRANSACTION: txn_id, FUNCTION: function, KEY: key, SOURCE: source_topic reason"), empty: noDeadLetters},
-		{use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: printerFor(printDeadLetter)},
-		{use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler fixed"`, `{c} --error "division by zero" --rate 5 --reason "handler fixed"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
-		{use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard", examples: []string{`{c} 17 --reason "sent again by the client"`}, without: "checked", timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
-		{use: "instance list CONCERN", method: "PlatformService.ListInstances", examples: []string{`{c} --order-by "id desc" --limit 20`}, timeout: long, reveals: true, databases: true, table: columns("KEY: key, VERSION: version, INSTANCE: instance"), empty: "no instance matches"},
-		{use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"}, timeout: long, reveals: true, databases: true, text: printerFor(printInstance)},
-		{use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"), empty: "the change feed has no changes of this instance"},
-		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters"},
-		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting"},
-		{use: "txn list", mode: "ended", method: "PlatformService.SearchTransactions", examples: []string{"--key brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
-		{use: "txn list", mode: "follow", method: "PlatformService.FollowTransactions", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, databases: true, text: printerFor(printActivity)},
-		{use: "txn show ID", method: "PlatformService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction},
-		{use: "txn show ID", mode: "status", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, text: printFields, failure: unknownTransaction},
-		{use: "txn show ID", mode: "wait", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, text: printFields, failure: unfinishedTransaction},
-		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`, exampleID + ` --force --reason "settled by hand"`}, edge: true, text: printFields, failure: cancelFailure},
-		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, text: printFields, failure: stuckTransaction},
-		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
-		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
-		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
+		{
+			use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch"}, timeout: long,
+			databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure,
+		},
+		{
+			use: "watch", method: "PlatformService.WatchRecords",
+			examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"},
+			reveals:  true, note: routingNote, text: printerFor(printRecord),
+		},
+		{
+			use: "log decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords",
+			examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short,
+			reveals: true, text: printerFor(printRecords),
+		},
+		{
+			use: "platform pause [CONCERN [PARTITION]]", method: "PlatformService.Pause",
+			examples: []string{
+				`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance",
+			},
+			timeout: short, table: columns(pauseTable), empty: "nothing is paused",
+		},
+		{
+			use: "platform resume [CONCERN [PARTITION]]", method: "PlatformService.Resume",
+			examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused",
+		},
+		{
+			use: "platform skip CHANGE-HANDLER ID", method: "PlatformService.Skip",
+			examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short,
+			table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing",
+		},
+		{
+			use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short,
+			watch: true, table: columns(scheduleTable), empty: "the platform file has no schedules",
+		},
+		{
+			use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule",
+			examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short,
+			table: columns(scheduleTable),
+		},
+		{
+			use: "schedule pause SCHEDULE", method: "PlatformService.Pause",
+			examples: []string{"nightly-report --reason maintenance"}, without: "concern partition target",
+			timeout: short, table: columns(pauseTable),
+		},
+		{
+			use: "schedule resume SCHEDULE", method: "PlatformService.Resume",
+			examples: []string{"nightly-report --reason fixed"}, without: "concern partition target", timeout: short,
+			table: columns(pauseTable), empty: "nothing is paused",
+		},
+		{
+			use: "log purge", method: "PlatformService.Purge",
+			examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`},
+			timeout:  time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"),
+			empty: "no records are old enough",
+		},
+		{
+			use: "platform audit", method: "PlatformService.ListAudit",
+			examples: []string{"", "--since 24h --json"}, timeout: short,
+			table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"),
+			empty: "the audit log is empty",
+		},
+		{
+			use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"},
+			timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, " +
+				"REDRIVE: redrive_state, TRANSACTION: txn_id, FUNCTION: function, KEY: key, SOURCE: source_topic reason"),
+			empty: noDeadLetters,
+		},
+		{
+			use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter",
+			examples: []string{"{c} 0"}, timeout: short, reveals: true, text: printerFor(printDeadLetter),
+		},
+		{
+			use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive",
+			examples: []string{
+				"--all --dry-run", `{c} 17 --wait --reason "handler fixed"`,
+				`{c} --error "division by zero" --rate 5 --reason "handler fixed"`,
+			}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches",
+		},
+		{
+			use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard",
+			examples: []string{`{c} 17 --reason "sent again by the client"`}, without: "checked",
+			timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches",
+		},
+		{
+			use: "instance list CONCERN", method: "PlatformService.ListInstances",
+			examples: []string{`{c} --order-by "id desc" --limit 20`}, timeout: long, reveals: true, databases: true,
+			table: columns("KEY: key, VERSION: version, INSTANCE: instance"), empty: "no instance matches",
+		},
+		{
+			use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"},
+			timeout: long, reveals: true, databases: true, text: printerFor(printInstance),
+		},
+		{
+			use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"},
+			timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, " +
+				"OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"),
+			empty: "the change feed has no changes of this instance",
+		},
+		{
+			use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"},
+			timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters",
+		},
+		{
+			use: "txn list", method: "PlatformService.ListTransactions",
+			examples: []string{
+				"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout",
+				"--concern {c} --key ID --json",
+			}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting",
+		},
+		{
+			use: "txn list", mode: "ended", method: "PlatformService.SearchTransactions",
+			examples: []string{
+				"--key brock --since 24h", "--function Trade --state aborted --since 24h --until 20h",
+				`--error "division by zero" --json`,
+			}, timeout: long, databases: true, text: printerFor(printSearchResults),
+		},
+		{
+			use: "txn list", mode: "follow", method: "PlatformService.FollowTransactions",
+			examples:  []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"},
+			databases: true, text: printerFor(printActivity),
+		},
+		{
+			use: "txn show ID", method: "PlatformService.TraceTransaction", examples: []string{exampleID},
+			timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction,
+		},
+		{
+			use: "txn show ID", mode: "status", method: "TransactionService.GetTransaction",
+			examples: []string{exampleID}, edge: true, text: printFields, failure: unknownTransaction,
+		},
+		{
+			use: "txn show ID", mode: "wait", method: "TransactionService.WaitTransaction",
+			examples: []string{exampleID + " --timeout 1m"}, edge: true, text: printFields, failure: unfinishedTransaction,
+		},
+		{
+			use: "txn cancel ID", method: "TransactionService.CancelTransaction",
+			examples: []string{exampleID + ` --reason "wrong amount"`, exampleID + ` --force --reason "settled by hand"`},
+			edge:     true, text: printFields, failure: cancelFailure,
+		},
+		{
+			use: "txn retry ID", method: "TransactionService.RetryTransaction",
+			examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, text: printFields,
+			failure: stuckTransaction,
+		},
+		{
+			use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{
+				exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`,
+			}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution),
+		},
+		{
+			use: "txn cancel-all", method: "PlatformService.CancelTransactions",
+			examples: []string{
+				"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`,
+			},
+			timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches",
+		},
+		{
+			use: "txn retry-all", method: "PlatformService.RetryTransactions",
+			examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute,
+			table: columns(bulkTable), empty: "no transaction matches",
+		},
 	}
 }
 
@@ -83,20 +213,49 @@ func operations() []operation {
 func platformOperations() []operation {
 	const short = 15 * time.Second
 	return []operation{
-		{use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"}, timeout: short, text: printerFor(printPlatform)},
-		{use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short, table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published"},
-		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: printerFor(printUpdate), failure: updateFailure},
-		{use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform", examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute, text: printerFor(printUpdate), failure: updateFailure},
-		{use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions", examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: printerFor(printDiff), prepare: withFile},
+		{
+			use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"},
+			timeout: short, text: printerFor(printPlatform),
+		},
+		{
+			use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short,
+			table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: " +
+				"version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published",
+		},
+		{
+			use: "platform update", method: "PlatformService.UpdatePlatform",
+			examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`},
+			timeout:  2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: printerFor(printUpdate),
+			failure: updateFailure,
+		},
+		{
+			use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform",
+			examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute,
+			text: printerFor(printUpdate), failure: updateFailure,
+		},
+		{
+			use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions",
+			examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: printerFor(printDiff), prepare: withFile,
+		},
 	}
 }
 
 // clusterOperations returns the commands that show an edge's view of the cluster.
 func clusterOperations() []operation {
 	return []operation{
-		{use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"}, edge: true, watch: true, text: printerFor(printNodes)},
-		{use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true, watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "no recent callers"},
-		{use: "edge owners CONCERN", method: "ClusterService.ListOwners", examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: printerFor(printOwners)},
+		{
+			use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"},
+			edge: true, watch: true, text: printerFor(printNodes),
+		},
+		{
+			use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true,
+			watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, " +
+				"IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "no recent callers",
+		},
+		{
+			use: "edge owners CONCERN", method: "ClusterService.ListOwners",
+			examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: printerFor(printOwners),
+		},
 	}
 }
 
@@ -251,7 +410,9 @@ func updateFailure(out proto.Message) error {
 	if len(u.GetMissing()) == 0 {
 		return problems(len(u.GetCheck().GetConflicts()) + len(u.GetCheck().GetViolations()))
 	}
-	return txn.Errorf(errcode.Unavailable, "version %d is published, but %s did not acknowledge it in time; check or stop the listed processes", u.GetVersion(), plural(len(u.GetMissing()), "member"))
+	return txn.Errorf(errcode.Unavailable,
+		"version %d is published, but %s did not acknowledge it in time; check or stop the listed processes",
+		u.GetVersion(), plural(len(u.GetMissing()), "member"))
 }
 
 // unknownTransaction returns a NotFound error if the response shows that the transaction is
@@ -279,7 +440,8 @@ func unfinishedTransaction(out proto.Message) error {
 	switch t, _ := out.(*adminv1.TransactionStatus); t.GetState() {
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
-		return txn.Errorf(errcode.DeadlineExceeded, `transaction %s has not ended yet; run "txn show --wait" with a longer --timeout to get its outcome`, t.GetId())
+		return txn.Errorf(errcode.DeadlineExceeded,
+			`transaction %s has not ended yet; run "txn show --wait" with a longer --timeout to get its outcome`, t.GetId())
 	default:
 		return unknownTransaction(out)
 	}
@@ -288,8 +450,9 @@ func unfinishedTransaction(out proto.Message) error {
 // stuckTransaction is like unknownTransaction, but also returns an error for a stuck saga.
 func stuckTransaction(out proto.Message) error {
 	if t, _ := out.(*adminv1.TransactionStatus); t.GetState() == adminv1.TransactionStatus_STATE_STUCK {
-		return txn.Errorf(errcode.FailedPrecondition, `saga %s is stuck: it keeps failing, has a step that cannot be undone, or no processor has handled the request yet; `+
-			`follow it with "txn show --status", and continue it with "txn retry" or abandon it with "txn cancel --force"`, t.GetId())
+		return txn.Errorf(errcode.FailedPrecondition,
+			`saga %s is stuck: it keeps failing, has a step that cannot be undone, or no processor has handled the request yet; `+
+				`follow it with "txn show --status", and continue it with "txn retry" or abandon it with "txn cancel --force"`, t.GetId())
 	}
 	return unknownTransaction(out)
 }
@@ -317,7 +480,8 @@ func problems(n int) error {
 
 func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
-	p("%s in %s, version %d, published %s by %s; %s", s.GetPlatform(), s.GetEnvironment(), s.GetVersion(), formatTime(s.GetPublishedMs()), s.GetAuthor(), plural(int(s.GetBrokers()), "broker"))
+	p("%s in %s, version %d, published %s by %s; %s", s.GetPlatform(), s.GetEnvironment(), s.GetVersion(),
+		formatTime(s.GetPublishedMs()), s.GetAuthor(), plural(int(s.GetBrokers()), "broker"))
 	p("")
 	writeRows(w, columns("PROCESSOR: client, FROM: host, PARTITIONS: partitions, STANDBY: standby"), messages(s.GetWorkers()))
 	p("")
@@ -325,7 +489,8 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p("PARTITION\tOWNER\tLAG")
 	for _, c := range s.GetConcerns() {
 		for _, part := range c.GetPartitions() {
-			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "none"), formatCount(part.GetLag(), part.GetExact()))
+			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "none"),
+				formatCount(part.GetLag(), part.GetExact()))
 		}
 	}
 	p("")
@@ -343,7 +508,8 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p("")
 	writeRows(w, columns("DATABASE: target, STATE: state, ADDRESS: address"), messages(s.GetDatabases()))
 	if o := s.GetOldestOpen(); o != nil {
-		p("oldest open transaction: %s, %s, %s old, on %s[%d] %q", o.GetTxnId(), o.GetState(), age(o.GetSubmittedMs()), o.GetConcern(), o.GetPartition(), o.GetKey())
+		p("oldest open transaction: %s, %s, %s old, on %s[%d] %q",
+			o.GetTxnId(), o.GetState(), age(o.GetSubmittedMs()), o.GetConcern(), o.GetPartition(), o.GetKey())
 	}
 	if len(s.GetPauses()) > 0 {
 		writeRows(w, columns(pauseTable), messages(s.GetPauses()))
@@ -361,7 +527,8 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 
 func printResolution(w io.Writer, r *adminv1.ResolveTransactionResponse) {
 	if len(r.GetAt()) > 0 {
-		writeRows(w, columns("STATE: state, CONCERN: concern, PARTITION: partition, KEY: key, ACCESS: access, ATTEMPT: attempt, SAGA ATTEMPT: saga_attempt"), messages(r.GetAt()))
+		writeRows(w, columns("STATE: state, CONCERN: concern, PARTITION: partition, KEY: key, ACCESS: access, "+
+			"ATTEMPT: attempt, SAGA ATTEMPT: saga_attempt"), messages(r.GetAt()))
 	}
 	for _, e := range r.GetEvidence() {
 		_, _ = terminal.Fprintf(w, "evidence: %s\n", e)
@@ -380,7 +547,8 @@ func routingNote(ctx context.Context, c caller) (note string) {
 	get := (&operation{method: "PlatformService.GetPlatform"}).descriptor()
 	_ = c(ctx, get, &adminv1.GetPlatformRequest{}, nil, func(out proto.Message) error { // the watch reports any error itself
 		if v, ok := out.(*rkcyv1.PlatformVersion); ok && !v.GetConfig().GetLogRouting() {
-			note = "most visits bypass the process topics; to see them all, set \"routing: log\" in the platform file and run \"platform update\""
+			note = "most visits bypass the process topics; " +
+				"to see them all, set \"routing: log\" in the platform file and run \"platform update\""
 		}
 		return nil
 	})
@@ -390,7 +558,8 @@ func routingNote(ctx context.Context, c caller) (note string) {
 // printRecord writes a record as a line, and its content below it.
 func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 	place := fmt.Sprintf("%s[%d]@%d", firstOf(r.GetConcern(), "platform"), r.GetPartition(), r.GetOffset())
-	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", formatTimeMillis(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(), firstOf(r.GetTxnId(), "-"))
+	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", formatTimeMillis(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(),
+		firstOf(r.GetTxnId(), "-"))
 	if r.GetKey() != "" {
 		line += fmt.Sprintf(" %q", r.GetKey())
 	}
@@ -412,7 +581,8 @@ func printRecords(w io.Writer, out *adminv1.ReadRecordsResponse) {
 func printDeadLetter(w io.Writer, e *adminv1.DeadLetter) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 	p("%s %d, dead-lettered %s: %s", e.GetConcern(), e.GetOffset(), formatTime(e.GetTimeMs()), e.GetReason())
-	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(), firstOf(e.GetTxnId(), "none"), e.GetKey())
+	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(),
+		firstOf(e.GetTxnId(), "none"), e.GetKey())
 	if e.GetFunction() != "" {
 		p("function: %s", e.GetFunction())
 	}
@@ -431,7 +601,8 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	case s.GetSource() == "feed":
 		p("committed: version %d by %s, at offset %d of the change feed", s.GetVersion(), s.GetTxnId(), s.GetOffset())
 	default:
-		p("committed: version %d, from the primary database; the recent part of the change feed has no change for this instance; run \"db verify\" to search the whole feed", s.GetVersion())
+		p("committed: version %d, from the primary database; the recent part of the change feed has no change for "+
+			"this instance; run \"db verify\" to search the whole feed", s.GetVersion())
 	}
 	value := func(v *structpb.Value) {
 		if v != nil {
@@ -474,7 +645,9 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 	if t.GetSummary() != "" {
 		_, _ = terminal.Fprintf(w, "%s\n\n", t.GetSummary())
 	}
-	for _, c := range columns("transaction: txn_id, state: state, request: request, function: function, caller: caller, submitted: submitted_ms, not before: not_before_ms, ended: ended_ms, attempts: attempts, repeat of: original_txn_id, trace: trace_id") {
+	for _, c := range columns("transaction: txn_id, state: state, request: request, function: function, " +
+		"caller: caller, submitted: submitted_ms, not before: not_before_ms, ended: ended_ms, attempts: attempts, " +
+		"repeat of: original_txn_id, trace: trace_id") {
 		line(c.heading, fieldText(t.ProtoReflect(), c.fields[0]))
 	}
 	if e := t.GetError(); e != nil {
@@ -498,7 +671,8 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 		if r.GetKey() != "" {
 			what += fmt.Sprintf(" %q", r.GetKey())
 		}
-		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %s", formatTimeMillis(r.GetTimeMs()), what, r.GetText()))
+		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %s",
+			formatTimeMillis(r.GetTimeMs()), what, r.GetText()))
 	}
 	if t.GetTruncated() {
 		_, _ = terminal.Fprintf(w, "some records may be omitted\n")
@@ -608,7 +782,8 @@ func printOwners(w io.Writer, out *adminv1.ListOwnersResponse) {
 	_, _ = terminal.Fprintf(w, "PARTITION\tOWNER\tTUNNEL\tGRPC\tEPOCH\n")
 	for _, p := range out.GetPartitions() {
 		owner := p.GetOwner()
-		_, _ = terminal.Fprintf(w, "%s[%d]\t%s\t%s\t%s\t%d\n", out.GetConcern(), p.GetPartition(), firstOf(owner.GetId(), "none"), firstOf(owner.GetTunnel(), "-"), firstOf(owner.GetGrpc(), "-"), p.GetEpoch())
+		_, _ = terminal.Fprintf(w, "%s[%d]\t%s\t%s\t%s\t%d\n", out.GetConcern(), p.GetPartition(),
+			firstOf(owner.GetId(), "none"), firstOf(owner.GetTunnel(), "-"), firstOf(owner.GetGrpc(), "-"), p.GetEpoch())
 	}
 }
 
@@ -619,7 +794,8 @@ func newTransactions(app node.Application) *cobra.Command {
 	edgecmd.AddFlags(cmd, edgeConfig(app))
 	if s := app.MainService(); s.Descriptor != nil {
 		explain := edgeConfig(app)
-		explain.Use, explain.Short, explain.Explain = "explain", "Run a request's transaction, show its calls and their results, and roll it back", true
+		explain.Use, explain.Short, explain.Explain = "explain",
+			"Run a request's transaction, show its calls and their results, and roll it back", true
 		explain.Service, explain.OpenAPI = s.Descriptor, s.OpenAPI
 		cmd.AddCommand(edgecmd.New(explain))
 	}

@@ -60,12 +60,14 @@ func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Du
 
 // addEdge adds --edge, which sends the request to an edge instead of serving it locally.
 func (f *opsFlags) addEdge(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to this gRPC address (host:port) of a portal, or of an edge with edge.admin_api, instead of connecting to the Kafka brokers directly")
+	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to this gRPC address (host:port) of a portal, "+
+		"or of an edge with edge.admin_api, instead of connecting to the Kafka brokers directly")
 }
 
 // addReveal adds the flag that shows sensitive fields.
 func (f *opsFlags) addReveal(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.reveal, "reveal", false, "show the values of fields that are marked as sensitive, which are otherwise hidden (not available with --edge)")
+	cmd.Flags().BoolVar(&f.reveal, "reveal", false,
+		"show the values of fields that are marked as sensitive, which are otherwise hidden (not available with --edge)")
 }
 
 // platformAccess is a command's direct access to a published platform through its brokers.
@@ -104,7 +106,9 @@ func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do fun
 	defer cancel()
 	l.version, err = registry.Current(first, l.log, cfg.Names())
 	if f.publishes && txn.CodeOf(err) == errcode.NotFound { // this will be the first version
-		l.version, err = &rkcyv1.PlatformVersion{Config: &rkcyv1.PlatformConfig{Name: cfg.GetName(), Environment: cfg.GetEnvironment()}}, nil
+		l.version, err = &rkcyv1.PlatformVersion{
+			Config: &rkcyv1.PlatformConfig{Name: cfg.GetName(), Environment: cfg.GetEnvironment()},
+		}, nil
 	}
 	if f.databases && txn.CodeOf(err) == errcode.NotFound {
 		err = cmp.Or(checkNeverPublished(first, app, cfg), err)
@@ -193,7 +197,9 @@ func (l *platformAccess) admin() (s *admin.Service, done func(), err error) {
 	return admin.New(cfg), done, nil
 }
 
-func (l *platformAccess) repartition(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error) {
+func (l *platformAccess) repartition(
+	ctx context.Context, u *rollout.Update, author string,
+) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error) {
 	out := &adminv1.Repartition{}
 	made, err := repartition.Run(ctx, l.log, l.cfg, u, author, func(note string) { out.Notes = append(out.Notes, note) })
 	if made == nil {
@@ -209,7 +215,9 @@ type caller func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.
 
 // call runs the callback with a caller for the admin services. If --edge is set, the caller sends
 // requests to that edge; otherwise it invokes the services in this process.
-func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect.MethodDescriptor, do func(context.Context, caller) error) error {
+func (f *opsFlags) call(
+	cmd *cobra.Command, app node.Application, m protoreflect.MethodDescriptor, do func(context.Context, caller) error,
+) error {
 	if f.edge != "" {
 		return f.atEdge(cmd, app, do)
 	}
@@ -231,7 +239,10 @@ func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect
 func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(context.Context, caller) error) error {
 	return edgecmd.Ask(cmd, edgeConfig(app), func(ctx context.Context, conn grpc.ClientConnInterface, asked edgecmd.Asked) error {
 		f.json = asked.JSON
-		return do(ctx, func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
+		return do(ctx, func(
+			ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(),
+			each func(proto.Message) error,
+		) error {
 			if !m.IsStreamingServer() {
 				var cancel context.CancelFunc
 				ctx, cancel = asked.Within(ctx)
@@ -251,7 +262,9 @@ func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(cont
 
 // local returns a caller that invokes service directly.
 func local(desc *grpc.ServiceDesc, service any) caller {
-	return func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
+	return func(
+		ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error,
+	) error {
 		for _, own := range desc.Methods {
 			if own.MethodName == string(m.Name()) {
 				out, err := own.Handler(service, ctx, func(to any) error { return copyMessage(to, in) }, nil)
@@ -298,7 +311,10 @@ func (s *localStream) SendMsg(m any) error {
 
 // remote invokes the RPC m over conn, and calls each() for every response. For a streaming RPC, it also
 // calls began() once the stream is established.
-func remote(ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
+func remote(
+	ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.MethodDescriptor, in proto.Message, began func(),
+	each func(proto.Message) error,
+) error {
 	name := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
 	if !m.IsStreamingServer() {
 		out := edgecmd.NewMessage(m.Output())

@@ -182,7 +182,8 @@ func connect(t *testing.T, n *node.Node) *grpc.ClientConn {
 func anna(t *testing.T, conn *grpc.ClientConn) rpgv1.RpgServiceClient {
 	t.Helper()
 	c := rpgv1.NewRpgServiceClient(conn)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
+	if _, err := audit.Call(t.Context(), c.CreatePlayer,
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -242,19 +243,28 @@ func TestInspectionCommands(t *testing.T) {
 		}
 	}
 	s.want(t, 0, []string{"PARTITION", "player_username[0]", "main", "game@", "reachable"}, "status")
-	if r := s.want(t, 1, []string{"the database of storage target main is unreachable", "127.0.0.1:1/b"}, "status", "--set", "storage.targets.main.dsn=postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
+	if r := s.want(t, 1, []string{"the database of storage target main is unreachable", "127.0.0.1:1/b"}, "status",
+		"--set", "storage.targets.main.dsn=postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
 		t.Errorf("a password is shown: %s %s", r.out, r.err)
 	}
-	s.want(t, 0, []string{"every partition has an owner (2 processors)", "version 1 matches the file", "schema up to date"}, "doctor", "--data-dir", t.TempDir())
+	s.want(t, 0, []string{"every partition has an owner (2 processors)", "version 1 matches the file", "schema up to date"},
+		"doctor", "--data-dir", t.TempDir())
 
 	// Ended transactions are shown in full.
-	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "list", "--follow", "--since", "1h", "--count", "3")
+	ended := s.want(t, 0, []string{
+		"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted",
+		"FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked",
+	}, "txn", "list", "--follow", "--since", "1h", "--count", "3")
 	three := strings.Split(strings.TrimSpace(ended.out), "\n")
 	fields := strings.Fields(three[len(three)-1])
 	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
 		t.Fatalf("the third transaction is not the aborted one: %s", ended.out)
 	}
-	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked", "character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", " error INTERNAL"}, "txn", "show", fields[2])
+	s.want(t, 0, []string{
+		"aborted", "error        INTERNAL: the handler of Fund panicked",
+		"FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked",
+		"character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", " error INTERNAL",
+	}, "txn", "show", fields[2])
 	eventually(t, "the search finds ended transactions", func() error {
 		r := s.game(t.Context(), "txn", "list", "--ended", "--key", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {
@@ -262,7 +272,8 @@ func TestInspectionCommands(t *testing.T) {
 		}
 		return nil
 	})
-	only := s.want(t, 0, []string{`"state":"aborted"`, fields[2]}, "txn", "list", "--follow", "--state", "aborted", "--since", "1h", "--count", "1", "--json")
+	only := s.want(t, 0, []string{`"state":"aborted"`, fields[2]}, "txn", "list", "--follow", "--state", "aborted",
+		"--since", "1h", "--count", "1", "--json")
 	if strings.Count(only.out, "\n") != 1 {
 		t.Errorf("more than one line: %s", only.out)
 	}
@@ -270,13 +281,15 @@ func TestInspectionCommands(t *testing.T) {
 
 	// The records are decoded.
 	watched := s.want(t, 0, []string{
-		`visit`, `create`, `change`, `response`, "thirteen", `"fullname": "Brock"`, `"username": "anna"`, `player_username`, `"owner": "p1"`,
+		`visit`, `create`, `change`, `response`, "thirteen", `"fullname": "Brock"`, `"username": "anna"`,
+		`player_username`, `"owner": "p1"`,
 	}, "watch", "-d", "--since", "1h", "--once")
 	if strings.Contains(watched.out, "base64:") || strings.Contains(watched.out, "undecodable") {
 		t.Errorf("something is not decoded: %s", watched.out)
 	}
 	// A key filter selects that instance's records, including responses, and no others.
-	one := s.want(t, 0, []string{"c1", "response", "error"}, "watch", "--since", "1h", "--once", "--concern", "character", "--key", "c1").out
+	one := s.want(t, 0, []string{"c1", "response", "error"}, "watch", "--since", "1h",
+		"--once", "--concern", "character", "--key", "c1").out
 	if strings.Contains(one, "anna") {
 		t.Errorf("another transaction is shown: %s", one)
 	}
@@ -288,7 +301,8 @@ func TestInspectionCommands(t *testing.T) {
 		Record                   map[string]any
 	}
 	var change event
-	lines := strings.Split(strings.TrimSpace(s.want(t, 0, nil, "watch", "--since", "1h", "--once", "--json", "--kind", "storage", "--key", "c1").out), "\n")
+	lines := strings.Split(strings.TrimSpace(s.want(t, 0, nil, "watch", "--since", "1h",
+		"--once", "--json", "--kind", "storage", "--key", "c1").out), "\n")
 	for _, l := range lines { // the same transaction has also changed an index
 		if change = decodeJSON[event](t, l); change.Concern == "character" {
 			break
@@ -297,7 +311,8 @@ func TestInspectionCommands(t *testing.T) {
 	if change.Kind != "storage" || change.What != "change" || change.Key != "c1" {
 		t.Fatalf("the change is %+v", change)
 	}
-	all := strings.Split(strings.TrimSpace(s.want(t, 0, nil, "watch", "--txn", change.TxnID, "--once", "--since", "1h", "--json").out), "\n")
+	all := strings.Split(strings.TrimSpace(s.want(t, 0, nil, "watch", "--txn", change.TxnID, "--once", "--since", "1h",
+		"--json").out), "\n")
 	for _, l := range all {
 		if e := decodeJSON[event](t, l); e.TxnID != change.TxnID {
 			t.Errorf("a record of %s is shown for %s", e.TxnID, change.TxnID)
@@ -306,7 +321,8 @@ func TestInspectionCommands(t *testing.T) {
 	if len(all) < 3 {
 		t.Errorf("%d records of the transaction", len(all))
 	}
-	s.want(t, 0, []string{`"gold": "100"`, "change"}, "log", "decode", "character.storage", fmt.Sprint(change.Partition), fmt.Sprint(change.Offset))
+	s.want(t, 0, []string{`"gold": "100"`, "change"}, "log", "decode", "character.storage", fmt.Sprint(change.Partition),
+		fmt.Sprint(change.Offset))
 	s.want(t, 0, []string{`"what":"version"`, `"player_username"`}, "log", "decode", "platform", "0", "0", "--json")
 	s.want(t, 3, []string{"no record at offset 12345"}, "log", "decode", "character.storage", "0", "12345")
 	s.want(t, 3, []string{"partitions 0 to 1"}, "log", "decode", "character.storage", "7", "0")
@@ -324,9 +340,12 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 2, []string{"--reason"}, "dead-letters", "redrive", "character", "0")
 	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "fixed")
 	s.want(t, 0, []string{"no dead letter matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "fixed")
-	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "fixed?")
-	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character", "0", "--reason", "again", "--json").out)
-	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "already redriven by") {
+	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive",
+		"character", "--error", "THIRTEEN", "--wait", "--reason", "fixed?")
+	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character",
+		"0", "--reason", "again", "--json").out)
+	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" ||
+		!strings.Contains(fmt.Sprint(again.Items[0]["error"]), "already redriven by") {
 		t.Errorf("redriven again: %v", again)
 	}
 	s.want(t, 0, []string{"discarded", "done, audit entry"}, "dead-letters", "discard", "character", "--reason", "13 is no amount")
@@ -349,25 +368,31 @@ func TestInspectionCommands(t *testing.T) {
 	s.shows(t, "no transaction holds", "txn", "list")
 	holder := s.submit(t, 10*time.Minute, create("c2"))
 	s.shows(t, holder, "txn", "list", "--state", "prepared")
-	s.want(t, 0, []string{"prepared", "p1", "evidence: no response", "result: no outcome is recorded"}, "txn", "resolve", holder, "--dry-run")
+	s.want(t, 0, []string{"prepared", "p1", "evidence: no response", "result: no outcome is recorded"}, "txn",
+		"resolve", holder, "--dry-run")
 	s.want(t, 2, []string{"either commit or abort"}, "txn", "resolve", holder, "--commit", "--abort", "--reason", "both")
 	waiter := s.submit(t, 10*time.Minute, create("c3"))
 	s.shows(t, waiter, "txn", "list", "--state", "waiting", "--concern", "player", "--key", "p1")
-	timed := s.submit(t, 10*time.Minute, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p2", Active: true}, "active").At(time.Now().Add(5*time.Minute)).Step)
+	timed := s.submit(t, 10*time.Minute,
+		rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p2", Active: true}, "active").At(time.Now().Add(5*time.Minute)).Step)
 	s.shows(t, timed, "txn", "list", "--state", "delayed")
 	s.want(t, 0, []string{"no transaction holds"}, "txn", "list", "--older-than", "1h")
 	s.want(t, 2, []string{`did you mean "waiting"`}, "txn", "list", "--state", "waitng")
 	if r := s.want(t, 0, []string{holder, waiter, timed}, "txn", "list"); strings.Index(r.out, waiter) > strings.Index(r.out, holder) {
 		t.Errorf("the newest is not first: %s", r.out)
 	}
-	if r := s.want(t, 0, []string{timed, "more results are available"}, "txn", "list", "--limit", "1"); strings.Contains(r.out, holder) || strings.Contains(r.out, waiter) {
+	if r := s.want(t, 0, []string{timed, "more results are available"}, "txn", "list",
+		"--limit", "1"); strings.Contains(r.out, holder) || strings.Contains(r.out, waiter) {
 		t.Errorf("more than one: %s", r.out)
 	}
-	if r := s.want(t, 0, []string{holder, waiter}, "instance", "locks", "player", "p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
+	if r := s.want(t, 0, []string{holder, waiter}, "instance", "locks", "player",
+		"p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
 		t.Errorf("the holder is not first: %s", r.out)
 	}
 	s.want(t, 0, []string{"no locks or waiters"}, "instance", "locks", "player", "nobody")
-	s.want(t, 0, []string{"lock: exclusive, held by " + holder, "waiter 1: " + waiter, "database main: up to date", `"username":"anna"`}, "instance", "show", "player", "p1")
+	s.want(t, 0, []string{
+		"lock: exclusive, held by " + holder, "waiter 1: " + waiter, "database main: up to date", `"username":"anna"`,
+	}, "instance", "show", "player", "p1")
 	shown := decodeJSON[struct {
 		Version        uint64 `json:",string"`
 		Holders, Queue []struct {
@@ -378,7 +403,8 @@ func TestInspectionCommands(t *testing.T) {
 			Version uint64 `json:",string"`
 		}
 	}](t, s.want(t, 0, nil, "instance", "show", "player", "p1", "--json").out)
-	if shown.Version == 0 || len(shown.Holders) != 1 || shown.Holders[0].Intent["version"] != float64(shown.Version+1) || len(shown.Queue) != 1 ||
+	if shown.Version == 0 || len(shown.Holders) != 1 || shown.Holders[0].Intent["version"] != float64(shown.Version+1) ||
+		len(shown.Queue) != 1 ||
 		shown.Databases[0].Version != shown.Version {
 		t.Errorf("the instance is %+v", shown)
 	}
@@ -396,7 +422,8 @@ func TestInspectionCommands(t *testing.T) {
 	// Once characters have a processor again, all of these transactions end.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")
 	eventually(t, "p1 is unlocked", func() error {
-		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,waiting", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
+		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,waiting", "-f", s.file,
+			"--json"); !strings.Contains(r.out, `"total":"0"`) {
 			return fmt.Errorf("%s%s", r.out, r.err)
 		}
 		return nil
@@ -440,12 +467,14 @@ func TestDoctorWithoutServers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "platform.yaml")
-	text := "name: game\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\nstorage: {targets: [{name: main, dsn: \"postgres://anna:secret@127.0.0.1:1/b\"}]}\n"
+	text := "name: game\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\n" +
+		"storage: {targets: [{name: main, dsn: \"postgres://anna:secret@127.0.0.1:1/b\"}]}\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s := servers{file: file, postgres: "secret"}
-	r := s.want(t, 1, []string{"failed", "127.0.0.1:1", "RKCY_KAFKA_BOOTSTRAP", "RKCY_POSTGRES_DSN", "none in"}, "doctor", "--timeout", "3s", "--data-dir", dir)
+	r := s.want(t, 1, []string{"failed", "127.0.0.1:1", "RKCY_KAFKA_BOOTSTRAP", "RKCY_POSTGRES_DSN", "none in"},
+		"doctor", "--timeout", "3s", "--data-dir", dir)
 	if strings.Contains(r.out, "\uFFFD") {
 		t.Errorf("the pgx error contains tabs: %s", r.out)
 	}

@@ -56,18 +56,22 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	type tables struct{ Target, State, Error string }
-	if got := decodeJSON[[]tables](t, s.want(t, 3, []string{"db migrate"}, "db", "status", "--json").out); len(got) != 1 || got[0].Target != "main" || got[0].State != "different" || !strings.Contains(got[0].Error, "player") {
+	if got := decodeJSON[[]tables](t, s.want(t, 3, []string{"db migrate"}, "db", "status", "--json").out); len(got) != 1 ||
+		got[0].Target != "main" || got[0].State != "different" || !strings.Contains(got[0].Error, "player") {
 		t.Errorf("tables that are missing: %+v", got)
 	}
 	s.want(t, 0, nil, "db", "migrate")
-	if got := decodeJSON[[]tables](t, s.want(t, 0, nil, "db", "status", "--json").out); len(got) != 1 || got[0] != (tables{"main", "ok", ""}) {
+	if got := decodeJSON[[]tables](t, s.want(t, 0, nil, "db", "status", "--json").out); len(got) != 1 ||
+		got[0] != (tables{"main", "ok", ""}) {
 		t.Errorf("tables: %+v", got)
 	}
 	dry := s.change(t, 0, "update", "--dry-run")
-	if last := dry.Actions[len(dry.Actions)-1]; dry.Result != "dry_run" || dry.Version != 0 || dry.Environment != "dev" || last.Kind != "publish" || !slices.Contains(last.Changes, "add Concern player with 2 partitions") {
+	if last := dry.Actions[len(dry.Actions)-1]; dry.Result != "dry_run" || dry.Version != 0 || dry.Environment != "dev" ||
+		last.Kind != "publish" || !slices.Contains(last.Changes, "add Concern player with 2 partitions") {
 		t.Errorf("a dry run: %+v", dry)
 	}
-	if first := dry.Actions[0]; first.Kind != "create topic" || first.Partitions < 1 || first.Replicas != 1 || !strings.Contains(first.Text, first.Topic) {
+	if first := dry.Actions[0]; first.Kind != "create topic" || first.Partitions < 1 || first.Replicas != 1 ||
+		!strings.Contains(first.Text, first.Topic) {
 		t.Errorf("the first action: %+v", first)
 	}
 	s.want(t, 3, []string{"no configuration"}, "platform", "show")
@@ -83,7 +87,8 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 	s.node(t, node.AllRoles())
 	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
 	c := longer.change(t, 0, "update", "--ack-timeout", "1m")
-	if len(c.Acknowledged) != 1 || c.Acknowledged[0].ID == "" || !slices.Contains(c.Acknowledged[0].Roles, "edge") || c.Acknowledged[0].StartedMS == "" || c.Version != 2 {
+	if len(c.Acknowledged) != 1 || c.Acknowledged[0].ID == "" || !slices.Contains(c.Acknowledged[0].Roles, "edge") ||
+		c.Acknowledged[0].StartedMS == "" || c.Version != 2 {
 		t.Errorf("an update with a process: %+v", c)
 	}
 	if i := slices.IndexFunc(c.Actions, func(a changedAction) bool {
@@ -107,7 +112,8 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 		t.Errorf("history: %+v", history)
 	}
 	more := s.rewrite(t, "partitions: 2}", "partitions: 3}")
-	if c := more.change(t, 0, "update", "--ack-timeout", "1m"); c.Version != 4 || c.Repartition == nil || c.Repartition.PauseMS <= 0 || len(c.Repartition.Notes) < 2 || len(c.Acknowledged) != 1 {
+	if c := more.change(t, 0, "update", "--ack-timeout", "1m"); c.Version != 4 || c.Repartition == nil ||
+		c.Repartition.PauseMS <= 0 || len(c.Repartition.Notes) < 2 || len(c.Acknowledged) != 1 {
 		t.Errorf("another number of partitions: %+v", c)
 	}
 	shown := decodeJSON[struct {
@@ -133,7 +139,8 @@ func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	}
 	join := func(id string, edge uint64) {
 		t.Helper()
-		m := registry.NewMembership(kafka.Config{Bootstrap: s.kafka}, cfg.Names(), &rkcyv1.Member{Id: id, Roles: []string{"edge"}, Host: "elsewhere", Edge: edge}, 10*time.Second)
+		m := registry.NewMembership(kafka.Config{Bootstrap: s.kafka}, cfg.Names(),
+			&rkcyv1.Member{Id: id, Roles: []string{"edge"}, Host: "elsewhere", Edge: edge}, 10*time.Second)
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- m.Run(ctx) }()
@@ -147,10 +154,13 @@ func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	join("deaf", 7)
 	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
 	c := longer.change(t, 4, "update", "--ack-timeout", "100ms")
-	if c.Result != "published" || c.Version != 2 || len(c.Missing) != 1 || c.Missing[0].ID != "deaf" || c.Missing[0].Host != "elsewhere" || len(c.Fenced) != 1 || len(c.Acknowledged) != 0 {
+	if c.Result != "published" || c.Version != 2 || len(c.Missing) != 1 || c.Missing[0].ID != "deaf" ||
+		c.Missing[0].Host != "elsewhere" || len(c.Fenced) != 1 || len(c.Acknowledged) != 0 {
 		t.Errorf("an update with an unresponsive member: %+v", c)
 	}
 	join("numb", 8) // an already fenced process is not reported again
-	s.want(t, 4, []string{"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time"}, "platform", "rollback", "1", "--ack-timeout", "100ms")
+	s.want(t, 4, []string{
+		"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time",
+	}, "platform", "rollback", "1", "--ack-timeout", "100ms")
 	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "platform", "audit")
 }

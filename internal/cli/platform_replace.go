@@ -39,8 +39,9 @@ as version 1.
 
 The command asks you to confirm by typing the platform's name. Pass --yes to skip this
 prompt. If you use --json, you must also pass --yes.`,
-		Example: fmt.Sprintf("  %[1]s platform replace -f platform.yaml\n  %[1]s platform replace --yes --reason \"new data model\"", app.Name),
-		Args:    noArgs,
+		Example: fmt.Sprintf("  %[1]s platform replace -f platform.yaml\n"+
+			"  %[1]s platform replace --yes --reason \"new data model\"", app.Name),
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if asJSON && !yes {
 				return usagef("--json cannot prompt for confirmation; confirm with --yes")
@@ -62,8 +63,11 @@ prompt. If you use --json, you must also pass --yes.`,
 			if asJSON {
 				out = io.Discard
 			}
-			if _, err := terminal.Fprintf(out, "platform %s in %s, version %d: %d topics with all their records, and the rows of %s\n", cfg.GetName(), cfg.GetEnvironment(),
-				removal.Version.GetVersion(), len(removal.Topics), plural(len(cfg.GetStorage().GetTargets()), "storage target")); err != nil {
+			if _, err := terminal.Fprintf(out,
+				"platform %s in %s, version %d: %d topics with all their records, and the rows of %s\n",
+				cfg.GetName(), cfg.GetEnvironment(),
+				removal.Version.GetVersion(), len(removal.Topics), plural(len(cfg.GetStorage().GetTargets()),
+					"storage target")); err != nil {
 				return err
 			}
 			if !yes {
@@ -94,7 +98,8 @@ prompt. If you use --json, you must also pass --yes.`,
 			if asJSON {
 				return terminal.WriteJSON(cmd.OutOrStdout(), replaceResultOf(cfg, removal, version))
 			}
-			_, err = terminal.Fprintf(out, "done: version %d of %s in %s is published, and the old data is deleted\n", version.GetVersion(), cfg.GetName(), cfg.GetEnvironment())
+			_, err = terminal.Fprintf(out, "done: version %d of %s in %s is published, and the old data is deleted\n",
+				version.GetVersion(), cfg.GetName(), cfg.GetEnvironment())
 			return err
 		},
 	}

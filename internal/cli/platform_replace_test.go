@@ -32,7 +32,8 @@ func TestReplace(t *testing.T) {
 	s.want(t, 0, []string{"development: true instead of false"}, "platform", "update")
 	n, stop := s.node(t, node.AllRoles())
 	client := player(t, n)
-	if _, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
+	if _, err := client.CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	s.want(t, 3, []string{"still running: game@", "stop them first"}, "platform", "replace", "--yes")
@@ -68,7 +69,8 @@ func TestReplace(t *testing.T) {
 	n, stop = s.node(t, node.AllRoles())
 	client = player(t, n)
 	// The old row and its unique name are gone, and new data is stored.
-	if _, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
+	if _, err := client.CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Errorf("create again: %v", err)
 	}
 	s.shows(t, "anna", "instance", "show", "player", "p1")
@@ -79,7 +81,8 @@ func TestReplace(t *testing.T) {
 		Version, Replaced       uint64
 		Topics, Groups, Targets []string
 	}](t, s.want(t, 0, nil, "platform", "replace", "--yes", "--json").out)
-	if replaced.Platform != name || replaced.Version != 1 || replaced.Replaced != 1 || len(replaced.Topics) < 10 || len(replaced.Groups) == 0 || len(replaced.Targets) != 1 {
+	if replaced.Platform != name || replaced.Version != 1 || replaced.Replaced != 1 || len(replaced.Topics) < 10 ||
+		len(replaced.Groups) == 0 || len(replaced.Targets) != 1 {
 		t.Errorf("as JSON: %+v", replaced)
 	}
 	s.want(t, 3, []string{"does not exist"}, "instance", "show", "player", "p1")

@@ -20,10 +20,13 @@ type portalFlags struct {
 
 func (f *portalFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.http, "portal", "", "host:port on which to serve the web portal; port 0 picks a free port, and \""+portalOff+"\" disables the portal (default: "+node.DefaultPortalAddr+", or a free port if that is in use)")
+	flags.StringVar(&f.http, "portal", "", "host:port on which to serve the web portal; port 0 picks a free port, and \""+
+		portalOff+"\" disables the portal (default: "+node.DefaultPortalAddr+", or a free port if that is in use)")
 	flags.StringVar(&f.grpc, "portal-grpc", "", "gRPC address of the portal's API (default: a free port on loopback)")
-	flags.StringVar(&f.traceURL, "trace-url", "", "URL template with which the portal links to a trace in your tracing system, such as http://127.0.0.1:16686/trace/{trace_id}")
-	flags.StringSliceVar(&f.hosts, "portal-host", nil, "additional host name that the portal accepts in requests, such as the name of a reverse proxy on this machine (repeatable)")
+	flags.StringVar(&f.traceURL, "trace-url", "", "URL template with which the portal links to a trace in your "+
+		"tracing system, such as http://127.0.0.1:16686/trace/{trace_id}")
+	flags.StringSliceVar(&f.hosts, "portal-host", nil, "additional host name that the portal accepts in requests, "+
+		"such as the name of a reverse proxy on this machine (repeatable)")
 }
 
 func (f *portalFlags) off() bool { return f.http == portalOff }

@@ -55,17 +55,22 @@ must be older than that time. "--until now" replays all that remains of the log.
 With --clone, the database or backup may come from another platform or environment. The pending
 commands in its inbox are cancelled, and schedules, sources and change handlers start paused.`,
 		Example: fmt.Sprintf("  %[1]s log recover --dry-run\n  %[1]s log recover --reason \"Kafka cluster lost\"\n"+
-			"  %[1]s log recover --backup backups/monday --until 2026-03-03T14:05:00Z\n  %[1]s log recover --clone --backup backups/monday -f staging.yaml", app.Name),
+			"  %[1]s log recover --backup backups/monday --until 2026-03-03T14:05:00Z\n"+
+			"  %[1]s log recover --clone --backup backups/monday -f staging.yaml", app.Name),
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd, app) },
 	}
 	f.servers.add(cmd, app)
 	cmd.Flags().StringVar(&f.backup, "backup", "", "directory of a backup to restore to the empty primary database")
-	cmd.Flags().StringVar(&f.until, "until", "", "replay the old log up to this time, in RFC 3339 format, or as far as possible with \"now\"")
+	cmd.Flags().StringVar(&f.until, "until", "",
+		"replay the old log up to this time, in RFC 3339 format, or as far as possible with \"now\"")
 	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a backup or a copy of the database of another platform or environment")
-	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false, "drop the delayed transactions and running sagas in the database instead of resuming them")
-	cmd.Flags().BoolVar(&f.undoErasures, "undo-erasures", false, "accept a database or backup from before an erasure, which you must then repeat")
-	cmd.Flags().StringVar(&f.settle, "settle", "", "instead of recovering, record that the obligation with this `ID` has been met; requires --reason")
+	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false,
+		"drop the delayed transactions and running sagas in the database instead of resuming them")
+	cmd.Flags().BoolVar(&f.undoErasures, "undo-erasures", false,
+		"accept a database or backup from before an erasure, which you must then repeat")
+	cmd.Flags().StringVar(&f.settle, "settle", "",
+		"instead of recovering, record that the obligation with this `ID` has been met; requires --reason")
 	cmd.Flags().BoolVar(&f.yes, "yes", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "show what would be lost, and change nothing")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the result as JSON; requires --yes or --dry-run")
@@ -185,7 +190,8 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 	}
 	lines = append(lines,
 		fmt.Sprintf("delete: %s and %s of platform %s in %s",
-			plural(len(plan.Removal.Topics), "topic"), plural(len(plan.Removal.Groups), "consumer group"), plan.Log.Platform, plan.Log.Environment),
+			plural(len(plan.Removal.Topics), "topic"), plural(len(plan.Removal.Groups), "consumer group"),
+			plan.Log.Platform, plan.Log.Environment),
 		"bind to the new log: "+strings.Join(plan.Rebound, ", "),
 	)
 	for _, name := range plan.Republished {
@@ -195,8 +201,9 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 		lines = append(lines, "warning: "+text)
 	}
 	if from := plan.From.Log; !plan.Restores && (from.Platform != plan.Log.Platform || from.Environment != plan.Log.Environment) {
-		lines = append(lines, fmt.Sprintf("warning: platform %s in %s can never use this database again, and its pending inbox commands are cancelled; "+
-			"make sure that the address is that of a copy", from.Platform, from.Environment))
+		lines = append(lines, fmt.Sprintf(
+			"warning: platform %s in %s can never use this database again, and its pending inbox commands are cancelled; "+
+				"make sure that the address is that of a copy", from.Platform, from.Environment))
 	}
 	if len(plan.Resumed) > 0 {
 		lines = append(lines, fmt.Sprintf("resume: delayed transactions and running sagas: %d", len(plan.Resumed)))
@@ -272,8 +279,10 @@ func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 	r := recoverResult{
 		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed),
 		Lost: list(plan.Losses.Known), Unknown: list(plan.Losses.Unknown), Transactions: list(plan.Losses.Transactions),
-		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound), Stale: list(plan.Stale), Paused: []string{},
-		Restored: plan.Restores, CutNumber: plan.From.CutNumber, Republished: list(plan.Republished), Warnings: list(plan.Warnings), Obligations: []string{},
+		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound),
+		Stale: list(plan.Stale), Paused: []string{},
+		Restored: plan.Restores, CutNumber: plan.From.CutNumber, Republished: list(plan.Republished),
+		Warnings: list(plan.Warnings), Obligations: []string{},
 	}
 	if !plan.From.Time.IsZero() {
 		r.Time = new(plan.From.Time.UTC())

@@ -50,8 +50,9 @@ longer in the log, --from cache restores the state that the processor has in mem
 The repair is a transaction, so it is safe while the platform is in use. It runs no handler,
 but updates unique values and indexes. If another transaction changes the instance first,
 the repair does nothing and fails. The command waits until all databases have the result.`,
-		Example: fmt.Sprintf("  %[1]s instance repair %[2]s ID --from log --dry-run\n  %[1]s instance repair %[2]s ID --from log --reason \"edited by mistake\"", app.Name, firstConcern(app)),
-		Args:    cobra.ArbitraryArgs,
+		Example: fmt.Sprintf("  %[1]s instance repair %[2]s ID --from log --dry-run\n"+
+			"  %[1]s instance repair %[2]s ID --from log --reason \"edited by mistake\"", app.Name, firstConcern(app)),
+		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := f.check(cmd, app, args); err != nil {
 				return err
@@ -117,7 +118,8 @@ func (f *repairFlags) run(ctx context.Context, out io.Writer, types admin.Types,
 			p("write: %s", jsonText(result.State))
 		}
 		if plan.Unlogged {
-			p("note: the log does not have the previous state; if the edit has changed an indexed field or a reference, the old list may keep its entry")
+			p("note: the log does not have the previous state; " +
+				"if the edit has changed an indexed field or a reference, the old list may keep its entry")
 		}
 		switch {
 		case f.dryRun:

@@ -37,10 +37,12 @@ type roleFlags struct {
 func (f *roleFlags) add(cmd *cobra.Command, app node.Application, file *fileFlags) {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&f.names, "role", nil, "run only this role: "+strings.Join(roleNames(), ", ")+" (repeatable)")
-	flags.StringSliceVar(&f.concerns, "concern", nil, "with --role process, work only on this Concern, which requires active_processors: all;\n"+
-		"with --role storage, run only the change handlers of this Concern (repeatable)")
+	flags.StringSliceVar(&f.concerns, "concern", nil,
+		"with --role process, work only on this Concern, which requires active_processors: all;\n"+
+			"with --role storage, run only the change handlers of this Concern (repeatable)")
 	flags.StringSliceVar(&f.targets, "target", nil, "with --role storage, write only to this storage target (repeatable)")
-	flags.BoolVar(&f.untilStdinEnds, "until-stdin-ends", false, "exit when standard input is closed, so that a child does not outlive its parent")
+	flags.BoolVar(&f.untilStdinEnds, "until-stdin-ends", false,
+		"exit when standard input is closed, so that a child does not outlive its parent")
 	flags.BoolVar(&f.parentServers, "parent-servers", false, "use the embedded broker and database that the parent process started")
 	_ = flags.MarkHidden("until-stdin-ends")
 	_ = flags.MarkHidden("parent-servers")
@@ -59,7 +61,8 @@ func (f *runFlags) selectRoles(cmd *cobra.Command) (node.Roles, error) {
 	}
 	for _, name := range r.names {
 		if !slices.Contains(roleNames(), name) {
-			return node.Roles{}, usagef("--role: %q is not a role%s; use %s", name, suggest.Hint(name, roleNames()), strings.Join(roleNames(), ", "))
+			return node.Roles{}, usagef("--role: %q is not a role%s; use %s",
+				name, suggest.Hint(name, roleNames()), strings.Join(roleNames(), ", "))
 		}
 	}
 	for _, rule := range []struct {
@@ -71,7 +74,8 @@ func (f *runFlags) selectRoles(cmd *cobra.Command) (node.Roles, error) {
 		{"concern", r.has(roleProcess) || r.has(roleStorage), "requires --role process or --role storage"},
 		{"target", r.has(roleStorage), "requires --role storage"},
 		{"seed-file dev-key", !some || r.has(roleEdge), "applies only to an edge; omit it, or add --role edge"},
-		{"portal portal-grpc portal-host trace-url", !some || r.has(rolePortal), "applies only to the portal; omit it, or add --role portal"},
+		{"portal portal-grpc portal-host trace-url", !some || r.has(rolePortal),
+			"applies only to the portal; omit it, or add --role portal"},
 	} {
 		for name := range strings.FieldsSeq(rule.flags) {
 			if !rule.allowed && cmd.Flags().Changed(name) {
@@ -88,7 +92,8 @@ func (f *runFlags) selectRoles(cmd *cobra.Command) (node.Roles, error) {
 		return node.Roles{}, usagef("--portal off contradicts --role portal; omit one of them")
 	}
 	return node.Roles{
-		Processor: r.has(roleProcess), Storage: r.has(roleStorage), Edge: r.has(roleEdge), Portal: r.has(rolePortal), Admin: r.has(roleAdmin),
+		Processor: r.has(roleProcess), Storage: r.has(roleStorage), Edge: r.has(roleEdge), Portal: r.has(rolePortal),
+		Admin: r.has(roleAdmin),
 	}, nil
 }
 

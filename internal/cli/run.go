@@ -61,7 +61,10 @@ func (f *runFlags) dropReadyFile() error {
 // useEmbeddedServers replaces the servers in cfg with an embedded broker and database.
 func useEmbeddedServers(cfg *platformfile.Config, bootstrap, dsn string) {
 	cfg.Kafka = &platformv1.Kafka{Bootstrap: &bootstrap}
-	cfg.Storage = &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory()), TraceCalls: new(cfg.GetStorage().GetTraceCalls())}
+	cfg.Storage = &platformv1.Storage{
+		Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory()),
+		TraceCalls: new(cfg.GetStorage().GetTraceCalls()),
+	}
 }
 
 func newRun(app node.Application) *cobra.Command {
@@ -123,20 +126,28 @@ accepted and then exits. On the second, it exits immediately.`,
 	f.telemetry.add(cmd, "a free loopback port if --embedded is given, otherwise "+metricsOff)
 	flags := cmd.Flags()
 	flags.BoolVar(&f.embedded, "embedded", false, "also start an embedded broker and, unless an override names a database, PostgreSQL")
-	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
-	flags.StringVar(&f.kafkaAddr, "kafka-listen", "127.0.0.1:0", "with --embedded, the host:port on which the broker listens; port 0 picks a free port")
+	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name,
+		"with --embedded, the directory in which the broker and the database keep their data")
+	flags.StringVar(&f.kafkaAddr, "kafka-listen", "127.0.0.1:0",
+		"with --embedded, the host:port on which the broker listens; port 0 picks a free port")
 	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" before starting (--embedded implies this flag)")
-	flags.StringVar(&f.devKey, "dev-key", "", "run the edge in development mode, with the key in this file, which is created if necessary: callers without\ncredentials have full access and can get a token for any user (see \"platform token\"). Never use it in production")
+	flags.StringVar(&f.devKey, "dev-key", "",
+		"run the edge in development mode, with the key in this file, which is created if necessary: callers without\n"+
+			"credentials have full access and can get a token for any user (see \"platform token\"). Never use it in production")
 	f.roles.add(cmd, app, &f.file)
 	f.portal.add(cmd)
 	f.dev.add(cmd)
 	f.addInsecure(cmd)
 	f.cluster.add(cmd)
-	flags.StringVar(&f.runner, "runner", runnerRoutine, "how to run the roles: \"routine\" runs them all in this process, and \"process\" starts a child process for each role")
-	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess}, cobra.ShellCompDirectiveNoFileComp))
+	flags.StringVar(&f.runner, "runner", runnerRoutine,
+		"how to run the roles: \"routine\" runs them all in this process, and \"process\" starts a child process for each role")
+	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess},
+		cobra.ShellCompDirectiveNoFileComp))
 	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write the addresses of all servers to this file as JSON")
-	flags.StringVar(&f.seedFile, "seed-file", "", "create initial data by sending the requests in this file at startup. Each line is a JSON object such as\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
-	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout, "how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
+	flags.StringVar(&f.seedFile, "seed-file", "", "create initial data by sending the requests in this file at startup. "+
+		"Each line is a JSON object such as\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
+	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout,
+		"how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
 	return cmd
 }
 
@@ -286,7 +297,8 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 func warnUnpublished(cfg platformfile.Config, logger *slog.Logger) {
 	for _, o := range cfg.PublishedOverrides() {
 		if o.Key != "name" && o.Key != "environment" {
-			logger.Warn(`all processes follow the published value of this key, so the override has no effect unless "platform update" or "run --update" has published it`,
+			logger.Warn(`all processes follow the published value of this key, `+
+				`so the override has no effect unless "platform update" or "run --update" has published it`,
 				"key", o.Key, "from", o.Origin)
 		}
 	}
@@ -401,7 +413,9 @@ func serve(ctx context.Context, s serveConfig) error {
 	}
 	t.SetReady(true)
 	defer context.AfterFunc(ctx, func() { t.SetReady(false) })()
-	if err := s.announce(ctx, Addresses{HTTP: n.HTTPAddr(), GRPC: n.GRPCAddr(), Portal: n.PortalAddr(), PortalGRPC: n.PortalGRPCAddr(), Metrics: t.Addr()}); err != nil {
+	if err := s.announce(ctx, Addresses{
+		HTTP: n.HTTPAddr(), GRPC: n.GRPCAddr(), Portal: n.PortalAddr(), PortalGRPC: n.PortalGRPCAddr(), Metrics: t.Addr(),
+	}); err != nil {
 		stop()
 		return errors.Join(err, <-done)
 	}
@@ -436,7 +450,8 @@ func (s *serveConfig) announce(ctx context.Context, at Addresses) error {
 func readyLine(role string, at Addresses) string {
 	line := "ready"
 	for _, part := range [][2]string{
-		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", pg.Redact(at.Postgres)}, {"metrics", at.Metrics}, {"portal", at.portalURL()},
+		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", pg.Redact(at.Postgres)},
+		{"metrics", at.Metrics}, {"portal", at.portalURL()},
 	} {
 		if part[1] != "" {
 			line += " " + part[0] + "=" + part[1]

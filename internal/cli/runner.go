@@ -69,8 +69,8 @@ func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	children := make([]*child, len(roles))
 	for i, role := range roles {
 		children[i] = &child{
-			name: os.Args[0], role: role, args: childArgs(role, s), env: childEnv(s), output: out.of(role), logger: s.node.Logger.With("role", role),
-			ready: make(chan struct{}), done: make(chan struct{}),
+			name: os.Args[0], role: role, args: childArgs(role, s), env: childEnv(s), output: out.of(role),
+			logger: s.node.Logger.With("role", role), ready: make(chan struct{}), done: make(chan struct{}),
 		}
 	}
 	// Children stop in reverse order.
@@ -154,7 +154,8 @@ func childArgs(role string, s serveConfig) []string {
 // childEnv returns the children's environment, which carries the server addresses.
 func childEnv(s serveConfig) []string {
 	primary := s.cfg.Primary()
-	return append(os.Environ(), platformfile.EnvKafkaBootstrap+"="+s.cfg.GetKafka().GetBootstrap(), platformfile.EnvPostgresDSN+"="+primary.GetDsn())
+	return append(os.Environ(), platformfile.EnvKafkaBootstrap+"="+s.cfg.GetKafka().GetBootstrap(),
+		platformfile.EnvPostgresDSN+"="+primary.GetDsn())
 }
 
 // supervise runs the child's process and restarts it whenever it exits, until ctx is done. It gives
@@ -176,11 +177,18 @@ func (c *child) supervise(ctx context.Context, program string) {
 		if !c.wasReady() && (!ok || exit.ExitCode() >= 0) {
 			switch {
 			case ok:
-				c.startErr = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child process %q exited before it was ready; see above", c.role)}
+				c.startErr = &edgecmd.ExitError{
+					Code: max(exit.ExitCode(), edgecmd.ExitOther),
+					Err:  fmt.Errorf("the child process %q exited before it was ready; see above", c.role),
+				}
 			case err != nil:
-				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child process %q exited before it was ready: %w", c.role, err)}
+				c.startErr = &edgecmd.ExitError{
+					Code: edgecmd.ExitOther, Err: fmt.Errorf("the child process %q exited before it was ready: %w", c.role, err),
+				}
 			default:
-				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child process %q exited before it was ready", c.role)}
+				c.startErr = &edgecmd.ExitError{
+					Code: edgecmd.ExitOther, Err: fmt.Errorf("the child process %q exited before it was ready", c.role),
+				}
 			}
 			return
 		}
@@ -323,7 +331,10 @@ type output struct {
 }
 
 func (o *outputs) of(role string) *output {
-	return &output{all: o, role: role, color: map[string]int{roleProcess: 36, roleStorage: 33, roleEdge: 35, rolePortal: 34, roleAdmin: 32}[role]}
+	return &output{
+		all: o, role: role,
+		color: map[string]int{roleProcess: 36, roleStorage: 33, roleEdge: 35, rolePortal: 34, roleAdmin: 32}[role],
+	}
 }
 
 func (o *output) prefix(color bool) string {

@@ -38,8 +38,12 @@ type servers struct {
 
 func newServers(t *testing.T) servers {
 	t.Helper()
-	s := servers{kafka: kafkatest.Broker(t), postgres: devpostgres.Test(t).NewDatabase(t), file: filepath.Join(t.TempDir(), "platform.yaml")}
-	text := fmt.Sprintf("name: %s\nactive_processors: all\nkafka: {bootstrap: \"%s\"}\nconcerns: [{name: player, partitions: 2}, {name: character, partitions: 2}]\n"+
+	s := servers{
+		kafka: kafkatest.Broker(t), postgres: devpostgres.Test(t).NewDatabase(t),
+		file: filepath.Join(t.TempDir(), "platform.yaml"),
+	}
+	text := fmt.Sprintf("name: %s\nactive_processors: all\nkafka: {bootstrap: \"%s\"}\n"+
+		"concerns: [{name: player, partitions: 2}, {name: character, partitions: 2}]\n"+
 		"storage: {targets: [{name: main, dsn: \"%s\"}]}\n", kafkatest.Name(t, "cli"), s.kafka, s.postgres)
 	if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -163,7 +167,8 @@ func (g *game) client() rpgv1.RpgServiceClient {
 // create creates a player and reads it back, which involves every role except storage.
 func (g *game) create(name string) error {
 	c := g.client()
-	if _, err := audit.Call(g.t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: name, Username: name}}); err != nil {
+	if _, err := audit.Call(g.t.Context(), c.CreatePlayer,
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: name, Username: name}}); err != nil {
 		return err
 	}
 	_, err := c.ReadPlayer(g.t.Context(), &rpgv1.ReadPlayerRequest{Id: name})
@@ -218,8 +223,8 @@ func eventually(t *testing.T, what string, check func() error) {
 func TestRunnerProcess(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--portal", "127.0.0.1:0",
-		"--session-timeout", "1s").awaitReady()
+	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0",
+		"--set", "edge.grpc=127.0.0.1:0", "--portal", "127.0.0.1:0", "--session-timeout", "1s").awaitReady()
 	if err := g.create("before"); err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +296,8 @@ func TestRunnerProcess(t *testing.T) {
 func TestChildrenExitWithKilledRunner(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
+	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0",
+		"--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	children := g.children()
 	if len(children) != 5 {
 		t.Fatalf("the children are %v", children)
@@ -334,7 +340,9 @@ func TestRolesRunAsSeparateProcesses(t *testing.T) {
 	}
 	start(t, "run", "--role", "storage", "-f", s.file, "--target", "main").awaitReady()
 	admin := start(t, "run", "--role", "admin", "-f", s.file, "--metrics-listen", "127.0.0.1:0").awaitReady()
-	for path, want := range map[string]int{"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/metrics": http.StatusOK, "/": http.StatusNotFound} {
+	for path, want := range map[string]int{
+		"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/metrics": http.StatusOK, "/": http.StatusNotFound,
+	} {
 		res, err := http.Get("http://" + admin.at.Metrics + path)
 		if err != nil {
 			t.Fatal(err)

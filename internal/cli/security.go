@@ -50,7 +50,8 @@ An edge accepts the key only if its file of authorized keys contains a line with
 hash. If you name that file with --auth-keys, the command appends the line to it. Otherwise,
 it prints the line to standard error for you to add. Edges reload the file when it changes,
 so you can revoke a key by removing its line.`,
-		Example: fmt.Sprintf("  %[1]s platform key ci --role submitter --auth-keys keys.txt --out ci.key\n  %[1]s run --set edge.auth.keys=keys.txt …\n  %[1]s edge … --api-key-file ci.key", app.Name),
+		Example: fmt.Sprintf("  %[1]s platform key ci --role submitter --auth-keys keys.txt --out ci.key\n"+
+			"  %[1]s run --set edge.auth.keys=keys.txt …\n  %[1]s edge … --api-key-file ci.key", app.Name),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
 				return usagef("the name of the key's owner is required: %s NAME --role ROLE", cmd.CommandPath())
@@ -126,7 +127,8 @@ func appendLine(path, line string) error {
 const insecureFlag = "insecure"
 
 func (f *runFlags) addInsecure(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false, "allow listening on non-loopback addresses even if TLS or authentication is not configured")
+	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false,
+		"allow listening on non-loopback addresses even if TLS or authentication is not configured")
 }
 
 // listener is an address that a command is about to listen on. Its from field describes the
@@ -157,7 +159,8 @@ func (f *runFlags) checkExposed(cfg platformfile.Config, listeners ...listener) 
 		return nil
 	}
 	return usagef("other machines can reach %s, and %s. Use a local address such as 127.0.0.1:0, "+
-		"if necessary behind a proxy with TLS and authentication, or add --%s", strings.Join(exposed, " and "), missingProtection(cfg), insecureFlag)
+		"if necessary behind a proxy with TLS and authentication, or add --%s",
+		strings.Join(exposed, " and "), missingProtection(cfg), insecureFlag)
 }
 
 // onLoopback reports whether only this machine can reach addr. It returns true for a malformed

@@ -15,7 +15,8 @@ import (
 // A non-loopback address is rejected unless it has TLS and authentication, or --insecure is set.
 func TestUnprotectedAddressIsRejected(t *testing.T) {
 	s := servers{kafka: "127.0.0.1:1", postgres: "postgres://u:p@127.0.0.1:1/x", file: filepath.Join(t.TempDir(), "platform.yaml")}
-	const concerns = "name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\nstorage: {targets: [{name: main, dsn: \"postgres://u:p@127.0.0.1:1/x\"}]}\n"
+	const concerns = "name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\n" +
+		"storage: {targets: [{name: main, dsn: \"postgres://u:p@127.0.0.1:1/x\"}]}\n"
 	if err := os.WriteFile(s.file, []byte(concerns), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -38,24 +39,39 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 		words []string
 		args  []string
 	}{
-		{2, []string{"HTTP 0.0.0.0:0", "neither TLS nor authentication", "--insecure"}, []string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}},
+		{2, []string{"HTTP 0.0.0.0:0", "neither TLS nor authentication", "--insecure"},
+			[]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}},
 		{2, []string{"gRPC :0", "neither"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0"}},
-		{2, []string{"callers are not authenticated"}, append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, encrypted...)},
+		{2, []string{"callers are not authenticated"},
+			append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, encrypted...)},
 		{2, []string{"not encrypted"}, append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, known...)},
 		{2, []string{"the portal 0.0.0.0:0"}, append([]string{"run", "--role", "portal", "--portal", "0.0.0.0:0"}, known...)},
 		// These pass the address check, but fail because no caller could authenticate.
-		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--set", "edge.grpc=:0"}, encrypted...), known...)},
-		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "portal", "--no-gossip", "--portal", "0.0.0.0:0"}, encrypted...), known...)},
-		{2, []string{"every caller would be rejected"}, append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--insecure"}, known...)},
+		{2, []string{"every caller would be rejected"}, append(append([]string{
+			"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--set", "edge.grpc=:0",
+		}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"},
+			append(append([]string{"run", "--role", "portal", "--no-gossip", "--portal", "0.0.0.0:0"}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"},
+			append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--insecure"}, known...)},
 		// The metrics endpoint passes the address check, so that --insecure is not needed for it.
-		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "edge", "--no-gossip", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"}, append(append([]string{
+			"run", "--role", "edge", "--no-gossip", "--metrics-listen", "0.0.0.0:0",
+		}, encrypted...), known...)},
 		// An incomplete setting is an error; it does not silently weaken security.
 		{2, []string{"edge.tls.key", "is missing"}, []string{"run", "--role", "edge", "--set", "edge.tls.cert=" + files.Cert}},
-		{2, []string{"--set: edge.auth.issuers[0].url: is missing"}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.jwks=https://id.example/jwks", "--set", "edge.auth.issuers.0.audience=a"}},
-		{2, []string{"--set: edge.auth.issuers[0].url: is missing"}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.tenant_claim=org"}},
+		{2, []string{"--set: edge.auth.issuers[0].url: is missing"}, []string{
+			"run", "--role", "edge", "--set", "edge.auth.issuers.0.jwks=https://id.example/jwks",
+			"--set", "edge.auth.issuers.0.audience=a",
+		}},
+		{2, []string{"--set: edge.auth.issuers[0].url: is missing"},
+			[]string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.tenant_claim=org"}},
 		{2, []string{"use https"}, []string{"run", "--role", "edge", "--no-gossip", "--set", "edge.auth.issuers.0.url=http://id.example"}},
 		{2, []string{"no such file"}, []string{"run", "--role", "edge", "--no-gossip", "--set", "edge.auth.keys=/no/such"}},
-		{2, []string{"issuers[0].roles.ops", "\"boss\""}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.url=https://id.example", "--set", "edge.auth.issuers.0.roles.ops=boss"}},
+		{2, []string{"issuers[0].roles.ops", "\"boss\""}, []string{
+			"run", "--role", "edge", "--set", "edge.auth.issuers.0.url=https://id.example",
+			"--set", "edge.auth.issuers.0.roles.ops=boss",
+		}},
 		{2, []string{"unknown flag: --token-file"}, []string{"run", "--role", "edge", "--token-file", "x"}},
 	} {
 		s.want(t, c.code, c.words, c.args...)
@@ -69,7 +85,9 @@ func TestKeyCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	for code, args := range map[*int][]string{
-		ptr(2): {"platform", "key", "--role", "viewer"}, ptr(2): {"platform", "key", "a", "--role", "viewr"}, ptr(2): {"platform", "key", "a b", "--role", "viewer"},
+		ptr(2): {"platform", "key", "--role", "viewer"},
+		ptr(2): {"platform", "key", "a", "--role", "viewr"},
+		ptr(2): {"platform", "key", "a b", "--role", "viewer"},
 		ptr(2): {"platform", "key", "a"}, ptr(2): {"platform", "key", "a", "--role", "viewer", "--auth-keys", "/no/such/folder/keys"},
 	} {
 		if r := s.game(t.Context(), args...); r.code != *code || strings.Contains(r.out, "rkcy_") {
@@ -83,14 +101,16 @@ func TestKeyCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(strings.TrimSpace(string(raw)), "\n")
-	if one.code != 0 || two.code != 0 || len(lines) != 3 || !strings.HasPrefix(lines[1], "one viewer sha256:") || !strings.HasPrefix(lines[2], "two admin sha256:") {
+	if one.code != 0 || two.code != 0 || len(lines) != 3 || !strings.HasPrefix(lines[1], "one viewer sha256:") ||
+		!strings.HasPrefix(lines[2], "two admin sha256:") {
 		t.Errorf("%+v %+v\n%s", one, two, raw)
 	}
 	if strings.Contains(string(raw), strings.TrimSpace(one.out)) {
 		t.Error("the file has a key")
 	}
 	// Without --auth-keys, the command prints the line to add to the keys file along with the key.
-	if r := s.game(t.Context(), "platform", "key", "three", "--role", "operator"); !strings.HasPrefix(r.out, "rkcy_") || strings.Count(r.out, "\n") != 1 || !strings.Contains(r.err, "three operator sha256:") {
+	if r := s.game(t.Context(), "platform", "key", "three", "--role", "operator"); !strings.HasPrefix(r.out, "rkcy_") ||
+		strings.Count(r.out, "\n") != 1 || !strings.Contains(r.err, "three operator sha256:") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -175,7 +195,8 @@ func TestSecuredEdge(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := config.WriteString("edge: {tls: {cert: " + files.Cert + ", key: " + files.Key + "}, auth: {keys: " + keys + "}}\n"); err != nil {
+	if _, err := config.WriteString("edge: {tls: {cert: " + files.Cert + ", key: " + files.Key + "}, auth: {keys: " +
+		keys + "}}\n"); err != nil {
 		t.Fatal(err)
 	}
 	if err := config.Close(); err != nil {
@@ -238,7 +259,8 @@ func TestSecuredEdge(t *testing.T) {
 	ask(2, []string{"must be given together"}, "edge", "read", "player", "id=p1", "--tls-cert", files.Cert)
 	ask(2, []string{"no certificate"}, "edge", "read", "player", "id=p1", "--tls-ca", files.Key)
 	t.Setenv("GAME_TLS_CA", "")
-	if r := s.game(t.Context(), "edge", "read", "player", "id=p1", "--edge", "192.0.2.1:1"); r.code != 2 || !strings.Contains(r.err, "in the clear") {
+	if r := s.game(t.Context(), "edge", "read", "player", "id=p1", "--edge", "192.0.2.1:1"); r.code != 2 ||
+		!strings.Contains(r.err, "in the clear") {
 		t.Errorf("to another machine: %+v", r)
 	}
 }

@@ -91,7 +91,8 @@ func sendSeeds(ctx context.Context, app node.Application, addr string, seeds []s
 	}
 	defer func() { _ = conn.Close() }()
 	for _, s := range seeds {
-		err := conn.Invoke(ctx, fmt.Sprintf("/%s/%s", s.method.Parent().FullName(), s.method.Name()), s.request, dynamicpb.NewMessage(s.method.Output()))
+		err := conn.Invoke(ctx, fmt.Sprintf("/%s/%s", s.method.Parent().FullName(), s.method.Name()), s.request,
+			dynamicpb.NewMessage(s.method.Output()))
 		if st := status.Convert(err); err != nil && st.Code() != codes.AlreadyExists {
 			return txn.Errorf(errcode.FailedPrecondition, "%s: %s was rejected: %v: %s", s.at, s.method.Name(), st.Code(), st.Message())
 		}

@@ -63,7 +63,8 @@ func TestStatusReportsBlockedHandler(t *testing.T) {
 	t.Parallel()
 	s, c, _ := healthyPlatform(t)
 	id, blocked := "blocked-"+txn.NewID().String(), make(chan struct{})
-	if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: "Brock"}}); err != nil {
+	if _, err := audit.Call(t.Context(), c.CreateCharacter,
+		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: "Brock"}}); err != nil {
 		t.Fatal(err)
 	}
 	release := sync.OnceFunc(func() { close(blocked) })
@@ -114,7 +115,8 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 		t.Fatalf("the last report of character[0] is %v, %v", owner, err)
 	}
 	owner.Changes = 7
-	if _, err := processor.WriteReport(t.Context(), producer, names.CutTopic(), &rkcyv1.CutReport{Partitions: []*rkcyv1.PartitionReport{owner}}); err != nil {
+	if _, err := processor.WriteReport(t.Context(), producer, names.CutTopic(),
+		&rkcyv1.CutReport{Partitions: []*rkcyv1.PartitionReport{owner}}); err != nil {
 		t.Fatal(err)
 	}
 	s.awaitStatus(t, 1, "storage target main of character is stalled (reader_stopped", "change number 1,", "runbook partition-stalled")

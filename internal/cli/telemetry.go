@@ -26,9 +26,12 @@ const metricsOff = "off"
 
 func (f *telemetryFlags) add(cmd *cobra.Command, byDefault string) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.metrics, "metrics-listen", "", "host:port on which to serve Prometheus metrics; port 0 picks a free port (default: "+byDefault+")")
-	flags.StringVar(&f.otlp, "otlp-endpoint", "", "send traces over gRPC to the OpenTelemetry collector at this address, given as host:port, or as https://host:port for TLS (default: do not send traces)")
-	flags.Float64Var(&f.ratio, "trace-ratio", 1, "fraction of requests to trace, from 0 to 1; if a request's trace context already says whether to sample it, that decision is used instead")
+	flags.StringVar(&f.metrics, "metrics-listen", "",
+		"host:port on which to serve Prometheus metrics; port 0 picks a free port (default: "+byDefault+")")
+	flags.StringVar(&f.otlp, "otlp-endpoint", "", "send traces over gRPC to the OpenTelemetry collector at this address, "+
+		"given as host:port, or as https://host:port for TLS (default: do not send traces)")
+	flags.Float64Var(&f.ratio, "trace-ratio", 1, "fraction of requests to trace, from 0 to 1; "+
+		"if a request's trace context already says whether to sample it, that decision is used instead")
 }
 
 func (f *telemetryFlags) config(service string) provider.Config {

@@ -106,8 +106,10 @@ repaired with "instance repair", or a later run finds no difference.`, edgecmd.E
 	f.add(cmd, app, 0)
 	f.databases = true
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
-	cmd.Flags().StringSliceVar(&targets, "target", nil, "check only this storage target; may be repeated (default: all). The caches are checked only if the primary is included")
-	cmd.Flags().StringVar(&acknowledge, "acknowledge", "", "clear the differences that an earlier run has counted but not named, and record this reason in the audit log")
+	cmd.Flags().StringSliceVar(&targets, "target", nil,
+		"check only this storage target; may be repeated (default: all). The caches are checked only if the primary is included")
+	cmd.Flags().StringVar(&acknowledge, "acknowledge", "",
+		"clear the differences that an earlier run has counted but not named, and record this reason in the audit log")
 	cmd.Flags().IntVar(&limit, "limit", 100, "maximum number of differences to list; all are counted")
 	return cmd
 }
@@ -115,7 +117,9 @@ repaired with "instance repair", or a later run finds no difference.`, edgecmd.E
 const revealUsage = "show the values of fields that are marked as sensitive, which are otherwise hidden"
 
 // verify runs a request and prints its result.
-func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Application, v *verify.Verifier, r verify.Request, limit int) error {
+func (f *opsFlags) verify(
+	ctx context.Context, cmd *cobra.Command, app node.Application, v *verify.Verifier, r verify.Request, limit int,
+) error {
 	result, types := verifyResult{Tables: []verifiedTable{}, Differences: []difference{}}, f.types(app)
 	found := 0
 	r.Found = func(d verify.Difference) {
@@ -136,7 +140,8 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 		failure = errors.Join(&edgecmd.ExitError{
 			Code: edgecmd.ExitOther,
 			Err: fmt.Errorf("an earlier run found %s without recording the keys, and the log may have lost the changes since; "+
-				"once you have repaired all the instances, run \"%s db verify %s --acknowledge REASON\"", plural(int(carried), "more difference"), app.Name, strings.Join(r.Concerns, " ")),
+				"once you have repaired all the instances, run \"%s db verify %s --acknowledge REASON\"",
+				plural(int(carried), "more difference"), app.Name, strings.Join(r.Concerns, " ")),
 		}, failure)
 	}
 	if len(summaries)+found == 0 {
@@ -153,7 +158,8 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 			p("and %d more; raise --limit to see them", found-limit)
 		}
 		if unchecked > 0 {
-			p("unchecked: %s whose last change is not in the log, because it has expired or the row is older than the log", plural(int(unchecked), "row"))
+			p("unchecked: %s whose last change is not in the log, because it has expired or the row is older than the log",
+				plural(int(unchecked), "row"))
 		}
 		if found == 0 && failure == nil {
 			p("no differences")
@@ -163,7 +169,8 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 	}
 	return errors.Join(&edgecmd.ExitError{
 		Code: edgecmd.ExitOther,
-		Err:  fmt.Errorf("found %s; run \"%s instance repair CONCERN KEY --from SOURCE\" for each instance", plural(found, "difference"), app.Name),
+		Err: fmt.Errorf("found %s; run \"%s instance repair CONCERN KEY --from SOURCE\" for each instance",
+			plural(found, "difference"), app.Name),
 	}, failure)
 }
 
@@ -234,7 +241,9 @@ func choose(noun string, wanted, known []string) ([]string, error) {
 
 // withVerifier calls do with a Verifier and the names of its storage targets. These are the targets in
 // wanted, or all published targets if wanted is empty.
-func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted []string, do func(context.Context, *verify.Verifier, []string) error) error {
+func (f *opsFlags) withVerifier(
+	cmd *cobra.Command, app node.Application, wanted []string, do func(context.Context, *verify.Verifier, []string) error,
+) error {
 	return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
 		published := l.version.GetConfig()
 		names, err := choose("storage target", wanted, published.GetStorageTargets())
@@ -242,7 +251,8 @@ func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted
 			return err
 		}
 		c := verify.Config{
-			Log: l.log, Published: published, Mappings: app.Mappings(), Targets: map[string]*pg.Target{}, Primary: l.cfg.Primary().GetName(), Author: author(),
+			Log: l.log, Published: published, Mappings: app.Mappings(), Targets: map[string]*pg.Target{},
+			Primary: l.cfg.Primary().GetName(), Author: author(),
 		}
 		defer func() {
 			for _, target := range c.Targets {
@@ -278,7 +288,8 @@ func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted
 // withClient runs the callback with a client that submits transactions through the log.
 func (l *platformAccess) withClient(ctx context.Context, do func(*txnclient.Client) error) error {
 	session, err := submit.Open(submit.Config{
-		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(), ResponsePartitions: l.router.Config().GetResponsePartitions(), Logger: l.log.Logger,
+		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(),
+		ResponsePartitions: l.router.Config().GetResponsePartitions(), Logger: l.log.Logger,
 		Client: txnclient.Config{Router: l.router, EdgeID: rand.Uint64()}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {

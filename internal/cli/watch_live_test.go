@@ -50,7 +50,9 @@ func TestFollowAcrossRepartition(t *testing.T) {
 	c := player(t, n)
 	create := func(i int) {
 		t.Helper()
-		if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: fmt.Sprintf("pp%d", i), Username: fmt.Sprintf("user%d", i)}}); err != nil {
+		if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{
+			Player: &rpgv1.Player{Id: fmt.Sprintf("pp%d", i), Username: fmt.Sprintf("user%d", i)},
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -95,7 +97,8 @@ func TestWatchShowsVisitsWithLogRouting(t *testing.T) {
 
 	s = s.rewrite(t, "active_processors:", "routing: log\nactive_processors:")
 	s.want(t, 0, []string{"routing: log instead of direct"}, "platform", "update")
-	if _, err := player(t, n).CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
+	if _, err := player(t, n).CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	moves := regexp.MustCompile(`(?s)process +player\[\d\]@\d+ +visit .*process +player_username\[\d\]@\d+ +visit `)

@@ -60,15 +60,17 @@ func TestAcceptedWorkOutlastsOutage(t *testing.T) {
 		key        string
 		configure  func(*Config)
 	}{
-		"database, first visit":          {unreadable: "alpha"},
-		"database, second visit":         {unreadable: "beta"},
-		"database, with a key":           {unreadable: "alpha", key: "once"},
-		"database, saga":                 {unreadable: "alpha", saga: true},
-		"database, saga with effects":    {unreadable: "beta", saga: true},
-		"database, timers are full":      {unreadable: "beta", configure: func(c *Config) { c.waitingBytes = -1 }},
-		"too many unflushed changes":     {configure: func(c *Config) { c.UnflushedBytes = -1 }},
-		"too many idempotency records":   {key: "once", configure: func(c *Config) { c.IdempotencyBytes = -1 }},
-		"too many records, then changes": {key: "once", saga: true, configure: func(c *Config) { c.IdempotencyBytes, c.UnflushedBytes = -1, -1 }},
+		"database, first visit":        {unreadable: "alpha"},
+		"database, second visit":       {unreadable: "beta"},
+		"database, with a key":         {unreadable: "alpha", key: "once"},
+		"database, saga":               {unreadable: "alpha", saga: true},
+		"database, saga with effects":  {unreadable: "beta", saga: true},
+		"database, timers are full":    {unreadable: "beta", configure: func(c *Config) { c.waitingBytes = -1 }},
+		"too many unflushed changes":   {configure: func(c *Config) { c.UnflushedBytes = -1 }},
+		"too many idempotency records": {key: "once", configure: func(c *Config) { c.IdempotencyBytes = -1 }},
+		"too many records, then changes": {key: "once", saga: true, configure: func(c *Config) {
+			c.IdempotencyBytes, c.UnflushedBytes = -1, -1
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)

@@ -55,9 +55,11 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	case protocol.DeadlineMs(v) < env.nowMs:
 		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 	case mayWrite && protocol.CanShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
-		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
+		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later",
+			env.cfg.UnflushedBytes>>20)
 	case mayWrite && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && yieldsToOutcomeLimit(p, v):
-		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later", env.cfg.IdempotencyBytes>>20)
+		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later",
+			env.cfg.IdempotencyBytes>>20)
 	default:
 		if fetches, needed := x.loads.request(p, v); len(fetches) > 0 {
 			x.awaitLoads(p, v, fetches, needed)
@@ -172,9 +174,11 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		// whether its turn has come: it may have been blocked only by the locks that were just released.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: restart, Key: key, Write: write, Placeholder: true}))
 	case protocol.CanShed(v) && p.locks.WaiterBytes() > limit:
-		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
+		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later",
+			limit>>20)
 	case protocol.CanShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // leave room for waiters on other instances
-		x.shed(p, v, "more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later", limit/4>>20, p.concern.Name(), key)
+		x.shed(p, v, "more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later",
+			limit/4>>20, p.concern.Name(), key)
 	default:
 		x.env.stats.LockWaits++
 		if s := x.enqueue(p, &locktable.Waiter{Visit: v, Key: key, Write: write}); s.Ready() { // a reader has overtaken a writer
@@ -187,9 +191,10 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 // limits, this one applies to transactions that hold locks too, because they reach a hot instance last.
 func (env *environment) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
 	limit, edge := env.cfg.EdgeWaiters, v.GetTxn().GetReplyTo().GetEdge()
-	return limit > 0 && !protocol.IsAccepted(v) && !protocol.HasEffects(v) && p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
-		return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
-	})
+	return limit > 0 && !protocol.IsAccepted(v) && !protocol.HasEffects(v) &&
+		p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
+			return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
+		})
 }
 
 // hasRead reports whether a call on the instance of target has already run without a hint that the transaction writes

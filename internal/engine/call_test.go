@@ -95,7 +95,8 @@ func TestExternalCallFails(t *testing.T) {
 			}
 			return declined
 		}, nil, errcode.FailedPrecondition, []string{".Pay.1", ".Pay.1", ".Pay.1.undo"}},
-		"rejected after a takeover": {func(*table, *simTxn, concern.Call) error { return declined }, func(x *table, _ *simTxn) { x.takeOver("beta") },
+		"rejected after a takeover": {func(*table, *simTxn, concern.Call) error { return declined },
+			func(x *table, _ *simTxn) { x.takeOver("beta") },
 			errcode.FailedPrecondition, []string{".Pay.1", ".Pay.1.undo"}},
 		"no response": {func(*table, *simTxn, concern.Call) error { return fmt.Errorf("time-out") }, nil, errcode.Unavailable, nil},
 		"cancelled during the call": {nil, func(x *table, s *simTxn) {
@@ -123,7 +124,8 @@ func TestExternalCallFails(t *testing.T) {
 				if c.answer == nil {
 					return nil
 				}
-				x.payment(call, call.IdempotencyKey()).paid = c.code != errcode.FailedPrecondition || call.Attempt() == 1 && c.keys[len(c.keys)-1] != ".Pay.1"
+				x.payment(call, call.IdempotencyKey()).paid = c.code != errcode.FailedPrecondition ||
+					call.Attempt() == 1 && c.keys[len(c.keys)-1] != ".Pay.1"
 				return c.answer(x, s, call)
 			}
 			x.work("alpha")
@@ -140,7 +142,8 @@ func TestExternalCallFails(t *testing.T) {
 			if got := x.keys(); c.keys != nil && !slices.Equal(got, c.keys) {
 				t.Errorf("calls %v, want %v", got, c.keys)
 			}
-			if took := x.now.Sub(time.UnixMilli(1_000_000)) - 48*time.Hour; c.keys == nil && (took < 9*time.Minute || took > txn.DefaultWithin) {
+			if took := x.now.Sub(time.UnixMilli(1_000_000)) - 48*time.Hour; c.keys == nil &&
+				(took < 9*time.Minute || took > txn.DefaultWithin) {
 				t.Errorf("given up after %v", took)
 			}
 		})

@@ -188,9 +188,11 @@ func TestCancelsAreBounded(t *testing.T) {
 	x.cancel(s)
 	for n := range maxCancels {
 		id := txn.ID{0: 1, 14: byte(n >> 8), 15: byte(n)}
-		x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
-			Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: x.now.Add(2 * time.Hour).UnixMilli()},
-		}})}})
+		x.brokers.append([]record.Record{{
+			Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+				Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: x.now.Add(2 * time.Hour).UnixMilli()},
+			}}),
+		}})
 	}
 	x.work("alpha")
 	x.takeOver("alpha")

@@ -66,13 +66,14 @@ func (c *Checkpoint) Read(r record.Record) error {
 	err := proto.Unmarshal(r.Value, rec)
 	m := rec.GetCheckpoint()
 	if err != nil || m == nil {
-		return txn.Errorf(errcode.DataLoss, "%s[%d]@%d is not a valid checkpoint; only processors may write to a state topic", r.Topic, r.Partition, r.Offset)
+		return txn.Errorf(errcode.DataLoss, "%s[%d]@%d is not a valid checkpoint; only processors may write to a state topic",
+			r.Topic, r.Partition, r.Offset)
 	}
 	if cmp.Or(cmp.Compare(m.GetEpoch(), c.Epoch), cmp.Compare(m.GetSequence(), c.Sequence)) > 0 {
 		*c = Checkpoint{
 			Epoch: m.GetEpoch(), Sequence: m.GetSequence(), Next: m.GetNext(), Changes: m.GetChanges(), StorageEnd: m.GetStorageEnd(),
-			Writer: m.GetWriter(), Journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, From: m.GetJournalOffset(),
-			Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(),
+			Writer: m.GetWriter(), Journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()},
+			From: m.GetJournalOffset(), Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(),
 		}
 		for _, s := range m.GetSuspects() {
 			id := suspectID{visit: s.GetVisit()}
@@ -261,9 +262,11 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 		}
 		last := p.checkpoints.last
 		if at.next < last.Next || at.changes < last.Changes && p.concern.Retired == nil {
-			invariant.Fail(p.tp, "the checkpoint would move back from offset %d and change %d to offset %d and change %d", last.Next, last.Changes, at.next, at.changes)
+			invariant.Fail(p.tp, "the checkpoint would move back from offset %d and change %d to offset %d and change %d",
+				last.Next, last.Changes, at.next, at.changes)
 		}
-		idle := last.Next == at.next && last.Changes == at.changes && !p.checkpoints.failed && last.Crashes == p.suspects.crashes && slices.Equal(last.suspects, p.suspects.list)
+		idle := last.Next == at.next && last.Changes == at.changes && !p.checkpoints.failed &&
+			last.Crashes == p.suspects.crashes && slices.Equal(last.suspects, p.suspects.list)
 		recent := e.env.nowMs-p.checkpoints.timeMs < idleCheckpointMs && j.From-last.From < idleCheckpointCommits
 		if idle && (last.TailStart() == j || recent) {
 			p.checkpoints.postponed = last.TailStart() != j
@@ -298,7 +301,10 @@ func (e *Engine) JournalBids(j JournalPosition) []*Bid {
 	}
 	bids := make([]*Bid, len(e.env.sorted))
 	for i, p := range e.env.sorted {
-		bids[i] = &Bid{Partition: p.tp, State: p.stateTP(), First: p.nextCheckpoint(p.position(), j).Successor(j), ReadOffset: p.checkpoints.offset + 1}
+		bids[i] = &Bid{
+			Partition: p.tp, State: p.stateTP(), First: p.nextCheckpoint(p.position(), j).Successor(j),
+			ReadOffset: p.checkpoints.offset + 1,
+		}
 	}
 	return bids
 }
@@ -316,7 +322,8 @@ func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offse
 func (c Checkpoint) CheckRetained(tp record.TopicPartition, low, end int64, used bool) error {
 	switch {
 	case c.Epoch == 0 && used:
-		return txn.Errorf(errcode.DataLoss, "%s[%d] has been processed before, but its state partition has no checkpoint, so records would run twice; %s",
+		return txn.Errorf(errcode.DataLoss,
+			"%s[%d] has been processed before, but its state partition has no checkpoint, so records would run twice; %s",
 			tp.Topic, tp.Partition, dataLossRemedy)
 	case c.Next < low || c.Next > end:
 		return txn.Errorf(errcode.DataLoss, "%s[%d] must resume at offset %d, but the log has only offsets %d to %d; %s",

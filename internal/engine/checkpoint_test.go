@@ -44,8 +44,11 @@ func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
 }
 
 func TestLosingCheckpointIsNotCurrent(t *testing.T) {
-	winner := Checkpoint{Epoch: 5, Next: 7, Changes: 3, StorageEnd: 2, Writer: 1, Journal: record.TopicPartition{Topic: "journal", Partition: 1}, From: 9,
-		Announcement: 4, Crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1}, attempts: 2, lastMs: 3}}}
+	winner := Checkpoint{
+		Epoch: 5, Next: 7, Changes: 3, StorageEnd: 2, Writer: 1,
+		Journal: record.TopicPartition{Topic: "journal", Partition: 1}, From: 9,
+		Announcement: 4, Crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1}, attempts: 2, lastMs: 3}},
+	}
 	var got Checkpoint
 	for _, c := range []Checkpoint{{Epoch: 4}, winner, {Epoch: 5, Writer: 2}, {Epoch: 4, Sequence: 9}} {
 		if err := got.Read(c.Record(record.TopicPartition{})); err != nil {

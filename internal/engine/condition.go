@@ -39,20 +39,25 @@ func (e *Engine) Conditions() (out []Condition) {
 		if l, count := p.locks.Overdue(e.env.nowMs, lockOverdueAfter); l != nil {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonLockOverdue, Grace: time.Second,
-				Cause:  fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)", l.Age.ID, l.Key, lockOverdueAfter, count),
-				Remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"", l.Age.ID),
+				Cause: fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)",
+					l.Age.ID, l.Key, lockOverdueAfter, count),
+				Remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"",
+					l.Age.ID),
 			})
 		}
 		if e.env.cache.PinnedBytes() > e.env.cfg.UnflushedBytes && p.instances.Unflushed() > 0 {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
-				Cause:  fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database", e.env.cfg.UnflushedBytes>>20),
+				Cause: fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database",
+					e.env.cfg.UnflushedBytes>>20),
 				Remedy: "start or resume the primary database and its storage workers, or raise processor.cache_bytes",
 			})
 		} else if p.keys.bytes() > e.env.cfg.IdempotencyBytes {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
-				Cause:  fmt.Sprintf("writes are rejected because more than %d MiB of outcome records have not reached the primary database", e.env.cfg.IdempotencyBytes>>20),
+				Cause: fmt.Sprintf(
+					"writes are rejected because more than %d MiB of outcome records have not reached the primary database",
+					e.env.cfg.IdempotencyBytes>>20),
 				Remedy: "start or resume the primary database and its storage workers",
 			})
 		}
@@ -80,7 +85,8 @@ func (env *environment) gapCondition(p *partition) (Condition, bool) {
 	source := env.writerName(gaps[0].writer)
 	return Condition{
 		Partition: p.tp, Reason: ReasonSequenceGap, Grace: gapGrace,
-		Cause:  fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),
-		Remedy: fmt.Sprintf("restart the processor that owns %s; its successor sends the messages again, or they are reported as lost in the dead-letter topic", source),
+		Cause: fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),
+		Remedy: fmt.Sprintf("restart the processor that owns %s; its successor sends the messages again, "+
+			"or they are reported as lost in the dead-letter topic", source),
 	}, true
 }

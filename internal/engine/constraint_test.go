@@ -66,8 +66,10 @@ func TestUniqueValues(t *testing.T) {
 		{"two of one name", steps{name("p6", "emil"), name("p7", "emil")}, errcode.AlreadyExists, "bert=p2 carl=p1"},
 		{"one hands over to another", steps{remove("parent", "p2"), name("p8", "bert")}, 0, "bert=p8 carl=p1"},
 		{"aborted by another step", steps{name("p9", "fritz"), remove("child", "nobody")}, errcode.NotFound, "bert=p8 carl=p1"},
-		{"longest", steps{name("pa", strings.Repeat("n", txnlimit.MaxKeyBytes))}, 0, "bert=p8 carl=p1 " + strings.Repeat("n", txnlimit.MaxKeyBytes) + "=pa"},
-		{"too long", steps{name("pb", strings.Repeat("n", txnlimit.MaxKeyBytes+1))}, errcode.InvalidArgument, "bert=p8 carl=p1 " + strings.Repeat("n", txnlimit.MaxKeyBytes) + "=pa"},
+		{"longest", steps{name("pa", strings.Repeat("n", txnlimit.MaxKeyBytes))}, 0,
+			"bert=p8 carl=p1 " + strings.Repeat("n", txnlimit.MaxKeyBytes) + "=pa"},
+		{"too long", steps{name("pb", strings.Repeat("n", txnlimit.MaxKeyBytes+1))}, errcode.InvalidArgument,
+			"bert=p8 carl=p1 " + strings.Repeat("n", txnlimit.MaxKeyBytes) + "=pa"},
 	}
 	inBothLayouts(t, func(k *relationRig) {
 		for _, c := range cases {

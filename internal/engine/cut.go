@@ -154,7 +154,8 @@ func (o *output) sendBarrier(p *partition, offset int64) {
 		}
 	}
 	p.reports.awaitedSince = since
-	o.send(p.tp.Topic, p.tp.Partition, nil, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: offset}}})
+	o.send(p.tp.Topic, p.tp.Partition, nil,
+		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: offset}}})
 }
 
 // isLocked reports whether the partition holds locks, and so waits for markers, or waits for the outcome of a
@@ -340,7 +341,9 @@ func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 		if size > o.env.cfg.limits.instance() && len(response.Cached) > 0 {
 			break
 		}
-		response.Cached = append(response.Cached, &rkcyv1.CachedInstance{Value: cached.GetValue(), Version: cached.GetVersion(), Missing: cached == nil})
+		response.Cached = append(response.Cached, &rkcyv1.CachedInstance{
+			Value: cached.GetValue(), Version: cached.GetVersion(), Missing: cached == nil,
+		})
 	}
 	o.reply(r.GetReplyTo(), response, nil)
 }

@@ -63,7 +63,9 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		letter.Txn = v.GetTxn()
 	}
 	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // drop the step's payload; the transaction determines it
-		s = &rkcyv1.Step{Function: s.GetFunction(), Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess()}
+		s = &rkcyv1.Step{
+			Function: s.GetFunction(), Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess(),
+		}
 	}
 	letter.Value = marshal(s)
 	o.env.stats.DeadLetters++
@@ -100,7 +102,8 @@ func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) 
 	}
 	reason := fmt.Sprintf("%s crashed its process or timed out in %d attempts", code, s.attempts)
 	x.env.cfg.Logger.Error("a handler or function crashed its process or timed out; the visit is dead-lettered", "txn_id", s.txn.String(),
-		"function", step.GetFunction(), "concern", step.GetConcern(), "key", step.GetKey(), "command", step.GetCommand(), "attempts", s.attempts)
+		"function", step.GetFunction(), "concern", step.GetConcern(), "key", step.GetKey(),
+		"command", step.GetCommand(), "attempts", s.attempts)
 	deadLetterVisit(x, p, v, reason)
 }
 
@@ -108,5 +111,6 @@ func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) 
 func deadLetterVisit(x *executor, p *partition, v *rkcyv1.Visit, reason string) {
 	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
 	x.out.deadLetterStep(p, v, step, reason)
-	x.fail(p, v, driver.Fatal, protocol.StepError(txn.Errorf(errcode.Internal, "the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
+	x.fail(p, v, driver.Fatal, protocol.StepError(txn.Errorf(errcode.Internal,
+		"the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
 }

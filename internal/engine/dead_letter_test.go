@@ -47,7 +47,8 @@ func TestDeadLetterKeepsTransaction(t *testing.T) {
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
 	q := x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
-	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id || q.GetTxn().GetCall().GetFunction() != scriptName || len(q.GetTxn().GetCall().GetPayload()) == 0 {
+	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id ||
+		q.GetTxn().GetCall().GetFunction() != scriptName || len(q.GetTxn().GetCall().GetPayload()) == 0 {
 		t.Errorf("the record has %v", q.GetTxn())
 	}
 	if err := protocol.CheckVisit(protocol.FirstVisit(q.GetTxn(), "", x)); err != nil {

@@ -44,7 +44,9 @@ func (p *partition) saveDeferred(r *rkcyv1.Deferred) {
 
 // restoreDeferred queues a message that a previous owner has deferred. Call it in the order of the state keys.
 func (d *dispatcher) restoreDeferred(p *partition, r *rkcyv1.Deferred) {
-	m := d.decoder.decode(record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: r.GetOffset(), Key: r.GetKey(), Value: r.GetValue()})
+	m := d.decoder.decode(record.Record{
+		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: r.GetOffset(), Key: r.GetKey(), Value: r.GetValue(),
+	})
 	p.sequence = max(p.sequence, r.GetSequence())
 	p.deferred = append(p.deferred, &deferredMessage{r.GetSequence(), *m})
 }

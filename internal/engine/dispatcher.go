@@ -158,7 +158,8 @@ func (d *dispatcher) accept(m *message) bool {
 	}
 	switch {
 	case v == early && isRelayed(&m.record):
-		invariant.Fail(p.tp, "relayed message %d from %s was queued ahead of its predecessor", m.record.Sequence, d.env.writerName(m.record.Writer))
+		invariant.Fail(p.tp, "relayed message %d from %s was queued ahead of its predecessor",
+			m.record.Sequence, d.env.writerName(m.record.Writer))
 	case v == early:
 		d.env.stats.Early++
 	case isRelayed(&m.record):
@@ -167,7 +168,8 @@ func (d *dispatcher) accept(m *message) bool {
 		m.declined = true
 	case v == uncertain:
 		d.out.deadLetterRecord(p, &m.record, rkcyv1.Disposition_DISPOSITION_UNCERTAIN, fmt.Sprintf(
-			"request %d of edge %016x may be a duplicate: the partition has evicted its sequence numbers", m.record.Sequence, m.record.Writer))
+			"request %d of edge %016x may be a duplicate: the partition has evicted its sequence numbers",
+			m.record.Sequence, m.record.Writer))
 	}
 	return v == accepted
 }
@@ -189,7 +191,8 @@ func (d *dispatcher) apply(m *message) (done bool) {
 		return d.applyOther(p, m.other)
 	case d.isFenced(m.visit):
 		x.reject(p, m.visit, txn.Errorf(errcode.Unavailable,
-			"the edge that submitted the transaction was fenced because it did not acknowledge a platform version in time; nothing took effect"))
+			"the edge that submitted the transaction was fenced because it did not acknowledge a platform version in time; "+
+				"nothing took effect"))
 	default:
 		x.loads.received = m.visit
 		x.arrive(p, m.visit)

@@ -264,7 +264,8 @@ func (x *table) wantFree() {
 			continue // another worker owns it
 		}
 		if p.locks.Entries() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
-			x.t.Errorf("%s: %d entries, %d lock holders, %d live state records are left", c, p.locks.Entries(), p.locks.Holders(), liveState(p))
+			x.t.Errorf("%s: %d entries, %d lock holders, %d live state records are left",
+				c, p.locks.Entries(), p.locks.Holders(), liveState(p))
 		}
 	}
 }
@@ -622,8 +623,16 @@ func FuzzEngine(f *testing.F) {
 	for _, r := range []*rkcyv1.ProcessRecord{
 		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: good, Attempt: 1, Target: at}}},
 		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: seed(false, "alpha/k0 create"), Attempt: 1, Target: at}}},
-		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: seed(true, "alpha/k0 create", "alpha/k0 Refuse"), Attempt: 1, Target: at}}},
-		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: other, Attempt: 1, Participants: []*rkcyv1.Participant{{Partition: -1}}}}},
+		{
+			Kind: &rkcyv1.ProcessRecord_Visit{
+				Visit: &rkcyv1.Visit{Txn: seed(true, "alpha/k0 create", "alpha/k0 Refuse"), Attempt: 1, Target: at},
+			},
+		},
+		{
+			Kind: &rkcyv1.ProcessRecord_Visit{
+				Visit: &rkcyv1.Visit{Txn: other, Attempt: 1, Participants: []*rkcyv1.Participant{{Partition: -1}}},
+			},
+		},
 		{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1}}},
 		{},
 	} {
@@ -642,7 +651,10 @@ func FuzzEngine(f *testing.F) {
 		x.served[processTopic("alpha")] = &Concern{Model: set, Topics: Topics{
 			Process: processTopic("alpha"), State: "state", Storage: "storage", DeadLetter: "error",
 		}}
-		e := New(Config{Sequencer: saga.Driver{}, Concerns: x.served, Functions: scriptFunctions(), ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10, Logger: slog.New(slog.DiscardHandler)})
+		e := New(Config{
+			Sequencer: saga.Driver{}, Concerns: x.served, Functions: scriptFunctions(), ResponseTopic: "response",
+			Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10, Logger: slog.New(slog.DiscardHandler),
+		})
 		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		newRestorer(newPartition(tp, x.served[tp.Topic]), 0).finish(e, 0)
 		for offset := range int64(2) { // the second time it is a duplicate

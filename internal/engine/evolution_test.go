@@ -142,7 +142,8 @@ func TestFieldsAreAdded(t *testing.T) {
 		k.ended(first, 0)
 		is(after, "parent", "p1", "name", "berta", "rank", "")
 		is(after, "child", "c1", "name", "y", "boss", "p1")
-		id = k.submitHeroes(after.step("parent", "p1", "Set", after.hero("rank", "general")), after.step("child", "c1", "Set", after.hero("rank", "major")))
+		id = k.submitHeroes(after.step("parent", "p1", "Set", after.hero("rank", "general")),
+			after.step("child", "c1", "Set", after.hero("rank", "major")))
 		k.rest()
 		k.ended(id, 0)
 		second := slow(after, []string{"name", "bea"}, []string{"name", "yy"})
@@ -152,7 +153,8 @@ func TestFieldsAreAdded(t *testing.T) {
 		k.ended(second, 0)
 		is(before, "parent", "p1", "name", "bea")
 		is(before, "child", "c1", "name", "yy")
-		id = k.submitHeroes(before.step("parent", "p1", "Set", before.hero("name", "carla")), before.step("child", "c1", "Set", before.hero("name", "z")))
+		id = k.submitHeroes(before.step("parent", "p1", "Set", before.hero("name", "carla")),
+			before.step("child", "c1", "Set", before.hero("name", "z")))
 		k.rest()
 		k.ended(id, 0)
 		is(before, "parent", "p1", "name", "carla")

@@ -35,7 +35,9 @@ func TestColumnsOfOtherPrograms(t *testing.T) {
 			row.Command = name
 			raw, err := proto.Marshal(row)
 			k.must(err)
-			k.database["child/c"] = &rkcyv1.Instance{Value: raw, Version: k.database["child/c"].GetVersion(), Incarnation: k.database["child/c"].GetIncarnation()}
+			k.database["child/c"] = &rkcyv1.Instance{
+				Value: raw, Version: k.database["child/c"].GetVersion(), Incarnation: k.database["child/c"].GetIncarnation(),
+			}
 			if told {
 				k.part("child").instances.Invalidate("c")
 			}

@@ -89,7 +89,8 @@ func (x *table) wantLock(s *simTxn, at, want string) {
 func wantFunctionError(t *testing.T, s *simTxn, code errcode.Code, text string) {
 	t.Helper()
 	wantCode(t, s, code)
-	if e := s.response.GetError(); !strings.HasPrefix(e.GetDetails()[errdetail.Function], "test.") || !strings.Contains(e.GetMessage(), text) {
+	if e := s.response.GetError(); !strings.HasPrefix(e.GetDetails()[errdetail.Function], "test.") ||
+		!strings.Contains(e.GetMessage(), text) {
 		t.Errorf("got %v, want an error that names the function and contains %q", e, text)
 	}
 }
@@ -123,7 +124,8 @@ func TestLocalFunctionRunsOnceWithoutLocks(t *testing.T) {
 	}
 	x.wantPaths(s, 2, "alpha/k0")
 	x.wantPaths(s, 1, "alpha/k1")
-	if got := x.checker.feed[record.TopicPartition{Topic: "storage.alpha"}]; got[0].GetAfter().GetVersion() != 2 || got[1].GetAfter().GetVersion() != 2 {
+	if got := x.checker.feed[record.TopicPartition{Topic: "storage.alpha"}]; got[0].GetAfter().GetVersion() != 2 ||
+		got[1].GetAfter().GetVersion() != 2 {
 		t.Errorf("changes %v; want each version to increase once", got)
 	}
 	x.wantFree()
@@ -377,7 +379,9 @@ func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
 	f := x.function(lines("alpha/k0 Append", "alpha/k0 Look"))
 	x.submitCall(request{}, f.Step)
 	x.rest()
-	if got, want := fmt.Sprint(d.names), fmt.Sprint([]string{f.Function, "Append", f.Function, "Look", f.Function}); got != want || d.running != 0 {
+	if got, want := fmt.Sprint(d.names), fmt.Sprint([]string{
+		f.Function, "Append", f.Function, "Look", f.Function,
+	}); got != want || d.running != 0 {
 		t.Errorf("watched %s, want %s", got, want)
 	}
 }
@@ -701,7 +705,8 @@ func TestExplainedTransactionIsRolledBack(t *testing.T) {
 	x := newTable(t)
 	s := &simTxn{id: x.nextID()}
 	x.edge.txns[s.id] = s
-	explained := x.build(s.id, function.List(parseLine(s.id, "alpha/k0 Append").Step, parseLine(s.id, "beta/k0 Append").Step).Step, time.Hour)
+	explained := x.build(s.id, function.List(parseLine(s.id, "alpha/k0 Append").Step,
+		parseLine(s.id, "beta/k0 Append").Step).Step, time.Hour)
 	explained.Explain = true
 	x.deliver(protocol.FirstVisit(explained, "", x))
 	x.rest()
@@ -752,7 +757,8 @@ func TestSecretSeedsEveryReplayAndStaysOutOfResponses(t *testing.T) {
 		x.takeOver("beta")
 		x.rest()
 		recorded := &rkcyv1.Transaction{}
-		if err := proto.Unmarshal(x.outcomeOf(s).GetTxn(), recorded); err != nil || recorded.GetCall() == nil || recorded.GetSecret() != nil {
+		if err := proto.Unmarshal(x.outcomeOf(s).GetTxn(), recorded); err != nil || recorded.GetCall() == nil ||
+			recorded.GetSecret() != nil {
 			t.Errorf("the response has the transaction %v: %v", recorded, err)
 		}
 	}

@@ -35,7 +35,8 @@ func (x *table) wantEntries(want ...string) {
 	s := x.submitFunc(request{}, lines("alpha/k0 read"))
 	x.rest()
 	got := &list{}
-	if err := proto.Unmarshal(s.response.GetValue(), got); err != nil || string(got.GetValue()) != "k0" || !slices.Equal(got.GetPaths(), want) {
+	if err := proto.Unmarshal(s.response.GetValue(), got); err != nil || string(got.GetValue()) != "k0" ||
+		!slices.Equal(got.GetPaths(), want) {
 		x.t.Errorf("the instance is %v (%v), want the entries %q", got, err, want)
 	}
 }

@@ -39,7 +39,8 @@ func wantRepeat(t *testing.T, s, first *simTxn) {
 func (x *table) wantIdempotencyRecords(n int) {
 	x.t.Helper()
 	have := x.part("alpha").keys
-	if got := len(have.running.Keys()) + have.completed.Len(); got != n || (n == 0) != (have.running.Bytes()+int64(have.completed.Len()) == 0) {
+	if got := len(have.running.Keys()) + have.completed.Len(); got != n ||
+		(n == 0) != (have.running.Bytes()+int64(have.completed.Len()) == 0) {
 		x.t.Errorf("%d records of %d bytes are in memory, want %d", got, have.bytes(), n)
 	}
 }

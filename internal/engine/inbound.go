@@ -238,10 +238,16 @@ func (in *inbound) flush(set func(key string, record *rkcyv1.StateRecord)) {
 // record returns the state of a writer, or nil if it has none.
 func (in *inbound) record(writer uint64) *rkcyv1.Received {
 	if s := in.streams[writer]; s != nil {
-		return &rkcyv1.Received{Writer: writer, Kind: &rkcyv1.Received_Stream{Stream: &rkcyv1.MessageStream{Last: s.sequence.Last(), Highest: s.highest}}}
+		return &rkcyv1.Received{
+			Writer: writer,
+			Kind:   &rkcyv1.Received_Stream{Stream: &rkcyv1.MessageStream{Last: s.sequence.Last(), Highest: s.highest}},
+		}
 	}
 	if set := in.requests[writer]; set != nil {
-		return &rkcyv1.Received{Writer: writer, Kind: &rkcyv1.Received_Requests{Requests: &rkcyv1.RequestSet{Ranges: set.numbers.Encode(), Floor: set.floor}}}
+		return &rkcyv1.Received{
+			Writer: writer,
+			Kind:   &rkcyv1.Received_Requests{Requests: &rkcyv1.RequestSet{Ranges: set.numbers.Encode(), Floor: set.floor}},
+		}
 	}
 	if writer == 0 && in.evicted != 0 {
 		return &rkcyv1.Received{Writer: in.evicted, Kind: &rkcyv1.Received_Evicted{Evicted: true}}

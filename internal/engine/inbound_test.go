@@ -147,7 +147,8 @@ func TestOpenGapIsReported(t *testing.T) {
 	send(1, 3)
 	s.cluster.restore(w)
 	got := w.engine.Conditions()
-	if len(got) != 1 || got[0].Reason != ReasonSequenceGap || !strings.Contains(got[0].Cause, "messages 2 to 3 of epoch 1 from process.beta[7]") {
+	if len(got) != 1 || got[0].Reason != ReasonSequenceGap ||
+		!strings.Contains(got[0].Cause, "messages 2 to 3 of epoch 1 from process.beta[7]") {
 		t.Fatalf("conditions: %+v", got)
 	}
 	send(2, 1)
@@ -179,7 +180,8 @@ func TestMarkerInBacklogSurvivesLongOutage(t *testing.T) {
 		request := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16)}}}
 		alpha.begin(x.now, nil)
 		alpha.dispatcher.process(alpha.decoder.decode(record.Record{
-			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Sequence: 1, Value: x.marshal(request),
+			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Sequence: 1,
+			Value: x.marshal(request),
 		}))
 		x.rest()
 		x.wantPaths(transfer, 1, "alpha/k0", "beta/k0")

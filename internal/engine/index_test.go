@@ -33,7 +33,8 @@ func scanAfter(parent string, limit uint32, descending bool, steps ...txn.TypedS
 		for _, s := range steps {
 			txn.Call(tx, s)
 		}
-		keys, err := txn.Call(tx, indextree.Scan(childIndex, parent, &rkcyv1.IndexScan{Limit: cmp.Or(limit, 100), Descending: descending})).Get()
+		keys, err := txn.Call(tx, indextree.Scan(childIndex, parent,
+			&rkcyv1.IndexScan{Limit: cmp.Or(limit, 100), Descending: descending})).Get()
 		return &list{Paths: keys.GetKeys()}, err
 	}
 }
@@ -56,7 +57,8 @@ func TestScanSeesOwnWrites(t *testing.T) {
 			k.strict = strict
 			k.withIndex()
 			k.wantKeys(k.submit(scanAfter("p", 0, false)), "")
-			k.wantKeys(k.submit(scanAfter("p", 0, false, create("child", "c1", "b", "p"), create("child", "c2", "a", "p"), create("child", "c3", "b", "p"))), "c2 c1 c3")
+			k.wantKeys(k.submit(scanAfter("p", 0, false, create("child", "c1", "b", "p"),
+				create("child", "c2", "a", "p"), create("child", "c3", "b", "p"))), "c2 c1 c3")
 			k.wantKeys(k.submit(scanAfter("p", 1, true, rename("child", "c2", "c"))), "c2")
 			k.persist()
 			k.wantKeys(k.submit(scanAfter("p", 1, false, remove("child", "c1"))), "c3")
@@ -148,7 +150,8 @@ func TestPagesLoadOnDemand(t *testing.T) {
 func TestLongSortKeyIsRejected(t *testing.T) {
 	k := newRelationRig(t, false)
 	k.withIndex()
-	if e := k.run(errcode.InvalidArgument, create("child", "c", strings.Repeat("x", 1025), "p")).GetError(); !strings.Contains(e.GetMessage(), childIndex) {
+	if e := k.run(errcode.InvalidArgument, create("child", "c", strings.Repeat("x", 1025), "p")).
+		GetError(); !strings.Contains(e.GetMessage(), childIndex) {
 		t.Errorf("the error does not name the index: %v", e)
 	}
 	k.run(0, create("child", "c", strings.Repeat("x", 1024), "p"))
@@ -161,7 +164,8 @@ func TestLookupSeesOwnWrites(t *testing.T) {
 		k.wantKeys(k.submit(func(tx txn.Tx) (proto.Message, error) {
 			found := &list{}
 			for _, steps := range [][]txn.TypedStep[*person]{
-				nil, {rename("parent", "p1", "bert")}, {create("parent", "p2", "anna", "")}, {remove("parent", "p2"), rename("parent", "p1", "anna")},
+				nil, {rename("parent", "p1", "bert")}, {create("parent", "p2", "anna", "")},
+				{remove("parent", "p2"), rename("parent", "p1", "anna")},
 			} {
 				for _, s := range steps {
 					txn.Call(tx, s)

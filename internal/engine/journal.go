@@ -106,7 +106,8 @@ func (t *Tail) Add(value []byte) error {
 	list := func(to []record.Record, records []*rkcyv1.CommittedRecord) []record.Record {
 		for _, r := range records {
 			out := record.Record{
-				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Sequence: r.GetSequence(), Writer: r.GetWriter(),
+				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(),
+				Sequence: r.GetSequence(), Writer: r.GetWriter(),
 			}
 			for _, h := range r.GetHeaders() {
 				out.Headers = append(out.Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})

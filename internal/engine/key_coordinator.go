@@ -96,7 +96,8 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 	}
 	if ms, ok := idempotency.Timestamp(key); ok && ms < lookup.Since.UnixMilli() && want.GetRedrive() == nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; check whether the request took effect, then use a new key",
+			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; "+
+				"check whether the request took effect, then use a new key",
 			key, time.UnixMilli(ms).UTC().Format(time.RFC3339), lookup.Since.UTC().Format(time.RFC3339)).
 			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
@@ -147,8 +148,10 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	switch limit := k.env.cfg.IdempotencyBytes; {
 	case accepted && k.mayHaveExpired(t):
 		k.reject(p, v, txn.Errorf(errcode.FailedPrecondition,
-			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; check whether that took effect, then redrive or discard the dead letter",
-			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; "+
+				"check whether that took effect, then redrive or discard the dead letter",
+			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome,
+			errdetail.OutcomeUnknown))
 		return nil
 	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
 		k.respondError(p, v, protocol.ErrDeadline(v))
@@ -156,12 +159,14 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
 		k.reject(p, v, txn.Errorf(errcode.ResourceExhausted,
-			"the partition has reached its limit: more than %d MiB of idempotency records are waiting for their transactions or for the database; try again later", limit>>20))
+			"the partition has reached its limit: more than %d MiB of idempotency records are waiting for their "+
+				"transactions or for the database; try again later", limit>>20))
 		return nil
 	}
 	p.keys.running.Begin(runningRecord(p.keys.running.Blank(), v), digest)
 	// Reserve room for the state record, which flush writes even if the batch is full.
-	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + fieldOverhead + statelog.RecordOverhead
+	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) +
+		fieldOverhead + statelog.RecordOverhead
 	*v = rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
 	if protocol.Target(v) == nil {
 		v.Target = protocol.Place(k.env.cfg.Router.IdempotencyCoordinator(), protocol.CoordinatorKey(want.GetKey()))
@@ -173,8 +178,8 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 func runningRecord(rec *rkcyv1.IdempotencyRecord, v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
 	key := v.GetTxn().GetIdempotency()
 	*rec = rkcyv1.IdempotencyRecord{
-		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(), Accepted: protocol.IsAccepted(v),
-		Saga: !protocol.IsIsolated(v.GetTxn()), Redrive: key.GetRedrive().GetNumber(),
+		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(),
+		Accepted: protocol.IsAccepted(v), Saga: !protocol.IsIsolated(v.GetTxn()), Redrive: key.GetRedrive().GetNumber(),
 	}
 	return rec
 }
@@ -191,7 +196,8 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	switch want := t.GetIdempotency(); {
 	case !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
 		k.respondError(p, v, txn.Errorf(errcode.InvalidArgument,
-			"idempotency key %q was used with another request or by another caller; use a new key for a new request", want.GetKey()).With(errdetail.Field, "idempotency_key"))
+			"idempotency key %q was used with another request or by another caller; use a new key for a new request",
+			want.GetKey()).With(errdetail.Field, "idempotency_key"))
 	case rec.GetOutcome() != nil:
 		k.env.stats.Repeats++
 		k.out.respond(p, v, retryResponse(rec, rec.GetOutcome(), t.GetId()))
@@ -202,7 +208,8 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++
-		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted, "%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
+		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted,
+			"%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
 	default:
 		k.env.stats.Repeats++
 		rec = codec.Clone(rec)
@@ -341,7 +348,8 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	stored := storedOutcome(response)
 	if protocol.IsStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
 		running.Replace(&rkcyv1.IdempotencyRecord{
-			Key: key, Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Redrive: rec.GetRedrive(), Outcome: stored,
+			Key: key, Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(),
+			Redrive: rec.GetRedrive(), Outcome: stored,
 		})
 		return true, false
 	}
@@ -371,9 +379,11 @@ func storedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
 	if !mayBeLarge(r) || codec.Size(r) <= maxOutcomeBytes {
 		return r
 	}
-	return &rkcyv1.Response{TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
-		"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
-		With(errdetail.Outcome, errdetail.OutcomeKept))}
+	return &rkcyv1.Response{
+		TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
+			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
+			With(errdetail.Outcome, errdetail.OutcomeKept)),
+	}
 }
 
 // mayBeLarge reports whether r could exceed maxOutcomeBytes. It is cheaper than proto.Size.

@@ -111,7 +111,8 @@ func (k *keyFilters) nextScan() *KeyScan {
 func (k *keyFilters) endScan(s *KeyScan) {
 	k.scanningTable, k.dueMs[s.Concern] = false, k.env.nowMs+scanRetryMs
 	if s.room < 0 {
-		k.env.cfg.Logger.Warn("a table has too many keys for the cache, so creating an instance needs the database; raise processor.cache_bytes to avoid that", "concern", s.Concern)
+		k.env.cfg.Logger.Warn("a table has too many keys for the cache, so creating an instance needs the database; "+
+			"raise processor.cache_bytes to avoid that", "concern", s.Concern)
 		k.discard(s.Concern)
 		k.dueMs[s.Concern] = k.env.nowMs + largeScanRetryMs
 	}

@@ -68,7 +68,10 @@ func (e *Engine) NextKeyScan() *KeyScan {
 	if !k.scanningRecords {
 		if p := e.nextRecordScan(); p != nil {
 			k.scanningRecords = true
-			return &KeyScan{Partition: p.tp, Generation: p.concern.Generation, owner: k, parts: []*partition{p}, terms: p.keys.completed.BeginScan()}
+			return &KeyScan{
+				Partition: p.tp, Generation: p.concern.Generation, owner: k, parts: []*partition{p},
+				terms: p.keys.completed.BeginScan(),
+			}
 		}
 	}
 	if k.scanningTable {

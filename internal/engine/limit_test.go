@@ -54,7 +54,9 @@ func TestWaitersOfOneInstanceAreBounded(t *testing.T) {
 		last = x.send(time.Hour, "alpha/k0 Append")
 		x.work("alpha")
 	}
-	if p := x.part("alpha"); !strings.Contains(last.errorMessage(), `waiting for alpha "k0", which is the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
+	if p := x.part("alpha"); !strings.Contains(last.errorMessage(),
+		`waiting for alpha "k0", which is the limit for one instance`) ||
+		p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
 		t.Errorf("%d waiters, %d bytes, then %q", n, p.locks.WaiterBytes(), last.errorMessage())
 	}
 	other := x.send(time.Hour, "alpha/k1 Append")
@@ -161,8 +163,9 @@ func TestInstanceLimitIsExact(t *testing.T) {
 		create, _ := set.Command(txn.CommandCreate)
 		cfg := Config{}.withDefaults()
 		if err := create.Execute(&seam.Call{
-			Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}}, Step: &rkcyv1.Step{Key: "k0", Payload: marshal(sized(n - around))},
-			Instance: &seam.Copy{}, Limits: cfg.effectLimits(),
+			Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}},
+			Step:  &rkcyv1.Step{Key: "k0", Payload: marshal(sized(n - around))}, Instance: &seam.Copy{},
+			Limits: cfg.effectLimits(),
 		}, &out); err != nil {
 			t.Fatal(err)
 		}

@@ -66,7 +66,9 @@ type partitionLoads struct {
 }
 
 func newPartitionLoads() partitionLoads {
-	return partitionLoads{instances: map[string]*fetch{}, lookups: map[string]*fetch{}, waiters: map[*loadWaiter]struct{}{}, expiryMs: never}
+	return partitionLoads{
+		instances: map[string]*fetch{}, lookups: map[string]*fetch{}, waiters: map[*loadWaiter]struct{}{}, expiryMs: never,
+	}
 }
 
 func (l *partitionLoads) add(w *loadWaiter) {
@@ -171,7 +173,10 @@ func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, need
 	if !v.GetCheckIdempotency() && v != lw.received {
 		lw.out.saveProgress(p, v)
 	}
-	w := &loadWaiter{part: p, visit: v, sequence: p.nextSequence(), origin: lw.out.origin.Suspended(), retained: needed, pending: len(fetches)}
+	w := &loadWaiter{
+		part: p, visit: v, sequence: p.nextSequence(), origin: lw.out.origin.Suspended(), retained: needed,
+		pending: len(fetches),
+	}
 	// Include the sequence number in the key, because duplicates of a request may wait for the same lookup.
 	visitKey := statelog.VisitKey(statelog.KindLoadWaiter, txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetVisit())
 	w.stateKey = string(binary.AppendUvarint([]byte(visitKey), w.sequence))

@@ -72,7 +72,10 @@ func NewMover(m Move, applied []record.AppliedOffset) *Mover {
 	if m.MaxBytes == 0 {
 		m.MaxBytes = 256 << 20
 	}
-	mv := &Mover{move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
+	mv := &Mover{
+		move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions),
+		numbers: make([]uint64, m.Partitions),
+	}
 	for i := range mv.parts {
 		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: applied[i].Next, number: applied[i].Number}
@@ -110,7 +113,8 @@ func (m *Mover) Change(r record.Record) error {
 		m.order = append(m.order, c.GetKey())
 	}
 	m.changes[c.GetKey()] = record.Record{
-		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value), // do not retain the whole aggregated record
+		// Do not retain the whole aggregated record.
+		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value),
 		Headers: append(r.Headers, record.Header{Key: record.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))
@@ -127,7 +131,8 @@ func (m *Mover) grow(n int64) error {
 	m.bytes += n
 	if m.bytes > m.move.MaxBytes {
 		return txn.Errorf(errcode.FailedPrecondition,
-			"more than %d MiB of Concern %s are waiting for the primary storage target or for a processor, which is too much to move at once; try again once they have caught up",
+			"more than %d MiB of Concern %s are waiting for the primary storage target or for a processor, "+
+				"which is too much to move at once; try again once they have caught up",
 			m.move.MaxBytes>>20, m.move.Concern)
 	}
 	return nil
@@ -152,7 +157,8 @@ func (m *Mover) Check(partition int32, s Settled) error {
 	}
 	if p.number < s.Changes {
 		return txn.Errorf(errcode.FailedPrecondition, "%s[%d] no longer has change %d, and the storage group does not show it as applied; "+
-			"start the storage worker of the primary target, which repairs the group's offsets, and try again", m.move.From.Storage, partition, p.number+1)
+			"start the storage worker of the primary target, which repairs the group's offsets, and try again",
+			m.move.From.Storage, partition, p.number+1)
 	}
 	return nil
 }
@@ -270,7 +276,8 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 		key := stateKeys[w]
 		w = proto.CloneOf(w)
 		w.Sequence = seq
-		if err := put(m.partition(w.GetKey()), key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: w}}); err != nil {
+		if err := put(m.partition(w.GetKey()), key,
+			&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: w}}); err != nil {
 			return nil, n, err
 		}
 	}
@@ -335,7 +342,8 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 
 // errGap reports that an old partition lacks messages. Only a processor can dead-letter them.
 func (m *Mover) errGap(partition int, g *gap) error {
-	return txn.Errorf(errcode.FailedPrecondition, "nothing was changed: %s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
+	return txn.Errorf(errcode.FailedPrecondition,
+		"nothing was changed: %s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
 		m.move.From.Process, partition, g)
 }
 

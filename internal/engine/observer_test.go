@@ -24,7 +24,10 @@ func (x *table) sendTraced(headers map[string]string) {
 	v := protocol.FirstVisit(t, "", x)
 	concern, key := protocol.Instance(v)
 	topic, partition, _ := x.Route(concern, key)
-	r := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
+	r := record.Record{
+		Topic: topic, Partition: partition, Key: []byte(key),
+		Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
+	}
 	for name, value := range headers {
 		r.Headers = append(r.Headers, record.Header{Key: name, Value: []byte(value)})
 	}

@@ -103,7 +103,9 @@ func (p *partition) isBusy(v *rkcyv1.Visit, hint *rkcyv1.Step) bool {
 // that is not hot, the attempt starts there, which saves a hop.
 func (x *executor) start(p *partition, v *rkcyv1.Visit) {
 	if hints, hot := hintsOf(v); hot > 1 {
-		if i := slices.IndexFunc(hints[:hot], func(h *rkcyv1.Step) bool { return x.env.ownerOf(h.GetConcern(), h.GetKey()) != nil }); i > 0 {
+		if i := slices.IndexFunc(hints[:hot], func(h *rkcyv1.Step) bool {
+			return x.env.ownerOf(h.GetConcern(), h.GetKey()) != nil
+		}); i > 0 {
 			v.Target = hints[i]
 		}
 	}

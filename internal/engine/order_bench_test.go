@@ -31,7 +31,10 @@ func newOrders() *benchApp {
 		row: func(name, key string) proto.Message {
 			switch name {
 			case pb.WarehouseConcern:
-				return &pb.Warehouse{WId: key, WName: text(8), WStreet_1: text(15), WStreet_2: text(15), WCity: text(15), WTax: new("0.1000"), WYtd: new("300000.00")}
+				return &pb.Warehouse{
+					WId: key, WName: text(8), WStreet_1: text(15), WStreet_2: text(15), WCity: text(15),
+					WTax: new("0.1000"), WYtd: new("300000.00"),
+				}
 			case pb.DistrictConcern:
 				return &pb.District{
 					Id: key, DName: text(8), DStreet_1: text(15), DStreet_2: text(15), DCity: text(15), DState: text(2), DZip: text(9),
@@ -40,15 +43,18 @@ func newOrders() *benchApp {
 			case pb.CustomerConcern:
 				return &pb.Customer{
 					Id: key, CFirst: text(12), CMiddle: text(2), CLast: text(12), CStreet_1: text(15), CStreet_2: text(15), CCity: text(15),
-					CPhone: text(16), CSince: timestamppb.Now(), CCredit: text(2), CDiscount: new("0.2500"), CBalance: new("-10.00"), CData: text(400),
+					CPhone: text(16), CSince: timestamppb.Now(), CCredit: text(2), CDiscount: new("0.2500"),
+					CBalance: new("-10.00"), CData: text(400),
 				}
 			case pb.ItemConcern:
 				return &pb.Item{IId: key, IImId: new(int32(1)), IName: text(19), IPrice: new("20.05"), IData: text(38)}
 			case pb.StockConcern:
 				d := text(24)
 				return &pb.Stock{
-					Id: key, SQuantity: new(int32(50)), SYtd: new(int32(0)), SOrderCnt: new(int32(0)), SRemoteCnt: new(int32(0)), SData: text(38),
-					SDist_01: d, SDist_02: d, SDist_03: d, SDist_04: d, SDist_05: d, SDist_06: d, SDist_07: d, SDist_08: d, SDist_09: d, SDist_10: d,
+					Id: key, SQuantity: new(int32(50)), SYtd: new(int32(0)), SOrderCnt: new(int32(0)),
+					SRemoteCnt: new(int32(0)), SData: text(38),
+					SDist_01: d, SDist_02: d, SDist_03: d, SDist_04: d, SDist_05: d, SDist_06: d, SDist_07: d,
+					SDist_08: d, SDist_09: d, SDist_10: d,
 				}
 			case open.Name:
 				if root := indextree.RootOf(key); pages[root] == nil {
@@ -59,9 +65,13 @@ func newOrders() *benchApp {
 			return nil
 		},
 		request: func() txn.Step {
-			in := &pb.NewOrderRequest{Warehouse: 1 + random.Int32N(2), District: 1 + random.Int32N(logic.Districts), Customer: 1 + random.Int32N(3)}
+			in := &pb.NewOrderRequest{
+				Warehouse: 1 + random.Int32N(2), District: 1 + random.Int32N(logic.Districts), Customer: 1 + random.Int32N(3),
+			}
 			for range 10 {
-				in.Lines = append(in.Lines, &pb.NewOrderRequest_Line{Item: 1 + random.Int32N(100), Warehouse: in.GetWarehouse(), Quantity: 5})
+				in.Lines = append(in.Lines, &pb.NewOrderRequest_Line{
+					Item: 1 + random.Int32N(100), Warehouse: in.GetWarehouse(), Quantity: 5,
+				})
 			}
 			return pb.TpccNewOrder(in).Step
 		},
@@ -111,7 +121,8 @@ func TestAllocationBudget(t *testing.T) {
 		var before, after runtime.MemStats
 		c.app.run(t, c.warmup, c.n, 1, func() { runtime.ReadMemStats(&before) })
 		runtime.ReadMemStats(&after)
-		objects, bytes := (after.Mallocs-before.Mallocs)/uint64(c.n), (after.TotalAlloc-before.TotalAlloc)/uint64(c.n) //nolint:gosec // n is positive
+		//nolint:gosec // n is positive
+		objects, bytes := (after.Mallocs-before.Mallocs)/uint64(c.n), (after.TotalAlloc-before.TotalAlloc)/uint64(c.n)
 		t.Logf("a %s allocates %d objects and %d bytes", name, objects, bytes)
 		if objects > c.objects || bytes > c.bytes {
 			t.Errorf("a %s may allocate at most %d objects and %d bytes", name, c.objects, c.bytes)

@@ -28,7 +28,8 @@ func TestOutcomeRecordHasValuesOfCallsOnlyIfTracedOrFailed(t *testing.T) {
 		if err != nil || len(calls) != c.calls || (len(r.GetTxn()) > 0) != c.history || len(s.response.GetCalls()) > 0 {
 			t.Fatalf("%+v: the record is %v (%v), and the reply %v", c, r, err, s.response)
 		}
-		if c.history && (calls[0].GetKey() != "k0" || (len(calls[0].GetResult().GetValue()) > 0) != c.values || r.GetOutline() == c.values) {
+		if c.history && (calls[0].GetKey() != "k0" || (len(calls[0].GetResult().GetValue()) > 0) != c.values ||
+			r.GetOutline() == c.values) {
 			t.Errorf("%+v: the first call is %v", c, calls[0])
 		}
 	}

@@ -118,7 +118,10 @@ func (p *partition) saveState(b *Batch, number uint64, limit int, nowMs int64) {
 // of a key.
 func (p *partition) stateEmitter(to *[]record.Record, batch uint64) statelog.Emit {
 	return func(key string, state *rkcyv1.StateRecord) {
-		r := record.Record{Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Sequence: record.SequenceNumber(p.epoch, batch)}
+		r := record.Record{
+			Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key),
+			Sequence: record.SequenceNumber(p.epoch, batch),
+		}
 		if state != nil {
 			r.Value = marshal(state)
 		}

@@ -12,7 +12,8 @@ import (
 // lock or the log. The engine writes the transaction's next visit to the storage topic as a Pending record, in
 // the same cut number as the transaction's last change, and writes a tombstone when the transaction ends. A
 // recovery from the database can therefore resume the transaction, whichever cut the database has reached. A
-// saga that runs to its end without waiting needs neither record, except for saveOutcome. See docs/design/transactions.md#pending-transactions.
+// saga that runs to its end without waiting needs neither record, except for saveOutcome. See
+// docs/design/transactions.md#pending-transactions.
 
 // suspend adds a timer for a visit. The caller sets the fields that say when it resumes.
 func (o *output) suspend(p *partition, t *timers.Timer) {

@@ -66,7 +66,8 @@ func (ch *simChecker) checkPending() (errs []error) {
 			}
 			for _, p := range x.parts {
 				if resume := next.GetVisit().GetAttempt(); next != nil && has(p) != (p.attempt < resume) {
-					report("the cut at cut number %d resumes saga %v at attempt %d; has attempt %d: %v", cut.cutNumber, x.id, resume, p.attempt, has(p))
+					report("the cut at cut number %d resumes saga %v at attempt %d; has attempt %d: %v",
+						cut.cutNumber, x.id, resume, p.attempt, has(p))
 				}
 			}
 		}

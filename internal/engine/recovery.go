@@ -88,7 +88,9 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	for _, p := range slices.SortedFunc(maps.Values(parts), comparePartitions) {
 		p.keys.running.SaveFresh()
 		for _, key := range p.state.Keys() {
-			records = append(records, record.Record{Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Value: marshal(p.state.Get(key))})
+			records = append(records, record.Record{
+				Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Value: marshal(p.state.Get(key)),
+			})
 		}
 		records = append(records, Checkpoint{Epoch: 1}.Record(p.stateTP()))
 	}

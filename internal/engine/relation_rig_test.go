@@ -181,13 +181,15 @@ func (k *relationRig) takeOver(concerns ...string) {
 		if fresh[shared] == nil {
 			// With CacheBytes 0, only pinned instances stay in memory.
 			fresh[shared] = New(Config{
-				Sequencer: saga.Driver{}, Concerns: k.served, Functions: k.functions, ResponseTopic: "response", Router: k, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
+				Sequencer: saga.Driver{}, Concerns: k.served, Functions: k.functions, ResponseTopic: "response",
+				Router: k, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
 				StrictReplay: k.strict, Logger: slog.New(slog.DiscardHandler),
 			})
 		}
 		k.engines[c] = fresh[shared]
 		s := k.served["process."+c]
-		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.applied[tpOfTopic(s.Topics.Storage)])) //nolint:gosec // the value is never negative
+		//nolint:gosec // the value is never negative
+		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.applied[tpOfTopic(s.Topics.Storage)]))
 		for _, rec := range k.log[tpOfTopic(s.Topics.State)] {
 			k.must(r.AddState(rec))
 		}

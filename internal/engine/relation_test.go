@@ -31,7 +31,8 @@ func TestRelationKeepsListsAndAllowsNoOrphan(t *testing.T) {
 			{"delete a parent", steps{remove("parent", "p2")}, errcode.FailedPrecondition, "c2", "c1"},
 			{"replace a parent", steps{remove("parent", "p2"), create("parent", "p2", "", "")}, 0, "c2", "c1"},
 			{
-				"delete a parent, and replace its child", steps{remove("child", "c1"), remove("parent", "p2"), create("child", "c1", "", "p2")},
+				"delete a parent, and replace its child", steps{remove("child", "c1"), remove("parent", "p2"),
+					create("child", "c1", "", "p2")},
 				errcode.FailedPrecondition, "c2", "c1",
 			},
 			{"clear the reference", steps{moveTo("c1", "")}, 0, "c2", ""},
@@ -59,7 +60,8 @@ func TestParentIsNotDeletedWithoutItsList(t *testing.T) {
 		k.unavailable = true
 		k.run(errcode.Unavailable, remove("parent", "p1"))
 		k.unavailable = false
-		if e := k.run(errcode.FailedPrecondition, remove("parent", "p1")).GetError(); e.GetDetails()[errdetail.Constraint] != childrenIndex {
+		if e := k.run(errcode.FailedPrecondition, remove("parent", "p1")).
+			GetError(); e.GetDetails()[errdetail.Constraint] != childrenIndex {
 			k.t.Errorf("the error %v does not name the index", e)
 		}
 		k.free()
@@ -164,9 +166,11 @@ func TestRelationsSurviveFaults(t *testing.T) {
 		"move a child": {func(k *relationRig) []txn.ID {
 			return []txn.ID{k.submitSteps(moveTo("c1", "p2"))}
 		}, "|c1", "anna=p1 bert=p2"},
-		"delete a child":  {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(remove("child", "c1"))} }, "|", "anna=p1 bert=p2"},
+		"delete a child": {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(remove("child", "c1"))} },
+			"|", "anna=p1 bert=p2"},
 		"delete a parent": {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(remove("parent", "p2"))} }, "c1|", "anna=p1"},
-		"rename a parent": {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(rename("parent", "p1", "carl"))} }, "c1|", "bert=p2 carl=p1"},
+		"rename a parent": {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(rename("parent", "p1", "carl"))} },
+			"c1|", "bert=p2 carl=p1"},
 		"rename and add": {func(k *relationRig) []txn.ID {
 			return []txn.ID{k.submitSteps(rename("parent", "p1", "carl"), create("child", "c2", "y", "p1"), rename("child", "c1", "z"))}
 		}, "c1 c2|", "bert=p2 carl=p1"},

@@ -24,11 +24,16 @@ func newRelayRig(t *testing.T) *relayRig {
 }
 
 func (r *relayRig) message(epoch, n uint64, m *rkcyv1.ProcessRecord) record.Record {
-	return record.Record{Topic: processTopic("alpha"), Value: r.marshal(m), Writer: writerid.Partition("other", 0), Sequence: record.SequenceNumber(epoch, n)}
+	return record.Record{
+		Topic: processTopic("alpha"), Value: r.marshal(m), Writer: writerid.Partition("other", 0),
+		Sequence: record.SequenceNumber(epoch, n),
+	}
 }
 
 func (r *relayRig) marker(epoch, n uint64) record.Record {
-	return r.message(epoch, n, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16), Attempt: 1}}})
+	return r.message(epoch, n, &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16), Attempt: 1}},
+	})
 }
 
 func (r *relayRig) fromLog(m record.Record) {
@@ -103,9 +108,14 @@ func TestRelayedRecordCannotStartEpoch(t *testing.T) {
 
 func TestMessagesThatDependOnLogOrderAreNotRelayed(t *testing.T) {
 	r := newRelayRig(t)
-	r.relay(nil, []uint64{2}, r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: 1}}}))
+	r.relay(nil, []uint64{2},
+		r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: 1}}}))
 	r.relay(nil, []uint64{2}, r.message(1, 2, &rkcyv1.ProcessRecord{}))
-	r.relay([]uint64{2}, nil, r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k", Response: &rkcyv1.Response{TxnId: make([]byte, 16)}}}}))
+	r.relay([]uint64{2}, nil, r.message(1, 2, &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Outcome{
+			Outcome: &rkcyv1.Outcome{Key: "k", Response: &rkcyv1.Response{TxnId: make([]byte, 16)}},
+		},
+	}))
 	r.wantMarkers(1)
 }
 

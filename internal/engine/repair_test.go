@@ -22,7 +22,8 @@ func (k *relationRig) repair(code errcode.Code, concern, key string, version uin
 		require = atVersion(version)
 	}
 	id := k.submitCall(txn.Step{
-		Concern: concern, Key: key, Command: protocol.CommandRepair, Payload: &rkcyv1.RepairPayload{Before: before, After: after}, Precondition: require,
+		Concern: concern, Key: key, Command: protocol.CommandRepair,
+		Payload: &rkcyv1.RepairPayload{Before: before, After: after}, Precondition: require,
 	})
 	k.rest()
 	k.ended(id, code)

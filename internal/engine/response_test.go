@@ -53,7 +53,12 @@ func TestDecodedVisitHasNoExtraParts(t *testing.T) {
 	for _, sent := range []*rkcyv1.Transaction{
 		nil, {Id: id}, {Id: id, ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Key: "k"}},
 		{Id: make([]byte, 17), Idempotency: &rkcyv1.Idempotency{Probe: true, Signature: []byte{1}}},
-		{Idempotency: &rkcyv1.Idempotency{Key: "k", Fingerprint: []byte("0123456789abcdefg"), Signature: id, Coordinator: &rkcyv1.Participant{Partition: 1}}},
+		{
+			Idempotency: &rkcyv1.Idempotency{
+				Key: "k", Fingerprint: []byte("0123456789abcdefg"), Signature: id,
+				Coordinator: &rkcyv1.Participant{Partition: 1},
+			},
+		},
 	} {
 		want := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: sent}}}
 		m := message{record: record.Record{Value: marshal(want)}}

@@ -63,7 +63,8 @@ func (r *Restorer) SetApplied(number uint64) {
 // checkComplete returns a DATA_LOSS error if state records before the offset end are missing.
 func (r *Restorer) checkComplete(state record.TopicPartition, end int64) error {
 	if !r.state.Complete(end) {
-		return txn.Errorf(errcode.DataLoss, "%s[%d] is missing state records, and no later snapshot replaces them; %s", state.Topic, state.Partition, dataLossRemedy)
+		return txn.Errorf(errcode.DataLoss, "%s[%d] is missing state records, and no later snapshot replaces them; %s",
+			state.Topic, state.Partition, dataLossRemedy)
 	}
 	return nil
 }
@@ -153,7 +154,8 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 		}
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
-	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot:
+	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received,
+		*rkcyv1.StateRecord_Snapshot:
 	case *rkcyv1.StateRecord_Deferred:
 	default:
 		err = errors.New("unknown kind of state record")

@@ -57,11 +57,13 @@ func FuzzRestore(f *testing.F) {
 		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		served := &Concern{Model: set, Topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 		e := New(Config{
-			Sequencer: saga.Driver{}, Concerns: map[string]*Concern{tp.Topic: served}, ResponseTopic: "response", Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10,
+			Sequencer: saga.Driver{}, Concerns: map[string]*Concern{tp.Topic: served}, ResponseTopic: "response",
+			Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10,
 			Logger: slog.New(slog.DiscardHandler),
 		})
 		r := newRestorer(newPartition(tp, served), 0)
-		if r.AddState(record.Record{Key: key, Value: state}) != nil || len(change) > 0 && r.AddChange(record.Record{Key: []byte("k"), Value: change}) != nil {
+		if r.AddState(record.Record{Key: key, Value: state}) != nil ||
+			len(change) > 0 && r.AddChange(record.Record{Key: []byte("k"), Value: change}) != nil {
 			return
 		}
 		r.finish(e, 0)

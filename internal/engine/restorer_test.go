@@ -26,7 +26,8 @@ func changesOf(tb testing.TB, at int64, keys ...string) []record.Record {
 		if err != nil {
 			tb.Fatal(err)
 		}
-		records[i] = record.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw} //nolint:gosec // the value is never negative
+		//nolint:gosec // the value is never negative
+		records[i] = record.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw}
 	}
 	return records
 }

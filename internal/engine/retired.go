@@ -57,7 +57,8 @@ func rerouted(r record.Record, concern, topic string, by record.Partitioner, par
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
 		all := make([]record.Record, partitions)
 		for i := range all {
-			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers} //nolint:gosec // the value is below the partition count
+			//nolint:gosec // the value is below the partition count
+			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers}
 		}
 		return all
 	default:

@@ -270,7 +270,8 @@ func (r *run) Call(s *rkcyv1.Step, payload proto.Message) error {
 	var err error
 	r.diverged = r.returned
 	if r.diverged {
-		err = txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: it makes an additional call, %s; if it was not being upgraded, make it deterministic",
+		err = txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: "+
+			"it makes an additional call, %s; if it was not being upgraded, make it deterministic",
 			r.unit.GetFunction(), protocol.Describe(s))
 	} else if r.mustWaitForIndex(s) {
 		err = function.ErrSuspended

@@ -107,7 +107,8 @@ func checkAdded(s *rkcyv1.Step, out *seam.Effect) *txn.Error {
 		for _, added := range steps {
 			if err := txnlimit.CheckKey(added.GetKey()); err != nil {
 				return txn.Errorf(errcode.DataLoss,
-					"the stored %s %q has the value %.64q, which cannot be a key of %s: %w; if the field's type has changed, restore it and correct the value first",
+					"the stored %s %q has the value %.64q, which cannot be a key of %s: %w; "+
+						"if the field's type has changed, restore it and correct the value first",
 					s.GetConcern(), s.GetKey(), added.GetKey(), added.GetConcern(), err)
 			}
 		}

@@ -36,7 +36,8 @@ func TestBranches(t *testing.T) {
 			code    errcode.Code
 		}{
 			"same visit, skipped": {[]string{"alpha/k0 Look", "alpha/k0 Append ~0"}, []bool{false, true}, map[string]int{"alpha/k0": 0}, 0},
-			"same visit, runs":    {[]string{"alpha/k0 Look", "alpha/k0 Append !0"}, []bool{false, false}, map[string]int{"alpha/k0": 1}, 0},
+			"same visit, runs": {[]string{"alpha/k0 Look", "alpha/k0 Append !0"}, []bool{false, false},
+				map[string]int{"alpha/k0": 1}, 0},
 			"after a hop, skipped": {
 				[]string{"alpha/k0 Append", "beta/k0 Append !0", "alpha/k1 Append <1"},
 				[]bool{false, true, false},
@@ -52,7 +53,8 @@ func TestBranches(t *testing.T) {
 				[]bool{false, true, true},
 				map[string]int{"alpha/k0": 1, "beta/k0": 0, "beta/k1": 0}, 0,
 			},
-			"the last visit": {[]string{"alpha/k0 Append", "beta/k0 Append !0"}, []bool{false, true}, map[string]int{"alpha/k0": 1, "beta/k0": 0}, 0},
+			"the last visit": {[]string{"alpha/k0 Append", "beta/k0 Append !0"}, []bool{false, true},
+				map[string]int{"alpha/k0": 1, "beta/k0": 0}, 0},
 			"a failing step is skipped": {
 				[]string{"alpha/k0 Append", "beta/k0 Refuse !0", "beta/k0 Append <0"},
 				[]bool{false, true, false},

@@ -89,7 +89,8 @@ func TestSagaWithFunctionSteps(t *testing.T) {
 		for at := range 12 {
 			t.Run(fmt.Sprint(last, at), func(t *testing.T) {
 				x := newTable(t)
-				s := x.submitFunc(asSaga, tied(x.undoable("alpha/k0", "beta/k0"), x.undoable("beta/k1", "alpha/k1"), parseLine(txn.ID{}, last)))
+				s := x.submitFunc(asSaga, tied(x.undoable("alpha/k0", "beta/k0"), x.undoable("beta/k1", "alpha/k1"),
+					parseLine(txn.ID{}, last)))
 				for turn := range 12 {
 					if turn == at {
 						x.takeOver("alpha")
@@ -150,7 +151,8 @@ func TestSagaStepMeetsLockOfPreviousStep(t *testing.T) {
 // A recovery has no locks, so it repeats the function step that was in progress from its start.
 func TestRecoveryRepeatsFunctionStep(t *testing.T) {
 	x := newTable(t)
-	s := x.submitFunc(request{saga: true, timeout: time.Minute}, tied(parseLine(txn.ID{}, "alpha/k1 Append"), x.undoable("alpha/k0", "beta/k0")))
+	s := x.submitFunc(request{saga: true, timeout: time.Minute},
+		tied(parseLine(txn.ID{}, "alpha/k1 Append"), x.undoable("alpha/k0", "beta/k0")))
 	for x.part("alpha").locks.Holders() == 0 {
 		x.work("alpha")
 	}
@@ -400,7 +402,8 @@ func TestChangedSagaIsStuck(t *testing.T) {
 				x.deploy("alpha", f, changed)
 				x.restAll()
 				wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
-				if why := s.response.GetError().GetDetails()[errdetail.ReplayError]; !strings.Contains(why, `alpha "k0" Append`) || x.stats("alpha").Mismatches != saga.MaxTries {
+				if why := s.response.GetError().GetDetails()[errdetail.ReplayError]; !strings.Contains(why, `alpha "k0" Append`) ||
+					x.stats("alpha").Mismatches != saga.MaxTries {
 					t.Errorf("stuck after %d replays with %q", x.stats("alpha").Mismatches, why)
 				}
 				x.wantPaths(s, 1, "alpha/k0")
@@ -503,9 +506,10 @@ func TestSagaVersion(t *testing.T) {
 	wantSaga(t, current, 0, "")
 	x.wantPaths(current, 1, "alpha/k1", "beta/k1")
 	calls, err := protocol.ResponseCalls(nil, x.outcomeOf(current))
-	if err != nil || !slices.EqualFunc(calls, []string{`alpha "k1" Append`, "sleep", `beta "k1" Append`}, func(s *rkcyv1.Step, want string) bool {
-		return protocol.Describe(s) == want
-	}) {
+	if err != nil || !slices.EqualFunc(calls, []string{`alpha "k1" Append`, "sleep", `beta "k1" Append`},
+		func(s *rkcyv1.Step, want string) bool {
+			return protocol.Describe(s) == want
+		}) {
 		t.Errorf("the response reports %v (%v)", calls, err)
 	}
 	x.wantFree()

@@ -235,7 +235,8 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 					code = errcode.FailedPrecondition
 				}
 				wantSaga(t, saga, code, errdetail.SagaCompensated)
-				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") || ended && !strings.Contains(m, "its earlier steps were undone") {
+				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") ||
+					ended && !strings.Contains(m, "its earlier steps were undone") {
 					t.Errorf("unexpected error message %q", m)
 				}
 				wantCode(t, front, 0)
@@ -490,7 +491,8 @@ func TestLargeSagaIsUndone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Large noundo", "alpha/k1 Append", "alpha/k1 Large noundo", "beta/k0 Refuse <0")
+	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Large noundo", "alpha/k1 Append",
+		"alpha/k1 Large noundo", "beta/k0 Refuse <0")
 	x.restAll()
 	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaStuck) // the last step's error does not fit
 	x.abandon(s)

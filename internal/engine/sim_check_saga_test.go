@@ -109,7 +109,8 @@ func (ch *simChecker) checkSagas() (errs []error) {
 			if len(done) > 0 {
 				report("saga %v ended with %v, and %d visits are not undone", x.id, x.response.GetError(), len(done))
 			}
-			if was := len(x.parts) > 0 || ch.undidPayment(x.id); was != (x.response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated) {
+			if was := len(x.parts) > 0 || ch.undidPayment(x.id); was !=
+				(x.response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated) {
 				report("saga %v: compensated = %v, but its error is %v", x.id, was, x.response.GetError())
 			}
 			continue
@@ -147,7 +148,8 @@ func (ch *simChecker) checkSeen() (errs []error) {
 			seen := slices.IndexFunc(states, func(st state) bool { return st.is != nil && proto.Equal(st.is, got) })
 			for _, later := range states[seen+1:] {
 				if w := ch.sim.edge.txns[later.by]; seen >= 0 && w != nil && w.responseClock < x.submitted {
-					errs = append(errs, fmt.Errorf("saga %v read %s/%s and missed the acknowledged write of %v", x.id, step.Concern, step.Key, w.id))
+					errs = append(errs, fmt.Errorf("saga %v read %s/%s and missed the acknowledged write of %v",
+						x.id, step.Concern, step.Key, w.id))
 				}
 			}
 		}

@@ -59,7 +59,8 @@ func (ch *simChecker) check() error {
 			}
 			for _, p := range w.engine.env.sorted {
 				if p.locks.Entries() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
-					report("%v: %d entries, %d lock holders, %d live state records are left (restored: %v)", p.tp, p.locks.Entries(), p.locks.Holders(), liveState(p), again)
+					report("%v: %d entries, %d lock holders, %d live state records are left (restored: %v)",
+						p.tp, p.locks.Entries(), p.locks.Holders(), liveState(p), again)
 				}
 			}
 		}
@@ -372,9 +373,11 @@ func TestSimulation(t *testing.T) {
 		return
 	}
 	// Make sure that the runs exercised every mechanism.
-	if committed < ended/3 || truncated == 0 || total.LockWaits == 0 || total.Restarts == 0 || total.Duplicates == 0 || total.Markers == 0 ||
+	if committed < ended/3 || truncated == 0 || total.LockWaits == 0 || total.Restarts == 0 || total.Duplicates == 0 ||
+		total.Markers == 0 ||
 		total.Expired == 0 || total.Shed == 0 || total.Panics == 0 || total.LocalVisits == 0 || total.Hops == 0 || total.Relayed == 0 ||
-		total.Undone == 0 || total.Stuck == 0 || total.Repeats == 0 || total.KeyLookups == 0 || cancelled == 0 || refunded == 0 || paid == refunded {
+		total.Undone == 0 || total.Stuck == 0 || total.Repeats == 0 || total.KeyLookups == 0 || cancelled == 0 ||
+		refunded == 0 || paid == refunded {
 		t.Errorf("the runs did not exercise every mechanism: %d of %d committed, %d truncated, %+v", committed, ended, truncated, total)
 	}
 }
@@ -401,7 +404,9 @@ func TestSimulationReplays(t *testing.T) {
 		a, b := run(), run()
 		// Values are compared by size, because protobuf writes maps in any order.
 		same := func(x, y record.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
-		if a.cluster.stats != b.cluster.stats || !maps.EqualFunc(a.brokers.log, b.brokers.log, func(x, y []record.Record) bool { return slices.EqualFunc(x, y, same) }) {
+		if a.cluster.stats != b.cluster.stats || !maps.EqualFunc(a.brokers.log, b.brokers.log, func(x, y []record.Record) bool {
+			return slices.EqualFunc(x, y, same)
+		}) {
 			t.Errorf("seed %d is not deterministic; look for a dependency on map order", 42+seed)
 		}
 	}
@@ -415,21 +420,23 @@ func TestSimulationFinds(t *testing.T) {
 	}
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
-		"missing locks":                             func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },
-		"reads that ignore locks":                   func(s *sim) { s.bugs.readsPastLocks = true },
-		"reads that ignore pending commits":         func(s *sim) { s.bugs.readsPastCommits = true },
-		"missing idempotency records":               func(s *sim) { s.bugs.runningKeysOff = true },
-		"checkpoints in group offsets":              func(s *sim) { s.bugs.offsetsOnly = true },
-		"epochs without compare-and-set":            func(s *sim) { s.bugs.bidsOff = true },
-		"bids that skip undelivered batches":        func(s *sim) { s.bugs.lateBids = true },
-		"no check of offsets after a fragment":      func(s *sim) { s.fragment(); s.fragments.checkOff = true },
-		"fragments joined without their manifest":   func(s *sim) { s.fragment(); s.fragments.manifestOff = true },
-		"keys that are not looked up":               func(s *sim) { s.idempotency.lookupsOff = true },
-		"key bounds that are not saved":             func(s *sim) { s.idempotency.boundsOff = true },
-		"eviction of unflushed keys":                func(s *sim) { s.idempotency.evictUnflushed = true },
-		"key filters that start empty":              func(s *sim) { s.idempotency.scansOff = true },
-		"crashes that are not counted":              func(s *sim) { s.makeLethal(false) },
-		"evictions during a load":                   func(s *sim) { s.edge.plain, s.edge.sagas, s.env.steadiness, s.bugs.retentionOff = true, false, 4, true },
+		"missing locks":                           func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },
+		"reads that ignore locks":                 func(s *sim) { s.bugs.readsPastLocks = true },
+		"reads that ignore pending commits":       func(s *sim) { s.bugs.readsPastCommits = true },
+		"missing idempotency records":             func(s *sim) { s.bugs.runningKeysOff = true },
+		"checkpoints in group offsets":            func(s *sim) { s.bugs.offsetsOnly = true },
+		"epochs without compare-and-set":          func(s *sim) { s.bugs.bidsOff = true },
+		"bids that skip undelivered batches":      func(s *sim) { s.bugs.lateBids = true },
+		"no check of offsets after a fragment":    func(s *sim) { s.fragment(); s.fragments.checkOff = true },
+		"fragments joined without their manifest": func(s *sim) { s.fragment(); s.fragments.manifestOff = true },
+		"keys that are not looked up":             func(s *sim) { s.idempotency.lookupsOff = true },
+		"key bounds that are not saved":           func(s *sim) { s.idempotency.boundsOff = true },
+		"eviction of unflushed keys":              func(s *sim) { s.idempotency.evictUnflushed = true },
+		"key filters that start empty":            func(s *sim) { s.idempotency.scansOff = true },
+		"crashes that are not counted":            func(s *sim) { s.makeLethal(false) },
+		"evictions during a load": func(s *sim) {
+			s.edge.plain, s.edge.sagas, s.env.steadiness, s.bugs.retentionOff = true, false, 4, true
+		},
 		"filters of existing keys that start empty": func(s *sim) { s.bugs.tableScansOff = true },
 		"no seal":                              func(s *sim) { s.bugs.sealOff = true },
 		"no check of offsets":                  func(s *sim) { s.bugs.orderOff = true },

@@ -89,15 +89,20 @@ func TestRecoveryPlacesByPartitionKey(t *testing.T) {
 	const partitions = 7
 	now := time.UnixMilli(1_000_000)
 	r := Recovery{
-		Concerns:    map[string]*Concern{"alpha": {Topics: Topics{Process: "process", State: "state"}, Partitions: partitions, Partitioner: 1}},
+		Concerns: map[string]*Concern{
+			"alpha": {Topics: Topics{Process: "process", State: "state"}, Partitions: partitions, Partitioner: 1},
+		},
 		Coordinator: "alpha", ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{},
 	}
 	for realm := range partitions {
-		tx, err := protocol.NewTransaction(txn.ID{15: byte(realm + 1)}, txn.Step{Concern: "alpha", Key: fmt.Sprint(realm, "/k"), Command: "Append"}, now, now.Add(time.Hour))
+		tx, err := protocol.NewTransaction(txn.ID{15: byte(realm + 1)},
+			txn.Step{Concern: "alpha", Key: fmt.Sprint(realm, "/k"), Command: "Append"}, now, now.Add(time.Hour))
 		if err != nil {
 			t.Fatal(err)
 		}
-		tx.ReplyTo, tx.Idempotency = &rkcyv1.ReplyTo{}, &rkcyv1.Idempotency{Key: fmt.Sprint("{", realm, "}key"), Coordinator: &rkcyv1.Participant{Topic: "old"}}
+		tx.ReplyTo, tx.Idempotency = &rkcyv1.ReplyTo{}, &rkcyv1.Idempotency{
+			Key: fmt.Sprint("{", realm, "}key"), Coordinator: &rkcyv1.Participant{Topic: "old"},
+		}
 		r.Pending = append(r.Pending, &rkcyv1.SuspendedVisit{Visit: &rkcyv1.Visit{Txn: tx, Attempt: 1}})
 	}
 	records, err := r.Records()

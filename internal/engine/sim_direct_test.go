@@ -32,7 +32,8 @@ func (ch *simChecker) checkDirect(records []record.Record) {
 			continue
 		}
 		for i, step := range x.steps {
-			if step.Access == rkcyv1.Access_ACCESS_WRITE && step.Command != "Pay" && !isSkipped(scriptResults(response, x.saga, len(x.steps))[i]) {
+			if step.Access == rkcyv1.Access_ACCESS_WRITE && step.Command != "Pay" &&
+				!isSkipped(scriptResults(response, x.saga, len(x.steps))[i]) {
 				ch.checkDirectRead(x.id, step.Concern, step.Key)
 			}
 		}
@@ -53,7 +54,8 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 		if ch.sim.bugs.readsPastLocks {
 			p.instances.RemoveIntent(key, id)
 		}
-		session := !ch.sim.bugs.readsPastCommits || slices.ContainsFunc(p.locks.Of(id), func(l *locktable.Lock) bool { return l.Key == key })
+		session := !ch.sim.bugs.readsPastCommits ||
+			slices.ContainsFunc(p.locks.Of(id), func(l *locktable.Lock) bool { return l.Key == key })
 		look := p.instances.View().Lookup(key, session, []txn.ID{id})
 		if look.Wait != nil {
 			if many := p.instances.View().Lookup(key, true, make([]txn.ID, cache.MaxSession)); many.Wait == nil && !many.Uncertain {
@@ -77,7 +79,9 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 		if at < 0 {
 			ch.sim.fail("a read of %s/%s does not wait for the change of %s, which is not committed yet", concern, key, id)
 		}
-		if !slices.ContainsFunc(changes[at:], func(c *rkcyv1.Change) bool { return c.GetKey() == key && proto.Equal(c.GetAfter(), value) }) {
+		if !slices.ContainsFunc(changes[at:], func(c *rkcyv1.Change) bool {
+			return c.GetKey() == key && proto.Equal(c.GetAfter(), value)
+		}) {
 			ch.sim.fail("a read of %s/%s after %s returns an earlier state", concern, key, id)
 		}
 	}

@@ -216,7 +216,9 @@ func (ch *simChecker) checkSequences() (errs []error) {
 		for _, r := range ch.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
 			ch.sim.unmarshal(r.Value, q)
-			if slices.Contains([]rkcyv1.Disposition{rkcyv1.Disposition_DISPOSITION_LOST, rkcyv1.Disposition_DISPOSITION_UNCERTAIN}, q.GetDisposition()) {
+			if slices.Contains([]rkcyv1.Disposition{
+				rkcyv1.Disposition_DISPOSITION_LOST, rkcyv1.Disposition_DISPOSITION_UNCERTAIN,
+			}, q.GetDisposition()) {
 				errs = append(errs, fmt.Errorf("dead letter: %s", q.GetReason()))
 			}
 		}

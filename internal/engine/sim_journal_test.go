@@ -434,7 +434,8 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 	w.journal = record.TopicPartition{Topic: "journal", Partition: w.owns[0].Partition}
 	cl.sim.brokers.writers++
 	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
-	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: journalrecord.Acquire, writer: w.writer})
+	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal],
+		journaled{kind: journalrecord.Acquire, writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	w.delivered = w.next
 	cl.sim.say("%s[%d] has writer %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)

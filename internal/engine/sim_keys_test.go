@@ -129,7 +129,8 @@ func (cl *simCluster) lookUpKeys(keys []string, calm bool) (l KeyLookup) {
 // told that the outcome is unknown.
 func (*simChecker) lookupFailed(x *simTxn) bool {
 	err := x.response.GetError()
-	return err.GetCode() == errcode.Unavailable && err.GetDetails()[errdetail.Outcome] == errdetail.OutcomeUnknown && x.response.GetOriginalTxnId() == nil
+	return err.GetCode() == errcode.Unavailable && err.GetDetails()[errdetail.Outcome] == errdetail.OutcomeUnknown &&
+		x.response.GetOriginalTxnId() == nil
 }
 
 // flushKeys copies the idempotency records from the storage topic to the database. It applies the

@@ -50,7 +50,8 @@ type simLedger struct {
 // runLedger replaces the Concerns and the workload.
 func (s *sim) runLedger() {
 	l := &simLedger{
-		sim: s, balances: map[string]int{}, moved: map[txn.ID]int{}, buggy: map[txn.ID]bool{}, unlucky: map[txn.ID]bool{}, seen: map[string]int{},
+		sim: s, balances: map[string]int{}, moved: map[txn.ID]int{}, buggy: map[txn.ID]bool{},
+		unlucky: map[txn.ID]bool{}, seen: map[string]int{},
 	}
 	s.provider.respond = func(c concern.Call) error {
 		if l.unlucky[c.TxnID()] && c.Undoes() == "" {

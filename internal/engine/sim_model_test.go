@@ -80,7 +80,8 @@ func (t *modelTx) call(s txn.Step, wait *rkcyv1.Wait, ready func([]byte) bool) *
 	f := &modelFuture{err: t.stopped}
 	if t.stopped == nil {
 		f.value, f.err = t.run(&rkcyv1.Step{
-			Concern: s.Concern, Key: s.Key, Command: s.Command, Function: s.Function, Payload: marshal(s.Payload), Compensation: s.Compensation, Wait: wait,
+			Concern: s.Concern, Key: s.Key, Command: s.Command, Function: s.Function, Payload: marshal(s.Payload),
+			Compensation: s.Compensation, Wait: wait,
 		}, ready)
 		t.futures = append(t.futures, f)
 	}
@@ -331,7 +332,8 @@ func (m *serialModel) checkPage(key string) (errs []error) {
 	if err != nil || !reached || !slices.EqualFunc(got, want, func(e indextree.Entry, key string) bool {
 		return string(e.Key) == key && bytes.Equal(e.Order, m.items["alpha/"+key].order())
 	}) {
-		errs = append(errs, fmt.Errorf("page %s (reached: %t) is in a list of %d entries (%s), but the model has %v", key, reached, n, fmt.Sprint(err), want))
+		errs = append(errs, fmt.Errorf("page %s (reached: %t) is in a list of %d entries (%s), but the model has %v",
+			key, reached, n, fmt.Sprint(err), want))
 	}
 	return errs
 }
@@ -382,8 +384,11 @@ func (p *simPrograms) check() error {
 		if x.responses != 1 || !proto.Equal(x.response, r) {
 			return fmt.Errorf("%v has %d responses, of which the first is %v; want only %v", x.id, x.responses, x.response, r)
 		}
-		if code := r.GetError().GetCode(); r.GetError() != nil && !isProgramError(r.GetError()) && (code != errcode.Aborted || !p.upgrade) &&
-			!slices.Contains([]errcode.Code{errcode.DeadlineExceeded, errcode.Cancelled, errcode.Unavailable, errcode.ResourceExhausted}, code) {
+		if code := r.GetError().GetCode(); r.GetError() != nil && !isProgramError(r.GetError()) &&
+			(code != errcode.Aborted || !p.upgrade) &&
+			!slices.Contains([]errcode.Code{
+				errcode.DeadlineExceeded, errcode.Cancelled, errcode.Unavailable, errcode.ResourceExhausted,
+			}, code) {
 			return fmt.Errorf("%v has failed unexpectedly: %v", x.id, r.GetError())
 		}
 		if x.saga {
@@ -392,7 +397,10 @@ func (p *simPrograms) check() error {
 			p.sim.must(err)
 		}
 	}
-	m := &serialModel{programs: p, items: maps.Clone(p.initial), writers: map[string]*execution{}, cutNumbers: map[string]uint64{}, units: map[unitID]*modelUnit{}}
+	m := &serialModel{
+		programs: p, items: maps.Clone(p.initial), writers: map[string]*execution{}, cutNumbers: map[string]uint64{},
+		units: map[unitID]*modelUnit{},
+	}
 	if err := m.runUnits(steps); err != nil {
 		return err
 	}
@@ -432,7 +440,8 @@ func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 		case code == errcode.DeadlineExceeded: // the timeout of Await; see checkWait
 		case (got.GetError() == nil) != (want.err == nil), !x.undo && !bytes.Equal(got.GetValue(), want.value),
 			want.err != nil && x.call.GetFunction() == "" && code != txn.CodeOf(want.err):
-			err = fmt.Errorf("its result is %v, but the model returns %q, %v", got, want.value, want.err) //nolint:errorlint // the error may be nil
+			//nolint:errorlint // the error may be nil
+			err = fmt.Errorf("its result is %v, but the model returns %q, %v", got, want.value, want.err)
 		}
 		if err != nil {
 			return fmt.Errorf("%v, step %d, attempt %d, %s: %w", x.txn, x.position+1, x.attempt, protocol.Describe(x.call), err)
@@ -452,7 +461,8 @@ func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 var errSagaAborted = errors.New("the platform has aborted the saga")
 
 func sameCall(a, b *rkcyv1.Step) bool {
-	return protocol.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() && bytes.Equal(a.GetPayload(), b.GetPayload())
+	return protocol.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() &&
+		bytes.Equal(a.GetPayload(), b.GetPayload())
 }
 
 // modelSaga runs the function of a saga against the results of its steps, which runUnits has verified.
@@ -480,9 +490,11 @@ func (m *serialModel) checkSaga(x *simTxn, steps []*rkcyv1.Step) error {
 	value, err := s.tx.invoke(p.versions[1][sagaName], x.payload)
 	switch {
 	case len(s.calls) < len(steps) && steps[len(s.calls)].GetResult() != nil:
-		return fmt.Errorf("it has run step %d, but the model ends before that with %v", len(s.calls)+1, err) //nolint:errorlint // the error may be nil
+		//nolint:errorlint // the error may be nil
+		return fmt.Errorf("it has run step %d, but the model ends before that with %v", len(s.calls)+1, err)
 	case r.GetError() == nil && (err != nil || !bytes.Equal(value, r.GetValue())):
-		return fmt.Errorf("it has returned %q, but the model returns %q, %v", r.GetValue(), value, err) //nolint:errorlint // the error may be nil
+		//nolint:errorlint // the error may be nil
+		return fmt.Errorf("it has returned %q, but the model returns %q, %v", r.GetValue(), value, err)
 	case isProgramError(r.GetError()) && (err == nil || errors.Is(err, errSagaAborted) && s.calls[len(s.calls)-1].GetCommand() != "Pay"):
 		return fmt.Errorf("it has failed with %v, but the model returns %v", r.GetError(), err) //nolint:errorlint // the error may be nil
 	}

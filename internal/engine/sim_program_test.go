@@ -168,7 +168,10 @@ func (p *simPrograms) begin(tx txn.Tx, name string, in *list) *programRun {
 	request := itemOf(in)
 	seed, _ := strconv.ParseUint(request.key, 10, 64)
 	_, model := tx.(*modelTx)
-	return &programRun{programs: p, tx: tx, name: name, position: request.count, model: model, rng: rand.New(rand.NewPCG(seed, uint64(len(name))))}
+	return &programRun{
+		programs: p, tx: tx, name: name, position: request.count, model: model,
+		rng: rand.New(rand.NewPCG(seed, uint64(len(name)))),
+	}
 }
 
 // invokeProgram returns the call of a program.
@@ -429,7 +432,8 @@ func (r *programRun) sagaOp(s *countingSaga) error {
 	case n < 3:
 		f = r.add(c, r.permanent())
 	case n < 7:
-		f = txn.Call(s, invokeProgram(programName, r.rng.Uint64()+uint64(r.sum), s.steps).CompensatedBy(undoName)) //nolint:gosec // the sum is not negative
+		//nolint:gosec // the sum is not negative
+		f = txn.Call(s, invokeProgram(programName, r.rng.Uint64()+uint64(r.sum), s.steps).CompensatedBy(undoName))
 	case n == 7 && r.programs.recoverAt == 0: // a recovery forgets payments
 		f = txn.Call(s, itemStep(c, "Pay", item{key: r.permanent()}).CompensatedBy("Refund").External(2*time.Second))
 	case n == 8:
@@ -467,6 +471,8 @@ func (r *programRun) await(s txn.Saga, concern string) {
 	if r.rng.IntN(2) == 0 {
 		timeout = longWait
 	}
-	l, _ := txn.Await(s, itemStep(concern, txn.CommandRead, item{key: r.key()}), timeout, func(l *list) bool { return (itemOf(l).count-residue)%3 == 0 })
+	l, _ := txn.Await(s, itemStep(concern, txn.CommandRead, item{key: r.key()}), timeout, func(l *list) bool {
+		return (itemOf(l).count-residue)%3 == 0
+	})
 	r.mix(hashOf(l))
 }

@@ -27,7 +27,8 @@ type simRelay struct {
 
 // send relays a committed message, or returns nil.
 func (rs *simRelays) send(r record.Record) *simRelay {
-	if !rs.on || rs.sim.bugs.indirect || rs.sim.served[r.Topic] == nil || r.Writer == 0 || writerid.SendsRequests(r.Writer) || rs.sim.rng.IntN(8) == 0 {
+	if !rs.on || rs.sim.bugs.indirect || rs.sim.served[r.Topic] == nil || r.Writer == 0 ||
+		writerid.SendsRequests(r.Writer) || rs.sim.rng.IntN(8) == 0 {
 		return nil
 	}
 	relay := &simRelay{record: r}
@@ -52,7 +53,8 @@ func (rs *simRelays) receive(e *Engine) []*message {
 		if e.env.partition(r.record.Topic, r.record.Partition) == nil || rng.IntN(5) == 0 {
 			return false
 		}
-		rs.sim.say("%s[%d] receives message %d of writer %x directly", r.record.Topic, r.record.Partition, r.record.Sequence, r.record.Writer)
+		rs.sim.say("%s[%d] receives message %d of writer %x directly",
+			r.record.Topic, r.record.Partition, r.record.Sequence, r.record.Writer)
 		arrived = slices.Insert(arrived, rng.IntN(len(arrived)+1), &Submission{Record: r.record, Tag: r})
 		return true
 	})

@@ -148,10 +148,15 @@ func (s *sim) repartition() {
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
 	s.moving.moves++
-	s.served[to.Process] = &Concern{Model: from.Model, Topics: to, Partitions: partitions, Partitioner: s.partitioner, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
+	//nolint:gosec // the value is too small to overflow
+	s.served[to.Process] = &Concern{
+		Model: from.Model, Topics: to, Partitions: partitions, Partitioner: s.partitioner,
+		Generation: uint32(s.moving.generations[c]),
+	}
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &Concern{
-			Model: from.Model, Topics: Topics{Process: f.process, State: f.state}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},
+			Model: from.Model, Topics: Topics{Process: f.process, State: f.state},
+			Retired:     &Retirement{c, to.Process, partitions, f.processEnds},
 			Partitioner: s.partitioner,
 		}
 		if s.moving.forget != "names" {
@@ -182,7 +187,8 @@ func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
 		c, read := s.brokers.checkpoint(tp), s.brokers.end(state)
 		if c.Writer != 0 {
 			t := s.brokers.tail(c)
-			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t, s.brokers.append(slices.Concat(t.State, t.Changes, t.Messages, t.Responses)))
+			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
+				s.brokers.append(slices.Concat(t.State, t.Changes, t.Messages, t.Responses)))
 		}
 		b := &Bid{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
 		if !s.cluster.placeBid(b, true) {
@@ -247,7 +253,9 @@ func TestSimulationRepartitionFinds(t *testing.T) {
 		t.Skip("a negative control that needs many seeds")
 	}
 	t.Parallel()
-	for _, forget := range []string{"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges", "locks in the report"} {
+	for _, forget := range []string{
+		"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges", "locks in the report",
+	} {
 		found := false
 		for seed := uint64(1); seed <= 100 && !found; seed++ {
 			_, err := runMoving(t, seed, forget)

@@ -49,7 +49,8 @@ func (s *sim) runScheduled() {
 	}
 	s.concerns, s.edge.keys, s.env.steadiness = nil, 2*s.edge.keys, s.rng.IntN(4)
 	var err error
-	s.functions, err = function.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall), txn.NewSaga(noteName, noteCall))
+	s.functions, err = function.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall),
+		txn.NewSaga(noteName, noteCall))
 	s.must(err)
 	for _, c := range simConcerns {
 		def := enginetest.ListDefinition(c)
@@ -238,7 +239,8 @@ func (w *simScheduled) check() error {
 			seen[sent] = true
 			letters[token]++
 			w.seen["dead letter"]++
-			if !isFailingToken(token) || letters[token] > 1 || q.GetTxn().GetScheduled() != nil || !strings.Contains(q.GetReason(), `"call"`) {
+			if !isFailingToken(token) || letters[token] > 1 || q.GetTxn().GetScheduled() != nil ||
+				!strings.Contains(q.GetReason(), `"call"`) {
 				errs = append(errs, fmt.Errorf("unexpected dead letter for %s: %v", token, q))
 			}
 		}

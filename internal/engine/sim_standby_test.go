@@ -48,7 +48,8 @@ func (cl *simCluster) follow() {
 
 	key := simKey(s.rng.IntN(s.edge.keys))
 	_, partition, _ := s.Route(concern, key)
-	if found, row := c.View().Lookup(key, false, nil), s.database.rows[concern+"/"+key]; partition == tp.Partition && found.Value == nil && row.GetVersion() > 0 {
+	if found, row := c.View().Lookup(key, false, nil), s.database.rows[concern+"/"+key]; partition == tp.Partition &&
+		found.Value == nil && row.GetVersion() > 0 {
 		c.offers = append(c.offers, Offer{View: c.View(), Key: key, Instance: row, Version: found.Version})
 	}
 	if len(c.offers) > 0 {

@@ -102,7 +102,10 @@ func (s *sim) storagePartitions() map[sink.Partition]record.TopicPartition {
 	all := map[sink.Partition]record.TopicPartition{}
 	add := func(concern string, generation int, topic string, count int32) {
 		for i := range count {
-			all[sink.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = record.TopicPartition{Topic: topic, Partition: i} //nolint:gosec // the value is too small to overflow
+			//nolint:gosec // the value is too small to overflow
+			all[sink.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = record.TopicPartition{
+				Topic: topic, Partition: i,
+			}
 		}
 	}
 	for _, c := range s.concerns {
@@ -174,7 +177,9 @@ func (db *simDatabase) restartWriter() {
 	var err error
 	w.frontier, err = frontier.Decode(w.saved)
 	db.sim.must(err)
-	w.collector, w.collecting = frontier.NewCollector(sink.Position{CutNumber: w.cutNumber, Frontier: w.saved, Applied: applied}, db.sim.rng.IntN(2000)), false
+	w.collector, w.collecting = frontier.NewCollector(sink.Position{
+		CutNumber: w.cutNumber, Frontier: w.saved, Applied: applied,
+	}, db.sim.rng.IntN(2000)), false
 }
 
 // applyCut applies the finished cut, checks the database, and tells the workers how far it is.
@@ -245,7 +250,8 @@ func (db *simDatabase) notifyWorkers() {
 	for _, c := range db.sim.concerns {
 		for p := range s.count(c) {
 			for _, w := range s.cluster.workers {
-				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p}, db.applied[record.TopicPartition{Topic: "storage." + c + s.suffix(c), Partition: p}].Number)
+				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p},
+					db.applied[record.TopicPartition{Topic: "storage." + c + s.suffix(c), Partition: p}].Number)
 			}
 		}
 	}
@@ -262,13 +268,15 @@ func (ch *simChecker) checkCut(partitions map[sink.Partition]record.TopicPartiti
 			if c.GetCutNumber() < db.writer.cutNumber {
 				want[at] = c.GetAfter()
 			} else if _, earlier := want[at]; !earlier && proto.Equal(db.rows[at], c.GetAfter()) && c.GetAfter().GetVersion() > 1 {
-				ch.sim.fail("the database at cut number %d has a version of %s from cut number %d", db.writer.cutNumber, at, c.GetCutNumber())
+				ch.sim.fail("the database at cut number %d has a version of %s from cut number %d",
+					db.writer.cutNumber, at, c.GetCutNumber())
 			}
 		}
 	}
 	for _, at := range slices.Sorted(maps.Keys(want)) {
 		if !proto.Equal(db.rows[at], want[at]) {
-			ch.sim.fail("the database at cut number %d has version %d of %s, want version %d", db.writer.cutNumber, db.rows[at].GetVersion(), at, want[at].GetVersion())
+			ch.sim.fail("the database at cut number %d has version %d of %s, want version %d",
+				db.writer.cutNumber, db.rows[at].GetVersion(), at, want[at].GetVersion())
 		}
 	}
 }
@@ -276,6 +284,7 @@ func (ch *simChecker) checkCut(partitions map[sink.Partition]record.TopicPartiti
 // checkCutNumber fails if a change is committed to a cut number that the reports have declared complete.
 func (ch *simChecker) checkCutNumber(c *rkcyv1.Change) {
 	if complete := ch.frontier.CutNumber(); c.GetCutNumber() < complete && ch.sim.brokers.loss == nil {
-		ch.sim.fail("a change of %s joins cut number %d, but all cut numbers before %d were reported as complete", c.GetKey(), c.GetCutNumber(), complete)
+		ch.sim.fail("a change of %s joins cut number %d, but all cut numbers before %d were reported as complete",
+			c.GetKey(), c.GetCutNumber(), complete)
 	}
 }

@@ -56,7 +56,12 @@ func (ed *simEdge) invent(x *simTxn) {
 	x.saga = ed.sagas && !ed.plain && ed.sim.rng.IntN(3) == 0
 	if ed.readers && ed.sim.rng.IntN(2) == 0 {
 		x.saga = ed.sim.rng.IntN(2) == 0
-		x.steps = []txn.Step{{Concern: simConcerns[ed.sim.rng.IntN(2)], Key: ed.sim.key(ed.sim.rng.IntN(ed.keys)), Command: "Look", Access: rkcyv1.Access_ACCESS_READ}}
+		x.steps = []txn.Step{
+			{
+				Concern: simConcerns[ed.sim.rng.IntN(2)], Key: ed.sim.key(ed.sim.rng.IntN(ed.keys)), Command: "Look",
+				Access: rkcyv1.Access_ACCESS_READ,
+			},
+		}
 		return
 	}
 	for i := range 1 + ed.sim.rng.IntN(4) {
@@ -201,7 +206,9 @@ func (ed *simEdge) give(rec record.Record) {
 		l.number++
 		rec.Writer, rec.Sequence = l.writer, l.number
 	}
-	owners := slices.DeleteFunc(slices.Clone(ed.sim.cluster.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.env.partitions[tp] == nil })
+	owners := slices.DeleteFunc(slices.Clone(ed.sim.cluster.workers), func(w *simWorker) bool {
+		return w.engine == nil || w.engine.env.partitions[tp] == nil
+	})
 	if ed.sim.bugs.indirect || l.waiting != nil || redriven || len(owners) == 0 || ed.sim.rng.IntN(3) == 0 {
 		ed.sim.brokers.append([]record.Record{rec})
 		return

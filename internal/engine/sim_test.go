@@ -394,11 +394,13 @@ func processTopic(concern string) string { return "process." + concern }
 
 func newSim(t *testing.T, seed uint64) *sim {
 	s := &sim{
-		t: t, rng: rand.New(rand.NewPCG(seed, 17)), now: time.UnixMilli(1_000_000), served: map[string]*Concern{}, functions: scriptFunctions(),
-		provider: simProvider{payments: map[string]*simPayment{}},
+		t: t, rng: rand.New(rand.NewPCG(seed, 17)), now: time.UnixMilli(1_000_000), served: map[string]*Concern{},
+		functions: scriptFunctions(),
+		provider:  simProvider{payments: map[string]*simPayment{}},
 	}
 	s.edge = simEdge{
-		sim: s, lanes: map[record.TopicPartition]*simLane{}, txns: map[txn.ID]*simTxn{}, reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{},
+		sim: s, lanes: map[record.TopicPartition]*simLane{}, txns: map[txn.ID]*simTxn{},
+		reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{},
 	}
 	s.cluster, s.relays = simCluster{sim: s}, simRelays{sim: s, on: seed%2 == 0}
 	s.brokers = simBrokers{
@@ -406,9 +408,12 @@ func newSim(t *testing.T, seed uint64) *sim {
 		journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
 	}
 	s.database = simDatabase{
-		sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{}, pending: map[txn.ID]*rkcyv1.SuspendedVisit{},
+		sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{},
+		pending: map[txn.ID]*rkcyv1.SuspendedVisit{},
 	}
-	s.checker = simChecker{sim: s, history: map[string][]state{}, feed: map[record.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{}}
+	s.checker = simChecker{
+		sim: s, history: map[string][]state{}, feed: map[record.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{},
+	}
 	s.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
 	s.partitions = int32(1 + s.rng.IntN(3))
 	s.edge.keys = 1 + s.rng.IntN(5)
@@ -455,9 +460,10 @@ func (s *sim) serve(def concern.Definition) {
 		s.t.Fatal(err)
 	}
 	c := def.Name
-	s.concerns, s.served[processTopic(c)] = append(s.concerns, c), &Concern{Model: set, Partitions: s.partitions, Partitioner: s.partitioner, Topics: Topics{
-		Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c,
-	}}
+	s.concerns, s.served[processTopic(c)] = append(s.concerns, c),
+		&Concern{Model: set, Partitions: s.partitions, Partitioner: s.partitioner, Topics: Topics{
+			Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c,
+		}}
 }
 
 func simKey(k int) string { return fmt.Sprintf("k%d", k) }
@@ -502,10 +508,13 @@ func (cl *simCluster) newEngine() *Engine {
 	e := New(Config{
 		Sequencer: saga.Driver{}, History: true, TraceCalls: true,
 		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
-		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000) / 3),
-		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,
+		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim,
+		CacheBytes: int64(cl.sim.rng.IntN(4000) / 3), StateRecords: cl.stateRecords,
+		Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff,
+		overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,
 		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff, relayEpochsOff: cl.sim.bugs.relayEpochsOff,
-		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
+		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8,
+		keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed,
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
@@ -676,13 +685,16 @@ func describeRecord(r record.Record) string {
 			return at + " outcome records"
 		}
 		if p := c.GetPending(); p != nil {
-			return fmt.Sprintf("%s pending %v, visit %d, ended %v", at, txn.ID(p.GetTxnId()), p.GetNext().GetVisit().GetVisit(), p.GetNext() == nil)
+			return fmt.Sprintf("%s pending %v, visit %d, ended %v",
+				at, txn.ID(p.GetTxnId()), p.GetNext().GetVisit().GetVisit(), p.GetNext() == nil)
 		}
-		return fmt.Sprintf("%s change of %s version %d by %v attempt %d visit %d", at, c.GetKey(), c.GetAfter().GetVersion(), txn.ID(c.GetTxnId()), c.GetAttempt(), c.GetVisit())
+		return fmt.Sprintf("%s change of %s version %d by %v attempt %d visit %d",
+			at, c.GetKey(), c.GetAfter().GetVersion(), txn.ID(c.GetTxnId()), c.GetAttempt(), c.GetVisit())
 	case strings.HasPrefix(r.Topic, "process"):
 		_ = proto.Unmarshal(r.Value, m)
 		if v := m.(*rkcyv1.ProcessRecord).GetVisit(); v != nil {
-			return fmt.Sprintf("%s visit %d of %v attempt %d key check %v", at, v.GetVisit(), txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetCheckIdempotency())
+			return fmt.Sprintf("%s visit %d of %v attempt %d key check %v",
+				at, v.GetVisit(), txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetCheckIdempotency())
 		}
 		if m.(*rkcyv1.ProcessRecord).GetMarker() == nil {
 			return fmt.Sprintf("%s %v", at, m)
@@ -937,7 +949,9 @@ func (ed *simEdge) retryStuck() bool {
 		if ed.retried[id] > 5 {
 			ed.sim.fail("saga %v stays stuck: %v", id, ed.txns[id].last)
 		}
-		ed.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:], AbandonAttempt: hopeless[id]}}})
+		ed.broadcast(&rkcyv1.ProcessRecord{
+			Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:], AbandonAttempt: hopeless[id]}},
+		})
 	}
 	return len(stuck) > 0
 }

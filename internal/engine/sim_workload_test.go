@@ -83,12 +83,14 @@ type committedChange struct {
 // runPrograms replaces the Concerns and the workload with those of sim_program_test.go.
 func (s *sim) runPrograms() {
 	p := &simPrograms{
-		sim: s, generated: map[string]string{}, initial: map[string]item{}, responses: map[txn.ID]*rkcyv1.Response{}, seen: map[string]int{},
+		sim: s, generated: map[string]string{}, initial: map[string]item{}, responses: map[txn.ID]*rkcyv1.Response{},
+		seen: map[string]int{},
 	}
 	p.versions = [2]function.Set{p.functionsOf(0), p.functionsOf(1)}
 	s.programs, s.concerns, s.edge.sagas = p, nil, true
 	s.cluster.stateRecords = min(s.cluster.stateRecords, 80) // without snapshots, takeovers would take most of the time
-	s.env.steadiness = s.rng.IntN(5)                         // with twice the partitions, the full rate leaves little time for work and for cuts
+	// With twice the partitions, the full rate leaves little time for work and for cuts.
+	s.env.steadiness = s.rng.IntN(5)
 	for _, def := range s.itemDefinitions() {
 		s.serve(def)
 	}
@@ -173,11 +175,16 @@ func (*executionLog) Started(*rkcyv1.Visit) {}
 func (l *executionLog) Finished(e Execution) {
 	v := e.Visit
 	x := &execution{
-		unitID: unitID{txn.ID(v.GetTxn().GetId()), int(v.GetSaga().GetPosition()), protocol.Undoing(v)}, attempt: v.GetAttempt(), version: -1,
-		sagaVersion: int(v.GetSaga().GetVersion()), batch: l.engine.out.number, cutNumber: l.engine.out.cutNumber, timeMs: l.engine.env.nowMs,
+		unitID:  unitID{txn.ID(v.GetTxn().GetId()), int(v.GetSaga().GetPosition()), protocol.Undoing(v)},
+		attempt: v.GetAttempt(), version: -1,
+		sagaVersion: int(v.GetSaga().GetVersion()), batch: l.engine.out.number, cutNumber: l.engine.out.cutNumber,
+		timeMs: l.engine.env.nowMs,
 	}
 	if unit := protocol.Unit(v); unit != nil {
-		x.call = &rkcyv1.Step{Concern: unit.GetConcern(), Key: unit.GetKey(), Command: unit.GetCommand(), Function: unit.GetFunction(), Payload: bytes.Clone(unit.GetPayload())}
+		x.call = &rkcyv1.Step{
+			Concern: unit.GetConcern(), Key: unit.GetKey(), Command: unit.GetCommand(), Function: unit.GetFunction(),
+			Payload: bytes.Clone(unit.GetPayload()),
+		}
 	}
 	if e.Command == nil {
 		x.version = l.version
@@ -195,7 +202,8 @@ func (p *simPrograms) commit(e *Engine, b *Batch) {
 		for _, one := range aggregated.Split() {
 			r := &rkcyv1.Response{}
 			p.sim.unmarshal(one.Value, r)
-			if id := txn.ID(r.GetTxnId()); r.GetPartition() == nil && p.responses[id] == nil && r.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaStuck {
+			if id := txn.ID(r.GetTxnId()); r.GetPartition() == nil && p.responses[id] == nil &&
+				r.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaStuck {
 				p.responses[id] = r
 			}
 		}
@@ -236,7 +244,10 @@ func (p *simPrograms) recoverFromCut() {
 	s := p.sim
 	db, cut := &s.database, s.database.writer.cutNumber
 	s.say("the log is lost, and the platform recovers from cut number %d", cut)
-	r := Recovery{Concerns: map[string]*Concern{}, Coordinator: s.IdempotencyCoordinator(), ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{}}
+	r := Recovery{
+		Concerns: map[string]*Concern{}, Coordinator: s.IdempotencyCoordinator(), ResponsePartitions: 1,
+		Bounds: &rkcyv1.IdempotencyBounds{},
+	}
 	for _, c := range s.concerns {
 		r.Concerns[c] = s.served[processTopic(c)]
 	}
@@ -348,11 +359,15 @@ func TestSimulationPrograms(t *testing.T) {
 			seen[kind] += n
 		}
 	}
-	seen["replay"], seen["mismatch"], seen["restart"], seen["stuck"] = int(stats.Replays), int(stats.Mismatches), int(stats.Restarts), int(stats.Stuck) //nolint:gosec // the values are small
+	//nolint:gosec // the values are small
+	seen["replay"], seen["mismatch"], seen["restart"], seen["stuck"] = int(stats.Replays), int(stats.Mismatches),
+		int(stats.Restarts), int(stats.Stuck)
 	t.Logf("%d seeds: %v", last-first+1, seen)
 	for _, kind := range []string{
-		programName, programName + " failed", queryName, "step " + programName, "step " + programName + " failed", "step " + undoName, "step Subtract",
-		"step Pay", "step sleep", "signal", "timeout", "constraint", "saga", "saga failed", "recovered", "torn saga", "replay", "mismatch", "restart", "stuck",
+		programName, programName + " failed", queryName, "step " + programName, "step " + programName + " failed",
+		"step " + undoName, "step Subtract",
+		"step Pay", "step sleep", "signal", "timeout", "constraint", "saga", "saga failed", "recovered", "torn saga",
+		"replay", "mismatch", "restart", "stuck",
 	} {
 		if seen[kind] == 0 && *simSeed == 0 {
 			t.Errorf("the runs had no outcome of kind %q", kind)
@@ -378,7 +393,8 @@ func TestSimulationProgramsFind(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for seed := uint64(1); seed <= 200; seed++ {
-				if _, err := runSeed(t, seed, func(s *sim) { s.runPrograms(); test.off(s) }); err != nil && strings.Contains(err.Error(), test.want) {
+				if _, err := runSeed(t, seed, func(s *sim) { s.runPrograms(); test.off(s) }); err != nil &&
+					strings.Contains(err.Error(), test.want) {
 					t.Logf("seed %d: %.300v", seed, err)
 					return
 				}

@@ -100,7 +100,8 @@ func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
 		return nil
 	}
 	return txn.Errorf(errcode.ResourceExhausted,
-		"the transaction's changes in one partition, with events and previous values, have grown to %d bytes; at most %d are allowed, so split the transaction", n, limit).
+		"the transaction's changes in one partition, with events and previous values, have grown to %d bytes; "+
+			"at most %d are allowed, so split the transaction", n, limit).
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 

@@ -38,7 +38,9 @@ func newSmallTable(t *testing.T, eventBytes int) *table {
 
 // fatten replaces an instance in the database with one of about n bytes.
 func (x *table) fatten(key string, n int) {
-	x.database.rows["alpha/"+key] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(key), Paths: []string{strings.Repeat("x", n)}}), Version: 1}
+	x.database.rows["alpha/"+key] = &rkcyv1.Instance{
+		Value: x.marshal(&list{Value: []byte(key), Paths: []string{strings.Repeat("x", n)}}), Version: 1,
+	}
 }
 
 func bulkSteps(from, to int) (steps []string) {
@@ -120,7 +122,8 @@ func TestLargeBeforeImageIsRejected(t *testing.T) {
 	stored := &rkcyv1.Instance{Version: 1, Value: marshal(&list{Value: make([]byte, limits.Extras)})}
 	var out seam.Effect
 	if err := remove.Execute(&seam.Call{
-		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}}, Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: limits,
+		Visit:    &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}},
+		Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: limits,
 	}, &out); err != nil || out.Err == nil || !strings.Contains(out.Err.Message, "previous value") {
 		t.Errorf("a large before-image gives %v and %v", err, out.Err)
 	}
@@ -282,7 +285,9 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 			t.Errorf("%s: %d bytes do not fit in a message of %d", name, size, messageBytes)
 		}
 	}
-	if got := txnlimit.RecordBytes(defaults.MessageBytes); got != defaultRecordBytes || limits.message() != txnlimit.InputBytes(messageBytes) {
-		t.Errorf("package txnlimit derives %d and %d, want %d and %d", got, txnlimit.InputBytes(messageBytes), defaultRecordBytes, limits.message())
+	if got := txnlimit.RecordBytes(defaults.MessageBytes); got != defaultRecordBytes ||
+		limits.message() != txnlimit.InputBytes(messageBytes) {
+		t.Errorf("package txnlimit derives %d and %d, want %d and %d",
+			got, txnlimit.InputBytes(messageBytes), defaultRecordBytes, limits.message())
 	}
 }

@@ -20,7 +20,8 @@ func (e *Engine) Room() int {
 // Pending reports whether work was postponed because a batch was full, or a relayed record was early. If so, the
 // caller should call Step as soon as the batch has room, without waiting for input.
 func (e *Engine) Pending() bool {
-	return e.Backlogged() || e.dispatcher.canAdmitRelayed() || len(e.executor.wakeups)+len(e.executor.loads.ready)+len(e.executor.results) > 0 ||
+	return e.Backlogged() || e.dispatcher.canAdmitRelayed() ||
+		len(e.executor.wakeups)+len(e.executor.loads.ready)+len(e.executor.results) > 0 ||
 		slices.ContainsFunc(e.env.sorted, func(p *partition) bool { return len(p.deferred) > 0 })
 }
 

@@ -289,7 +289,9 @@ func (e *Engine) commit() (calls []*driver.Call) {
 // batches. The last argument maps each storage partition to the offset of its last record, and j is
 // the position of the journal after b. Delivered returns the checkpoints to write, by process
 // partition.
-func (e *Engine) Delivered(b *Batch, last map[record.TopicPartition]int64, j JournalPosition) (checkpoints map[record.TopicPartition]Checkpoint) {
+func (e *Engine) Delivered(
+	b *Batch, last map[record.TopicPartition]int64, j JournalPosition,
+) (checkpoints map[record.TopicPartition]Checkpoint) {
 	e.guard(func() {
 		e.env.recordStorageEnds(last)
 		checkpoints = e.checkpoints(b, j)

@@ -83,7 +83,10 @@ func (s *stepper) request(command string, keys ...string) record.Record {
 	t.ReplyTo = &rkcyv1.ReplyTo{}
 	s.requests++
 	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(t, "", fixedRoute{})}}
-	return record.Record{Topic: s.tp.Topic, Key: []byte(keys[0]), Value: serialized(proto.Marshal(visit)), Writer: 1<<40 | 1, Sequence: s.requests}
+	return record.Record{
+		Topic: s.tp.Topic, Key: []byte(keys[0]), Value: serialized(proto.Marshal(visit)), Writer: 1<<40 | 1,
+		Sequence: s.requests,
+	}
 }
 
 // step passes records as the next ones in the log, and runs their loads.
@@ -119,7 +122,8 @@ func TestStepLoadsEachMissingInstanceOnce(t *testing.T) {
 		t.Errorf("loads %s, want [[a b]]", got)
 	}
 	if b := s.commit(); b.Inputs != 4 || len(b.Changes) != 5 || len(b.Replies) != 4 {
-		t.Errorf("%d inputs, %d storage records and %d replies, want 4 of each and a block of outcomes", b.Inputs, len(b.Changes), len(b.Replies))
+		t.Errorf("%d inputs, %d storage records and %d replies, want 4 of each and a block of outcomes",
+			b.Inputs, len(b.Changes), len(b.Replies))
 	}
 }
 

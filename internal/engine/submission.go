@@ -90,5 +90,7 @@ func (d *dispatcher) wouldOvertake(m *message) bool {
 func (d *dispatcher) divertToLog(m *message) {
 	d.env.stats.Hops++
 	r := &m.record
-	d.out.sendRecord(record.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true})
+	d.out.sendRecord(record.Record{
+		Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true,
+	})
 }

@@ -23,7 +23,8 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	case p.timers.Bytes() > env.cfg.waitingBytes && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
 		env.stats.Shed++
 		err := txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later", env.cfg.waitingBytes>>20)
+			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later",
+			env.cfg.waitingBytes>>20)
 		if startMs > env.nowMs {
 			x.reject(p, v, err)
 		} else { // the transaction is already due, and waits only because of the backlog after an outage
@@ -41,7 +42,8 @@ func (x *executor) fireTimers(p *partition) {
 	if p.hasBacklog() {
 		return
 	}
-	for t := p.timers.Next(); t != nil && t.DueMs <= x.env.nowMs && p.loads.timers < maxTimerLoads && x.out.canStart(); t = p.timers.Next() {
+	for t := p.timers.Next(); t != nil && t.DueMs <= x.env.nowMs && p.loads.timers < maxTimerLoads &&
+		x.out.canStart(); t = p.timers.Next() {
 		p.timers.Unpack(t)
 		if !x.loader.timerNeedsLoad(p, t) {
 			x.resume(p, t)

@@ -110,7 +110,8 @@ func traceFunctions() []txn.Function {
 			r := traceRequest{in}
 			debit := r.debit(s)
 			goal := int32(r.GetFields()["goal"].GetNumberValue())
-			if _, err := txn.Await(s, traceRead(r.text("to")), time.Hour, func(c *traceCharacter) bool { return c.GetNumber() >= goal }); err != nil {
+			if _, err := txn.Await(s, traceRead(r.text("to")), time.Hour,
+				func(c *traceCharacter) bool { return c.GetNumber() >= goal }); err != nil {
 				return nil, err
 			}
 			return traceReceiptOf(debit, r.credit(s, r.text("to")))

@@ -87,7 +87,8 @@ func (w *traceWorker) journalEnd() engine.JournalPosition {
 func newTraceCluster(t *testing.T) *traceCluster {
 	c := &traceCluster{
 		t: t, now: time.UnixMilli(1_000_000), routes: map[string]int32{}, rows: map[string]*rkcyv1.Instance{},
-		log: map[record.TopicPartition][]record.Record{}, requests: map[int32]uint64{}, stateNames: map[string]string{}, reads: map[txn.ID]bool{},
+		log: map[record.TopicPartition][]record.Record{}, requests: map[int32]uint64{}, stateNames: map[string]string{},
+		reads: map[txn.ID]bool{},
 	}
 	commands, err := model.New(traceDefinition())
 	c.check(err)
@@ -139,8 +140,8 @@ func (c *traceCluster) worker(name string) *traceWorker {
 		return c.workers[i]
 	}
 	w := &traceWorker{name: name, writer: uint64(len(c.workers) + 1), next: map[int32]int64{}, engine: engine.New(engine.Config{
-		Sequencer: saga.Driver{}, Concerns: map[string]*engine.Concern{traceProcess: c.concern}, ResponseTopic: traceResponse, Router: c, CacheBytes: 1 << 20,
-		Functions: c.functions, Observer: c,
+		Sequencer: saga.Driver{}, Concerns: map[string]*engine.Concern{traceProcess: c.concern},
+		ResponseTopic: traceResponse, Router: c, CacheBytes: 1 << 20, Functions: c.functions, Observer: c,
 	})}
 	c.workers = append(c.workers, w)
 	return w

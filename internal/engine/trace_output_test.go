@@ -189,7 +189,8 @@ func (c *traceCluster) describeChange(r record.Record) string {
 	} else if pending != nil {
 		parts = append(parts, txnName(pending.GetTxnId()), "is no longer pending")
 	} else {
-		parts = append(parts, change.GetKey(), c.describeInstance(change.GetAfter()), "by", attemptName(change.GetTxnId(), change.GetAttempt()))
+		parts = append(parts, change.GetKey(), c.describeInstance(change.GetAfter()),
+			"by", attemptName(change.GetTxnId(), change.GetAttempt()))
 	}
 	if c.sequenceNumbers {
 		parts = append(parts, fmt.Sprintf("[#%d]", r.Sequence))
@@ -234,7 +235,8 @@ func (c *traceCluster) describeInstance(i *rkcyv1.Instance) string {
 }
 
 func (c *traceCluster) describeCheckpoint(p engine.Checkpoint) string {
-	return fmt.Sprintf("epoch %d, process offset %d, last change #%d, journal of %s from commit %d", p.Epoch, p.Next, p.Changes, c.workers[p.Writer-1].name, p.From)
+	return fmt.Sprintf("epoch %d, process offset %d, last change #%d, journal of %s from commit %d",
+		p.Epoch, p.Next, p.Changes, c.workers[p.Writer-1].name, p.From)
 }
 
 // txnName returns the name that the trace gave to a transaction.

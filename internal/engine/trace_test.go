@@ -26,7 +26,8 @@ func TestTraces(t *testing.T) {
 		}
 		c := newTraceCluster(t)
 		commands := map[string]func(*datadriven.TestData){
-			"cluster": c.start, "submit": c.submit, "step": c.step, "checkpoint": c.checkpoint, "crash": c.crash, "takeover": c.takeover, "wait": c.wait,
+			"cluster": c.start, "submit": c.submit, "step": c.step, "checkpoint": c.checkpoint, "crash": c.crash,
+			"takeover": c.takeover, "wait": c.wait,
 		}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			command := commands[d.Cmd]

@@ -79,7 +79,9 @@ func (a *benchApp) served(b testing.TB) map[string]*engine.Concern {
 		if err != nil {
 			b.Fatal(err)
 		}
-		served[d.Name] = &engine.Concern{Model: m, Topics: engine.Topics{Process: d.Name, State: d.Name + ".state", Storage: d.Name + ".storage"}}
+		served[d.Name] = &engine.Concern{
+			Model: m, Topics: engine.Topics{Process: d.Name, State: d.Name + ".state", Storage: d.Name + ".storage"},
+		}
 	}
 	return served
 }
@@ -110,13 +112,18 @@ func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []rec
 		key := protocol.CoordinatorKey(id.String())
 		topic, partition, _ := a.Route(a.IdempotencyCoordinator(), key)
 		t.ReplyTo = &rkcyv1.ReplyTo{}
-		t.Idempotency = &rkcyv1.Idempotency{Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
+		t.Idempotency = &rkcyv1.Idempotency{
+			Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
+		}
 		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(t, "", a)}})
 		if err != nil {
 			b.Fatal(err)
 		}
 		sequences[partition]++
-		visits = append(visits, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value, Writer: traceEdge, Sequence: sequences[partition]})
+		visits = append(visits, record.Record{
+			Topic: topic, Partition: partition, Key: []byte(key), Value: value, Writer: traceEdge,
+			Sequence: sequences[partition],
+		})
 	}
 	return visits
 }
@@ -147,7 +154,8 @@ func rpgTrades(hot int) *benchApp {
 		concerns: []concern.Definition{rpgv1.NewCharacter(rpglogic.Character{})}, functions: rpgedge.Functions(),
 		row: func(_, key string) proto.Message {
 			return &rpgv1.Character{
-				Id: key, PlayerId: "p" + key, Fullname: "Trader " + key, Active: true, Currency: &rpgv1.Currency{Gold: 1 << 40, Faction_0: 1 << 40},
+				Id: key, PlayerId: "p" + key, Fullname: "Trader " + key, Active: true,
+				Currency: &rpgv1.Currency{Gold: 1 << 40, Faction_0: 1 << 40},
 			}
 		},
 		request: func() txn.Step {
@@ -168,7 +176,10 @@ func payments(hot int) *benchApp {
 		row: func(_, key string) proto.Message { return &traceCharacter{Name: key, Number: 1 << 30} },
 		request: func() txn.Step {
 			from, to := next()
-			in, _ := structpb.NewStruct(map[string]any{"from": strconv.FormatUint(from, 10), "to": strconv.FormatUint(to, 10), "gold": 1}) // the types are valid
+			// The types are valid.
+			in, _ := structpb.NewStruct(map[string]any{
+				"from": strconv.FormatUint(from, 10), "to": strconv.FormatUint(to, 10), "gold": 1,
+			})
 			return txn.Invoke[*traceReceipt](txn.Function{Name: "Trade"}, in).Step
 		},
 	}
@@ -198,7 +209,8 @@ func TestHotKeysOnTwoWorkers(t *testing.T) {
 		s, batches := payments(hot).run(t, 0, 6000, 2, func() {})
 		for i, got := range []uint64{s.Hops, s.Restarts, s.LockWaits, batches} {
 			if got > most[i] {
-				t.Errorf("%d hot sides: %d %s, want at most %d", hot, got, []string{"hops", "restarts", "lock waits", "batches"}[i], most[i])
+				t.Errorf("%d hot sides: %d %s, want at most %d",
+					hot, got, []string{"hops", "restarts", "lock waits", "batches"}[i], most[i])
 			}
 		}
 	}

@@ -40,7 +40,8 @@ func TestNewerTransactionIsRejected(t *testing.T) {
 		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	}
 	x.wantFree()
-	for _, q := range x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
+	for _, q := range x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED,
+		rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
 		r := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(q.GetValue(), r); err != nil || r.GetVisit().GetTxn().GetCall().GetFunction() == "" {
 			t.Errorf("%v %v", r, err)
@@ -89,13 +90,16 @@ func TestNewerWaiterPreventsRestore(t *testing.T) {
 		x.send(time.Hour, "alpha/k0 Append")
 		visit := proto.CloneOf(x.lastVisit("alpha"))
 		visit.Txn.Wire = wire
-		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Key: "k0"}}}
+		return &rkcyv1.StateRecord{
+			Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Key: "k0"}},
+		}
 	}
 	r := x.restorer("alpha", 0, 0)
 	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion))}); err != nil {
 		t.Error(err)
 	}
-	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion + 1))}); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("needs version %d", protocol.WireVersion+1)) {
+	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion + 1))}); err == nil ||
+		!strings.Contains(err.Error(), fmt.Sprintf("needs version %d", protocol.WireVersion+1)) {
 		t.Error(err)
 	}
 }

@@ -147,7 +147,8 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 		return
 	}
 	if !x.env.cfg.locksOff && e.part.locks.Conflicts(v, e.key, e.write) {
-		invariant.Fail(e.part.tp, "transaction %s has called instance %q, on which another transaction holds a conflicting lock", txn.ID(v.GetTxn().GetId()), e.key)
+		invariant.Fail(e.part.tp, "transaction %s has called instance %q, on which another transaction holds a conflicting lock",
+			txn.ID(v.GetTxn().GetId()), e.key)
 	}
 	x.out.updateLock(e.part, e.part.locks.Acquire(v, e.visit, e.key, e.write, codec.Clone(e.change)))
 	if !protocol.IsParticipant(v, e.part.tp.Topic, e.part.tp.Partition) {
@@ -212,5 +213,6 @@ func (x *executor) rejectPanicked(p *partition, v *rkcyv1.Visit, call *rkcyv1.St
 	x.env.cfg.Logger.Error("function panicked", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "function", call.GetFunction(),
 		"panic", fmt.Sprint(out.Panic), "stack", string(out.Stack))
 	x.out.deadLetterStep(p, v, call, fmt.Sprintf("function panicked: %v", out.Panic))
-	x.reject(p, v, protocol.StepError(txn.Errorf(errcode.Internal, "%s; the transaction is in the dead-letter topic", out.Err.Message), call))
+	x.reject(p, v, protocol.StepError(txn.Errorf(errcode.Internal, "%s; the transaction is in the dead-letter topic",
+		out.Err.Message), call))
 }

@@ -89,7 +89,8 @@ func (w *WarmCopy) AddState(rec record.Record) error {
 // AddChange applies the next record of the storage partition.
 func (w *WarmCopy) AddChange(rec record.Record) error {
 	if rec.Offset > w.storage.next {
-		return w.check(fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were read", rec.Topic, rec.Partition, w.storage.next, rec.Offset-1))
+		return w.check(fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were read",
+			rec.Topic, rec.Partition, w.storage.next, rec.Offset-1))
 	}
 	if w.check(w.storage.advance(&rec)) != nil {
 		return w.err

@@ -47,8 +47,10 @@ func TestWarmCopyRejectsChangedLog(t *testing.T) {
 		{"records deleted", func(w *WarmCopy) error { return w.AddChange(log[4]) }, "offsets 3 to 3 were deleted"},
 		{"rewound", func(w *WarmCopy) error { return w.AddChange(log[2]) }, "has gone back"},
 		{"truncated", func(w *WarmCopy) error { return catchUpWith(w, log[:2]) }, "ends at offset 2"},
-		{"truncated and grown again", func(w *WarmCopy) error { return catchUpWith(w, changesOf(t, 0, "a", "b", "x", "d")) }, "another record at offset 2"},
-		{"database has other changes", func(w *WarmCopy) error { return w.Advance(record.AppliedOffset{Next: 2, Number: 4}) }, "the database has change 4"},
+		{"truncated and grown again", func(w *WarmCopy) error { return catchUpWith(w, changesOf(t, 0, "a", "b", "x", "d")) },
+			"another record at offset 2"},
+		{"database has other changes", func(w *WarmCopy) error { return w.Advance(record.AppliedOffset{Next: 2, Number: 4}) },
+			"the database has change 4"},
 		{"database is ahead", func(w *WarmCopy) error { return w.Advance(record.AppliedOffset{Next: 3, Number: 4}) }, ""},
 		{"invalid change", func(w *WarmCopy) error {
 			return w.AddChange(record.Record{Offset: 3, Sequence: 4, Value: []byte{0xff}})
@@ -87,7 +89,8 @@ func TestWarmCopyEvictsOnlyWhatTheDatabaseHas(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := warmCopyOf(t, test.def, log)
-			if err := w.Advance(record.AppliedOffset{Next: test.applied, Number: uint64(test.applied)}); err != nil { //nolint:gosec // never negative
+			//nolint:gosec // never negative
+			if err := w.Advance(record.AppliedOffset{Next: test.applied, Number: uint64(test.applied)}); err != nil {
 				t.Fatal(err)
 			}
 			w.Trim(test.limit)

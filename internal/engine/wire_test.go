@@ -31,10 +31,13 @@ const wireDir = "testdata/wire"
 func wireMessages() map[string]proto.Message {
 	out := map[string]proto.Message{
 		"change": &rkcyv1.Change{}, "response": &rkcyv1.Response{}, "dead_letter": &rkcyv1.DeadLetter{},
-		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{}, "aggregated": &rkcyv1.AggregatedRecord{},
-		"unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{}, "cut_report": &rkcyv1.CutReport{}, "frontier": &rkcyv1.Frontier{},
-		"steps": &rkcyv1.StepList{}, "results": &rkcyv1.ResultList{}, "index_page": &rkcyv1.IndexPage{}, "index_entry": &rkcyv1.IndexEntry{},
-		"schedule": &rkcyv1.SchedulePayload{},
+		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{},
+		"aggregated": &rkcyv1.AggregatedRecord{}, "unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{},
+		"cut_report": &rkcyv1.CutReport{}, "frontier": &rkcyv1.Frontier{}, "steps": &rkcyv1.StepList{},
+		"results":     &rkcyv1.ResultList{},
+		"index_page":  &rkcyv1.IndexPage{},
+		"index_entry": &rkcyv1.IndexEntry{},
+		"schedule":    &rkcyv1.SchedulePayload{},
 	}
 	for prefix, m := range map[string]proto.Message{
 		"process": &rkcyv1.ProcessRecord{}, "state": &rkcyv1.StateRecord{}, "platform": &rkcyv1.PlatformRecord{},

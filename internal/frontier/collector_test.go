@@ -99,11 +99,16 @@ func TestCollectorCuts(t *testing.T) {
 		cuts         []cut
 	}{
 		"last change of each instance, and every idempotency block": {roomy, []cut{{
-			add:       []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "", 1}, {older, 2, 3, "b", 1}, {older, 3, 4, "", 1}, {older, 4, 5, "a", 1}},
+			add: []logged{
+				{older, 0, 1, "a", 1}, {older, 1, 2, "", 1}, {older, 2, 3, "b", 1}, {older, 3, 4, "", 1}, {older, 4, 5, "a", 1},
+			},
 			cutNumber: 2, reported: limits{older: 5}, want: "1:b3 1:a5 block block", applied: offsets{older: {Next: 5, Number: 5}},
 		}}},
 		"unreported change": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 2}}, cutNumber: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
+			{
+				add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 2}}, cutNumber: 2, reported: limits{older: 1},
+				want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}},
+			},
 			{cutNumber: 3, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
 		}},
 		"postponed change": {roomy, []cut{
@@ -112,10 +117,16 @@ func TestCollectorCuts(t *testing.T) {
 		}},
 		"postponed change after a restart": {roomy, []cut{
 			{add: unsorted, cutNumber: 2, reported: limits{older: 2}, want: "1:b2"},
-			{restart: true, add: unsorted, cutNumber: 3, reported: limits{older: 2}, want: "1:a1 1:b2", applied: offsets{older: {Next: 2, Number: 2}}},
+			{
+				restart: true, add: unsorted, cutNumber: 3, reported: limits{older: 2}, want: "1:a1 1:b2",
+				applied: offsets{older: {Next: 2, Number: 2}},
+			},
 		}},
 		"superseded change": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "a", 1}}, cutNumber: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
+			{
+				add: []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "a", 1}}, cutNumber: 2, reported: limits{older: 2},
+				want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}},
+			},
 			{cutNumber: 3, reported: limits{older: 2}},
 		}},
 		"generations after a restart": {roomy, []cut{
@@ -127,15 +138,30 @@ func TestCollectorCuts(t *testing.T) {
 		}},
 		"overflow": {0, []cut{
 			{add: crowded, cutNumber: 2, reported: limits{older: 3}, want: "1:a3", overflowed: true},
-			{restart: true, add: crowded, cutNumber: 3, reported: limits{older: 3}, want: "1:b2 1:a3", applied: offsets{older: {Next: 3, Number: 3}}},
+			{
+				restart: true, add: crowded, cutNumber: 3, reported: limits{older: 3}, want: "1:b2 1:a3",
+				applied: offsets{older: {Next: 3, Number: 3}},
+			},
 		}},
 		"duplicates": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 1}, {older, 2, 1, "a", 1}}, cutNumber: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 3, Number: 2}}},
-			{restart: true, add: []logged{{older, 1, 2, "a", 1}, {older, 3, 2, "a", 1}}, cutNumber: 3, reported: limits{older: 2}, applied: offsets{older: {Next: 4, Number: 2}}},
+			{
+				add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 1}, {older, 2, 1, "a", 1}}, cutNumber: 2,
+				reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 3, Number: 2}},
+			},
+			{
+				restart: true, add: []logged{{older, 1, 2, "a", 1}, {older, 3, 2, "a", 1}}, cutNumber: 3,
+				reported: limits{older: 2}, applied: offsets{older: {Next: 4, Number: 2}},
+			},
 		}},
 		"gap": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 3, "c", 2}, {older, 2, 1, "a", 1}}, cutNumber: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
-			{add: []logged{{older, 3, 2, "b", 2}, {older, 4, 3, "c", 2}}, cutNumber: 3, reported: limits{older: 3}, want: "1:b2 1:c3", applied: offsets{older: {Next: 5, Number: 3}}},
+			{
+				add: []logged{{older, 0, 1, "a", 1}, {older, 1, 3, "c", 2}, {older, 2, 1, "a", 1}}, cutNumber: 2,
+				reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}},
+			},
+			{
+				add: []logged{{older, 3, 2, "b", 2}, {older, 4, 3, "c", 2}}, cutNumber: 3, reported: limits{older: 3},
+				want: "1:b2 1:c3", applied: offsets{older: {Next: 5, Number: 3}},
+			},
 		}},
 	} {
 		for _, readAhead := range []bool{false, true} {
@@ -157,8 +183,10 @@ func TestCollectorCuts(t *testing.T) {
 						t.Fatalf("cut %d lacks changes of %v", i, missing)
 					}
 					batches, applied := collector.Finish()
-					if got := describe(batches); got != step.want || !maps.Equal(applied, step.applied) || collector.Overflowed() != step.overflowed {
-						t.Fatalf("cut %d is %q, %v, overflowed: %v; want %q, %v, %v", i, got, applied, collector.Overflowed(), step.want, step.applied, step.overflowed)
+					if got := describe(batches); got != step.want || !maps.Equal(applied, step.applied) ||
+						collector.Overflowed() != step.overflowed {
+						t.Fatalf("cut %d is %q, %v, overflowed: %v; want %q, %v, %v",
+							i, got, applied, collector.Overflowed(), step.want, step.applied, step.overflowed)
 					}
 					maps.Copy(stored, applied)
 				}
@@ -285,7 +313,9 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 		collector.Begin(frontierAt(t, 10, reported(len(c.changes))))
 		for n := range c.changes {
 			i := (n + 1) % len(c.changes)
-			change := &rkcyv1.Change{Key: "a", CutNumber: uint64(i), Origin: map[byte]rkcyv1.Origin{'c': created, 'r': replaced}[c.changes[i]]}
+			change := &rkcyv1.Change{
+				Key: "a", CutNumber: uint64(i), Origin: map[byte]rkcyv1.Origin{'c': created, 'r': replaced}[c.changes[i]],
+			}
 			if c.changes[i] != 'd' {
 				change.After = &rkcyv1.Instance{Version: 1}
 			}
@@ -293,7 +323,9 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 			if i == 0 {
 				p, number = older, 1
 			}
-			if _, err := collector.Add(p, &record.Record{Offset: int64(number), Sequence: uint64(number), Value: marshal(t, change)}); err != nil {
+			if _, err := collector.Add(p, &record.Record{
+				Offset: int64(number), Sequence: uint64(number), Value: marshal(t, change),
+			}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -317,7 +349,10 @@ func TestOverwrittenChangesAreNotKeptDecoded(t *testing.T) {
 	var records []*record.Record
 	var cuts []*Frontier
 	for i := range uint64(n * (runs + 1)) {
-		c := &rkcyv1.Change{Key: fmt.Sprint("key", i%10), TxnId: make([]byte, 16), After: &rkcyv1.Instance{Value: make([]byte, 100), Version: i + 1}}
+		c := &rkcyv1.Change{
+			Key: fmt.Sprint("key", i%10), TxnId: make([]byte, 16),
+			After: &rkcyv1.Instance{Value: make([]byte, 100), Version: i + 1},
+		}
 		records = append(records, &record.Record{Offset: int64(i), Sequence: i + 1, Value: marshal(t, c)})
 		if i%n == 0 {
 			cuts = append(cuts, frontierAt(t, 1, limits{p: i + n}))
@@ -331,7 +366,8 @@ func TestOverwrittenChangesAreNotKeptDecoded(t *testing.T) {
 			}
 		}
 		c.Begin(cuts[0])
-		if batches, _ := c.Finish(); len(batches[0].Changes) != 10 || batches[0].Changes[9].GetAfter().GetVersion() != records[n-1].Sequence {
+		if batches, _ := c.Finish(); len(batches[0].Changes) != 10 ||
+			batches[0].Changes[9].GetAfter().GetVersion() != records[n-1].Sequence {
 			t.Fatalf("the cut has the changes %v", batches[0].Changes)
 		}
 		records, cuts = records[n:], cuts[1:]

@@ -145,7 +145,8 @@ func (f *Frontier) Add(value []byte) error {
 	}
 	end := uint64(s.GetNext()) //nolint:gosec // an offset is not negative
 	if report.GetCutNumber() >= end {
-		return fmt.Errorf("%w: a worker has seen offset %d of the cut topic, but its report is at offset %d", ErrDiverged, report.GetCutNumber()-1, offset)
+		return fmt.Errorf("%w: a worker has seen offset %d of the cut topic, but its report is at offset %d",
+			ErrDiverged, report.GetCutNumber()-1, offset)
 	}
 	f.advanceReleased(end) // the report may give these partitions a new owner, who starts in a later cut number
 	for _, r := range report.GetPartitions() {
@@ -202,7 +203,8 @@ func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) erro
 	}
 	last := p.GetReport()
 	if contradicts(r, last) {
-		return fmt.Errorf("%w: partition %d of %s reached change %d in ownership epoch %d, but the owner in epoch %d resumed after change %d",
+		return fmt.Errorf("%w: partition %d of %s reached change %d in ownership epoch %d, "+
+			"but the owner in epoch %d resumed after change %d",
 			ErrDiverged, r.GetPartition(), r.GetConcern(), last.GetChanges(), last.GetEpoch(), r.GetEpoch(), r.GetStart())
 	}
 	if p.GetRetired() || r.GetEpoch() < last.GetEpoch() || r.GetEpoch() == last.GetEpoch() && last.GetReleased() {

@@ -69,7 +69,8 @@ func (r report) encode(t *testing.T, timeMs int64) []byte {
 		}
 		m.Partitions = append(m.Partitions, &rkcyv1.PartitionReport{
 			Concern: "c", Generation: o.repartitions + 1, Partition: o.partition, Count: 2, Epoch: o.takeovers + 1,
-			Writer: o.writer, Start: o.start, Changes: o.changes, Barrier: o.barrier, Locked: o.locked, Released: o.released, Unresolved: unresolved,
+			Writer: o.writer, Start: o.start, Changes: o.changes, Barrier: o.barrier, Locked: o.locked,
+			Released: o.released, Unresolved: unresolved,
 		})
 	}
 	return marshal(t, m)
@@ -94,7 +95,8 @@ func replay(t *testing.T, reports []report) *Frontier {
 			wantTime = 1000 + offset
 		}
 		if f = decode(t, raw); f.CutNumber() != r.want || f.TimeMs() != wantTime || f.Next() != offset+1 {
-			t.Fatalf("offset %d: cut number %d, time %d, next %d; want cut number %d, time %d", offset, f.CutNumber(), f.TimeMs(), f.Next(), r.want, wantTime)
+			t.Fatalf("offset %d: cut number %d, time %d, next %d; want cut number %d, time %d",
+				offset, f.CutNumber(), f.TimeMs(), f.Next(), r.want, wantTime)
 		}
 		if !f.Follows(value) || f.Follows(r.encode(t, 1)) {
 			t.Fatalf("offset %d: Follows does not identify the last report", offset)
@@ -206,7 +208,8 @@ func TestLongWaitForBarrierKeepsStateSmall(t *testing.T) {
 		t.Errorf("%d closed cut numbers are kept, want %d", n, maxClosed)
 	}
 	// Both the oldest and the newest barriers still take effect.
-	replay(t, append(reports, report{last, []owner{{locked: true, barrier: 4}}, 3}, report{last, []owner{{locked: true, barrier: last + 1}}, last}))
+	replay(t, append(reports, report{last, []owner{{locked: true, barrier: 4}}, 3},
+		report{last, []owner{{locked: true, barrier: last + 1}}, last}))
 }
 
 func TestGarbageOnlyTakesUpItsOffset(t *testing.T) {

@@ -40,7 +40,8 @@ type Tear struct {
 
 // String describes the tear.
 func (t *Tear) String() string {
-	return fmt.Sprintf("transaction %s has ended, but the log has lost its marker for partition %d of %s", t.Txn, t.Partition.Partition, t.Partition.Concern)
+	return fmt.Sprintf("transaction %s has ended, but the log has lost its marker for partition %d of %s",
+		t.Txn, t.Partition.Partition, t.Partition.Concern)
 }
 
 // Tear returns a transaction that is only partly contained in the current cut, or nil. The result is final once no

@@ -107,7 +107,9 @@ func rejection(r kmsg.Request, code *kerr.Error) kmsg.Response {
 	partition := kmsg.NewProduceResponseTopicPartition()
 	partition.ErrorCode, partition.BaseOffset = code.Code, -1
 	topic := request.Topics[0]
-	response.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{partition}}}
+	response.Topics = []kmsg.ProduceResponseTopic{
+		{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{partition}},
+	}
 	return response
 }
 
@@ -209,11 +211,13 @@ func TestImplicitAckAbortsTheTransaction(t *testing.T) {
 	tx := must[*kafka.Transactor](t)(kafka.NewTransactor(ctx, b.cfg, "publisher"))
 	defer tx.Close()
 	cluster.rejectFirstProduce(ctx)
-	err := tx.Commit(ctx, []record.Record{b.record(0, "first"), b.record(0, "second")}, m.Group, map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 7}})
+	err := tx.Commit(ctx, []record.Record{b.record(0, "first"), b.record(0, "second")}, m.Group,
+		map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 7}})
 	if !errors.Is(err, kafka.ErrNoOffset) {
 		t.Errorf("got %v, want %v", err, kafka.ErrNoOffset)
 	}
-	if at := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx, []record.TopicPartition{b.tp(0)})); at[b.tp(0)].Offset >= 0 {
+	if at := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx,
+		[]record.TopicPartition{b.tp(0)})); at[b.tp(0)].Offset >= 0 {
 		t.Errorf("the position %v was committed without the first record", at)
 	}
 }

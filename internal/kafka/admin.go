@@ -341,7 +341,9 @@ func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
 	}
 }
 
-func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (out map[record.TopicPartition]int64, err error) {
+func (a *Admin) offsets(
+	ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption,
+) (out map[record.TopicPartition]int64, err error) {
 	err = a.askLeaders(ctx, tps, func(ctx context.Context) (err error) {
 		if out, err = a.offsetsOnce(ctx, tps, spec, options...); err != nil {
 			return fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
@@ -351,7 +353,9 @@ func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec k
 	return out, err
 }
 
-func (a *Admin) offsetsOnce(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (map[record.TopicPartition]int64, error) {
+func (a *Admin) offsetsOnce(
+	ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption,
+) (map[record.TopicPartition]int64, error) {
 	request := map[kafka.TopicPartition]kafka.OffsetSpec{}
 	for _, tp := range toKafkaPartitions(tps) {
 		request[tp] = spec
@@ -369,7 +373,8 @@ func (a *Admin) offsetsOnce(ctx context.Context, tps []record.TopicPartition, sp
 		// its partitions at -1001. A caller would take such a partition to be empty. Only a search by
 		// timestamp has a valid negative result: -1 means that all records are older.
 		if info.Offset < 0 && (info.Offset != -1 || spec < 0) {
-			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, kafka.NewError(kafka.ErrOffsetNotAvailable, "the leader returned no offset", false))
+			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition,
+				kafka.NewError(kafka.ErrOffsetNotAvailable, "the leader returned no offset", false))
 		}
 		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = int64(info.Offset)
 	}

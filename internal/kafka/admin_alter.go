@@ -163,9 +163,11 @@ func aclResources() map[string]kafka.ResourceType {
 
 func aclOperations() map[string]kafka.ACLOperation {
 	return map[string]kafka.ACLOperation{
-		"Read": kafka.ACLOperationRead, "Write": kafka.ACLOperationWrite, "Create": kafka.ACLOperationCreate, "Delete": kafka.ACLOperationDelete,
-		"Alter": kafka.ACLOperationAlter, "Describe": kafka.ACLOperationDescribe, "DescribeConfigs": kafka.ACLOperationDescribeConfigs,
-		"AlterConfigs": kafka.ACLOperationAlterConfigs, "IdempotentWrite": kafka.ACLOperationIdempotentWrite,
+		"Read": kafka.ACLOperationRead, "Write": kafka.ACLOperationWrite, "Create": kafka.ACLOperationCreate,
+		"Delete": kafka.ACLOperationDelete, "Alter": kafka.ACLOperationAlter, "Describe": kafka.ACLOperationDescribe,
+		"DescribeConfigs": kafka.ACLOperationDescribeConfigs,
+		"AlterConfigs":    kafka.ACLOperationAlterConfigs,
+		"IdempotentWrite": kafka.ACLOperationIdempotentWrite,
 	}
 }
 

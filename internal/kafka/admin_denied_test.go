@@ -38,7 +38,8 @@ func TestDeleteRecordsReportsDenials(t *testing.T) {
 			admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}))
 			defer admin.Close()
 			err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{{Topic: "t"}: 1})
-			if denied := errors.Is(err, kafka.ErrDeleteDenied); err == nil || denied != (c.code != 0) || denied && txn.CodeOf(err) != c.code {
+			if denied := errors.Is(err, kafka.ErrDeleteDenied); err == nil || denied != (c.code != 0) ||
+				denied && txn.CodeOf(err) != c.code {
 				t.Errorf("the error is %v, want a denial with code %v", err, c.code)
 			}
 		})

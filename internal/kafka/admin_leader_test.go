@@ -51,7 +51,9 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	t.Parallel()
 	cluster := kafkatest.Cluster(t, kfake.NumBrokers(2))
 	// The periodic refresh must not hide a stale leader.
-	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}, 1)
+	b := newFixtureOn(t, kafka.Config{
+		Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"},
+	}, 1)
 	ctx := within(t, 30*time.Second)
 	b.write(ctx, t, b.record(0, "v"))
 	for _, leader := range []int32{0, 1, 0} {
@@ -100,7 +102,10 @@ func TestRequestsOutliveABroker(t *testing.T) {
 			const victim = 1 // kfake makes its last broker the controller
 			cluster := kafkatest.Cluster(t, kfake.NumBrokers(2))
 			// The victim is also the only bootstrap broker.
-			cfg := kafka.Config{Bootstrap: cluster.ListenAddrs()[victim], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}
+			cfg := kafka.Config{
+				Bootstrap: cluster.ListenAddrs()[victim],
+				Extra:     map[string]string{"topic.metadata.refresh.interval.ms": "600000"},
+			}
 			b := newFixtureOn(t, cfg, 1)
 			noError(t, cluster.MoveTopicPartition(b.topic, 0, victim))
 			for cluster.CoordinatorFor("g") != victim {
@@ -155,7 +160,8 @@ func TestOffsetsWithoutAResponseAreRequestedAgain(t *testing.T) {
 		}
 	}
 	// A search by timestamp returns -1 if all records are older. That is an answer.
-	if since, err := b.admin.OffsetsSince(ctx, []record.TopicPartition{b.tp(0)}, time.Now().Add(time.Hour)); err != nil || since[b.tp(0)] != 1 {
+	if since, err := b.admin.OffsetsSince(ctx, []record.TopicPartition{b.tp(0)}, time.Now().Add(time.Hour)); err != nil ||
+		since[b.tp(0)] != 1 {
 		t.Errorf("offsets after the last record: %v, error %v; want 1", since, err)
 	}
 }
@@ -200,7 +206,8 @@ func TestOffsetsOfMissingTopicFail(t *testing.T) {
 			_, err = b.admin.EndOffsets(ctx, []record.TopicPartition{tp})
 			return err != nil
 		})
-		if e, ok := errors.AsType[confluent.Error](err); !ok || e.Code() != confluent.ErrUnknownTopicOrPart || !strings.Contains(err.Error(), tp.Topic) {
+		if e, ok := errors.AsType[confluent.Error](err); !ok || e.Code() != confluent.ErrUnknownTopicOrPart ||
+			!strings.Contains(err.Error(), tp.Topic) {
 			t.Errorf("%v: %v", tp, err)
 		}
 	}

@@ -176,7 +176,8 @@ func (p *Aggregator) Add(ctx context.Context, topic string, partition int32, key
 	if l.bytes >= laneBytes {
 		p.mu.Unlock()
 		receipt.Sent(txn.Errorf(errcode.ResourceExhausted,
-			"%d MiB of requests are waiting to be sent to %s[%d], the limit; nothing was submitted, try again later", laneBytes>>20, topic, partition))
+			"%d MiB of requests are waiting to be sent to %s[%d], the limit; nothing was submitted, try again later",
+			laneBytes>>20, topic, partition))
 		return
 	}
 	if len(l.waiting) == 0 {
@@ -242,7 +243,8 @@ func (p *Aggregator) log(b *batch, unsure bool) {
 	r := b.record
 	err := p.p.send(context.Background(), r) // SendTimeout bounds the wait
 	if err != nil && unsure {
-		err = txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w", r.Topic, r.Partition, err).
+		err = txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w",
+			r.Topic, r.Partition, err).
 			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
 	p.mu.Lock()

@@ -103,11 +103,13 @@ func TestAggregatorOutcomeIsUnknownAfterOwnerTimeout(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
 	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
-		aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(_ []record.Record, done func(int, error)) { done(0, ownerErr) }))
+		aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg,
+			func(_ []record.Record, done func(int, error)) { done(0, ownerErr) }))
 		aggregator.Close() // every write to the log now fails without effect
 		err := aggregator.Send(t.Context(), b.topic, 0, nil, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {
-			t.Errorf("owner returned %q: got %v with details %v, want unknown outcome = %v", ownerErr, err, txn.AsError(err).Details, unknown)
+			t.Errorf("owner returned %q: got %v with details %v, want unknown outcome = %v",
+				ownerErr, err, txn.AsError(err).Details, unknown)
 		}
 	}
 }
@@ -126,7 +128,8 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 		done    func(int, error)
 	}
 	offers, sent := make(chan offer, 100), make(chan error, 1000)
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(records []record.Record, done func(int, error)) { offers <- offer{records, done} }))
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg,
+		func(records []record.Record, done func(int, error)) { offers <- offer{records, done} }))
 	const frames, perFrame = 20, 6
 	value := make([]byte, 1) // the aggregator must copy it
 	for i := range frames * perFrame {

@@ -30,7 +30,8 @@ func BenchmarkPoll(b *testing.B) {
 	fixture := newFixture(b, 1)
 	fixture.fill(b, b.N)
 	m := &member{}
-	g := must[*kafka.Group](b)(kafka.NewGroup(fixture.cfg, kafka.GroupConfig{Group: kafkatest.Name(b, "bench"), Topics: []string{fixture.topic}}, m))
+	g := must[*kafka.Group](b)(kafka.NewGroup(fixture.cfg,
+		kafka.GroupConfig{Group: kafkatest.Name(b, "bench"), Topics: []string{fixture.topic}}, m))
 	defer func() { noError(b, g.Close()) }()
 	ctx := within(b, 5*time.Minute)
 	for len(m.owned) == 0 {

@@ -19,7 +19,11 @@ func TestDeliver(t *testing.T) {
 	b, ctx := newFixture(t, 2), within(t, time.Minute)
 	numbers := []record.Record{
 		{Topic: b.topic, Key: []byte("k"), Value: []byte("a"), Sequence: 1},
-		{Topic: b.topic, Key: []byte("k"), Headers: []record.Header{{Key: "h", Value: []byte("v")}}, Sequence: 1 << 40, Writer: 1<<63 + 5}, // a tombstone
+		// A tombstone.
+		{
+			Topic: b.topic, Key: []byte("k"), Headers: []record.Header{{Key: "h", Value: []byte("v")}},
+			Sequence: 1 << 40, Writer: 1<<63 + 5,
+		},
 		{Topic: b.topic, Partition: 1, Value: []byte("b")},
 	}
 	last := must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, numbers).Wait(ctx))
@@ -38,8 +42,11 @@ func TestDeliver(t *testing.T) {
 	}
 	for i := range got {
 		want := numbers[i]
-		if got[i].Sequence != want.Sequence || got[i].Writer != want.Writer || !bytes.Equal(got[i].Value, want.Value) || (got[i].Value == nil) != (want.Value == nil) ||
-			!slices.EqualFunc(got[i].Headers, want.Headers, func(a, b record.Header) bool { return a.Key == b.Key && bytes.Equal(a.Value, b.Value) }) {
+		if got[i].Sequence != want.Sequence || got[i].Writer != want.Writer || !bytes.Equal(got[i].Value, want.Value) ||
+			(got[i].Value == nil) != (want.Value == nil) ||
+			!slices.EqualFunc(got[i].Headers, want.Headers, func(a, b record.Header) bool {
+				return a.Key == b.Key && bytes.Equal(a.Value, b.Value)
+			}) {
 			t.Errorf("read %+v, want %+v", got[i], want)
 		}
 	}
@@ -56,7 +63,8 @@ func TestDeliveryFails(t *testing.T) {
 		"too large":    b.record(0, strings.Repeat("x", 200_000)),
 		"no partition": b.record(7, "nowhere"),
 	} {
-		if _, err := p.Deliver(ctx, []record.Record{b.record(0, "before"), broken}).Wait(ctx); err == nil || !strings.Contains(err.Error(), b.topic) {
+		if _, err := p.Deliver(ctx, []record.Record{b.record(0, "before"), broken}).Wait(ctx); err == nil ||
+			!strings.Contains(err.Error(), b.topic) {
 			t.Errorf("%s: %v", name, err)
 		}
 		must[map[record.TopicPartition]int64](t)(p.Deliver(ctx, []record.Record{b.record(0, "after")}).Wait(ctx))

@@ -21,7 +21,9 @@ func TestDescribe(t *testing.T) {
 	}
 	defer admin.Close()
 	topic := kafkatest.Name(t, "describe")
-	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 2, Replication: 1, Config: map[string]string{"retention.ms": "1234567"}}}); err != nil {
+	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{
+		{Name: topic, Partitions: 2, Replication: 1, Config: map[string]string{"retention.ms": "1234567"}},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	groups, err := admin.DescribeGroups(t.Context(), []string{topic})

@@ -34,7 +34,9 @@ var ErrDeleteDenied = errors.New("the brokers deny DeleteRecords")
 // isForbidden reports whether the brokers reject a kind of request regardless of who sends it.
 func isForbidden(err error) bool {
 	e, ok := errors.AsType[kafka.Error](err)
-	return ok && slices.Contains([]kafka.ErrorCode{kafka.ErrPolicyViolation, kafka.ErrUnsupportedVersion, kafka.ErrUnsupportedFeature, kafka.ErrInvalidRequest}, e.Code())
+	return ok && slices.Contains([]kafka.ErrorCode{
+		kafka.ErrPolicyViolation, kafka.ErrUnsupportedVersion, kafka.ErrUnsupportedFeature, kafka.ErrInvalidRequest,
+	}, e.Code())
 }
 
 // deleteError adds ErrDeleteDenied and a remedy to an error of DeleteRecords that a retry cannot fix.
@@ -43,7 +45,9 @@ func deleteError(err error) error {
 	case IsDenied(err): // it already names the remedy
 		return txn.Errorf(errcode.PermissionDenied, "%w: %w", ErrDeleteDenied, err)
 	case isForbidden(err):
-		return txn.Errorf(errcode.FailedPrecondition, "%w: %w; ask the operator of the brokers to allow it, and check that the topic has cleanup.policy=delete", ErrDeleteDenied, err)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%w: %w; ask the operator of the brokers to allow it, and check that the topic has cleanup.policy=delete",
+			ErrDeleteDenied, err)
 	}
 	return err
 }

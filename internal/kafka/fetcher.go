@@ -31,7 +31,9 @@ func NewFetcher(cfg Config) (*Fetcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafka: fetcher: %w", err)
 	}
-	return &Fetcher{unsubscribed: &Group{cfg: cfg, c: c, group: GroupConfig{Group: readerGroup}}, started: map[record.TopicPartition]bool{}}, nil
+	return &Fetcher{
+		unsubscribed: &Group{cfg: cfg, c: c, group: GroupConfig{Group: readerGroup}}, started: map[record.TopicPartition]bool{},
+	}, nil
 }
 
 // Prepare connects to the brokers and looks up topics, so that a later Start for one of them takes effect at once

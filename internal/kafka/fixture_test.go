@@ -62,7 +62,8 @@ func newFixtureOn(t testing.TB, cfg kafka.Config, partitions int) *fixture {
 	t.Cleanup(b.admin.Close)
 	b.p = must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	t.Cleanup(b.p.Close)
-	must[[]string](t)(b.admin.EnsureTopics(within(t, 30*time.Second), []kafka.TopicSpec{{Name: b.topic, Partitions: partitions, Replication: 1}}))
+	must[[]string](t)(b.admin.EnsureTopics(within(t, 30*time.Second),
+		[]kafka.TopicSpec{{Name: b.topic, Partitions: partitions, Replication: 1}}))
 	return b
 }
 

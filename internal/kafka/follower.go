@@ -30,7 +30,9 @@ func NewFollower(cfg Config) (*Follower, error) {
 // NewBulkFollower is like NewFollower, but trades latency for CPU time: the brokers collect records for up to the
 // given duration before they respond to a fetch.
 func NewBulkFollower(cfg Config, wait time.Duration) (*Follower, error) {
-	return newFollower(cfg, kafka.ConfigMap{"fetch.wait.max.ms": int(wait.Milliseconds()), "fetch.min.bytes": 512 << 10, "fetch.message.max.bytes": 1 << 20})
+	return newFollower(cfg, kafka.ConfigMap{
+		"fetch.wait.max.ms": int(wait.Milliseconds()), "fetch.min.bytes": 512 << 10, "fetch.message.max.bytes": 1 << 20,
+	})
 }
 
 func newFollower(cfg Config, settings kafka.ConfigMap) (*Follower, error) {
@@ -53,7 +55,9 @@ func (f *Follower) Started(tp record.TopicPartition) bool { return f.started[tp]
 func (f *Follower) Start(from map[record.TopicPartition]int64) error {
 	var tps []kafka.TopicPartition
 	for tp, offset := range from {
-		tps, f.started[tp] = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(offset)}), true
+		tps, f.started[tp] = append(tps, kafka.TopicPartition{
+			Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(offset),
+		}), true
 	}
 	if err := f.c.IncrementalAssign(tps); err != nil {
 		return fmt.Errorf("kafka: assign %d partitions: %w", len(tps), err)

@@ -256,7 +256,9 @@ func (g *Group) assign(tps []kafka.TopicPartition) error {
 func (g *Group) unassign(tps []kafka.TopicPartition) error {
 	if g.group.Cooperative {
 		g.owned = slices.DeleteFunc(g.owned, func(o kafka.TopicPartition) bool {
-			return slices.ContainsFunc(tps, func(tp kafka.TopicPartition) bool { return *tp.Topic == *o.Topic && tp.Partition == o.Partition })
+			return slices.ContainsFunc(tps, func(tp kafka.TopicPartition) bool {
+				return *tp.Topic == *o.Topic && tp.Partition == o.Partition
+			})
 		})
 	} else {
 		g.owned = nil
@@ -362,7 +364,9 @@ func (g *Group) check(e kafka.Error) error {
 	case e.IsFatal() || IsDenied(e), g.group.Foreign && (e.Code() == kafka.ErrAutoOffsetReset || e.Code() == kafka.ErrLogTruncation):
 		return fmt.Errorf("kafka: group member: %w", denied(e))
 	case e.Code() == kafka.ErrInvalidSessionTimeout:
-		return txn.Errorf(errcode.InvalidArgument, "kafka: the brokers rejected a session timeout of %v; it must be between their group.min.session.timeout.ms and group.max.session.timeout.ms (6 s and 30 min by default)", g.group.SessionTimeout)
+		return txn.Errorf(errcode.InvalidArgument, "kafka: the brokers rejected a session timeout of %v; it must be "+
+			"between their group.min.session.timeout.ms and group.max.session.timeout.ms (6 s and 30 min by default)",
+			g.group.SessionTimeout)
 	case e.Code() == kafka.ErrInconsistentGroupProtocol:
 		return g.protocolMismatch()
 	}
@@ -513,7 +517,9 @@ func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 func offsetsOf(at map[record.TopicPartition]Position) []kafka.TopicPartition {
 	tps := make([]kafka.TopicPartition, 0, len(at))
 	for tp, p := range at {
-		tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(p.Offset), Metadata: &p.Metadata})
+		tps = append(tps, kafka.TopicPartition{
+			Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(p.Offset), Metadata: &p.Metadata,
+		})
 	}
 	return tps
 }

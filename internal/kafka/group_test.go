@@ -89,7 +89,8 @@ func TestForeignGroupIsAssignedWithinLog(t *testing.T) {
 	want := map[record.TopicPartition]int64{b.tp(0): 3}
 	noError(t, admin.DeleteRecordsBefore(ctx, want))
 	m := &member{}
-	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}, Foreign: true}, m))
+	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg,
+		kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}, Foreign: true}, m))
 	defer func() { noError(t, m.Close()) }()
 	for len(m.owns()) == 0 {
 		noError(t, ctx.Err())
@@ -124,7 +125,10 @@ func TestGroupIgnoresAddedPartitions(t *testing.T) {
 		t.Parallel()
 		b := newFixture(t, 6)
 		ctx := within(t, 2*time.Minute)
-		cfg := kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}, Partitions: map[string]int32{b.topic: 4}, Cooperative: cooperative}
+		cfg := kafka.GroupConfig{
+			Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}, Partitions: map[string]int32{b.topic: 4},
+			Cooperative: cooperative,
+		}
 		var members []*member
 		join := func() {
 			m := &member{}
@@ -349,7 +353,8 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 			t.Errorf("partition %d was revoked although the member kept it", tp.Partition)
 		}
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 || got[kept[1]].Offset != 3 {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 ||
+		got[kept[1]].Offset != 3 {
 		t.Errorf("committed %v", got)
 	}
 }
@@ -387,7 +392,9 @@ func TestPositions(t *testing.T) {
 	m := b.join(t, group, true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 3 })
 	noError(t, m.Commit(nil))
-	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)}}))
+	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{
+		b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)},
+	}))
 	noError(t, m.CommitOffsets(map[record.TopicPartition]int64{b.tp(1): 5}))
 	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}}))
 	tps := []record.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
@@ -429,7 +436,8 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	if err := first.Commit(at(6, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position")
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(second.Committed(ctx, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(second.Committed(ctx,
+		[]record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
 		t.Errorf("committed %v, want the owner's position", got)
 	}
 	noError(t, second.Commit(at(7, "second")))
@@ -439,7 +447,8 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	if err := first.Commit(at(8, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position once the group was empty")
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group,
+		[]record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
 		t.Errorf("committed %v, want the last owner's position", got)
 	}
 }
@@ -495,7 +504,8 @@ func TestAdmin(t *testing.T) {
 		t.Error("a topic with more replicas than brokers was created")
 	}
 	b.write(ctx, t, b.record(0, "v"))
-	if end := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0), b.tp(1)})); end[b.tp(0)] != 1 || end[b.tp(1)] != 0 {
+	if end := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx,
+		[]record.TopicPartition{b.tp(0), b.tp(1)})); end[b.tp(0)] != 1 || end[b.tp(1)] != 0 {
 		t.Errorf("ends %v", end)
 	}
 }

@@ -88,5 +88,6 @@ func (g *Group) protocolMismatch() error {
 	if time.Since(g.mismatchSince) < 2*g.group.SessionTimeout {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: other members use a different rebalance protocol (eager or cooperative); start all members with the same setting", g.group.Group)
+	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: other members use a different rebalance protocol "+
+		"(eager or cooperative); start all members with the same setting", g.group.Group)
 }

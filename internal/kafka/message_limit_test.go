@@ -27,7 +27,8 @@ func newLimitedFixture(t *testing.T) *fixture {
 	b := newFixtureOn(t, cfg, 1)
 	b.topic, b.cfg.MaxMessageBytes = kafkatest.Name(t, "limited"), kafka.MinMessageBytes
 	must[[]string](t)(b.admin.EnsureTopics(within(t, time.Minute), []kafka.TopicSpec{{
-		Name: b.topic, Partitions: 1, Replication: 1, Config: map[string]string{kafka.SettingMessageBytes: strconv.Itoa(kafka.MinMessageBytes)},
+		Name: b.topic, Partitions: 1, Replication: 1,
+		Config: map[string]string{kafka.SettingMessageBytes: strconv.Itoa(kafka.MinMessageBytes)},
 	}}))
 	return b
 }
@@ -127,7 +128,9 @@ func TestJournalCommitsFragmentsWithManifest(t *testing.T) {
 				if kind != text[:1] {
 					writer++
 				}
-				b.write(ctx, t, record.Record{Topic: b.topic, Key: binary.BigEndian.AppendUint64([]byte(kind), writer), Value: []byte(text[1:])})
+				b.write(ctx, t, record.Record{
+					Topic: b.topic, Key: binary.BigEndian.AppendUint64([]byte(kind), writer), Value: []byte(text[1:]),
+				})
 			}
 			var got []string
 			err := journal.Read(ctx, b.cfg, b.p, b.tp(0), j.Writer(), max(c.from, 1), func(value []byte) error {

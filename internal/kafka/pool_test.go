@@ -173,7 +173,8 @@ func TestLateClientsOutliveBootstrapBroker(t *testing.T) {
 	var refuse func()
 	b.pooled.Bootstrap, refuse = forward(t, b.cfg.Bootstrap)
 	blocked, other := b.follow(t, 0, 0), b.follow(t, 1, 0)
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.pooled, func(_ []record.Record, done func(int, error)) { done(0, kafka.ErrNotTaken) }))
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.pooled,
+		func(_ []record.Record, done func(int, error)) { done(0, kafka.ErrNotTaken) }))
 	defer aggregator.Close()
 	values := numbered(1000)
 	var records []record.Record

@@ -159,7 +159,8 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 	var lastErr error           // more informative than the context's error
 	for {
 		if err := ctx.Err(); err != nil {
-			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, lastErr))
+			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w",
+				tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, lastErr))
 		}
 		switch e := r.c.poll(ctx, idleWait).(type) {
 		case *kafka.Message:

@@ -51,7 +51,9 @@ type multiRead struct {
 	left map[record.TopicPartition]int64
 }
 
-func (r *Reader) readMany(ctx context.Context, from, until map[record.TopicPartition]int64, gather time.Duration, fn func([]record.Record) error) error {
+func (r *Reader) readMany(
+	ctx context.Context, from, until map[record.TopicPartition]int64, gather time.Duration, fn func([]record.Record) error,
+) error {
 	g := &multiRead{r: r, left: maps.Clone(until)}
 	for tp, offset := range from {
 		g.reached(tp, offset)
@@ -108,7 +110,8 @@ func (g *multiRead) batch(ctx context.Context, gather time.Duration) (batch []re
 		switch e := g.c.poll(ctx, wait).(type) {
 		case *kafka.Message:
 			batch = recordOf(e).SplitTo(batch)
-			g.reached(record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}, int64(e.TopicPartition.Offset)+1)
+			g.reached(record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition},
+				int64(e.TopicPartition.Offset)+1)
 			if deadline.IsZero() {
 				deadline = time.Now().Add(gather)
 			}

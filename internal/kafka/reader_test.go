@@ -63,7 +63,9 @@ func TestReadToReturnsErrors(t *testing.T) {
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	n := 0
-	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // the test requires this exact error, not a wrapped one
+	//nolint:errorlint // the test requires this exact error, not a wrapped one
+	if _, err := r.ReadTo(ctx, b.tp(0), 0,
+		func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 {
 		t.Errorf("got %v after %d records", err, n)
 	}
 	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name(t, "none")}, 0, nil); err == nil {

@@ -53,7 +53,8 @@ func (s Security) Validate() error {
 		errorf("a password or mechanism is set without a user name")
 	case s.Username == "":
 	case !s.encrypts():
-		errorf("SASL requires TLS, or credentials and data would be sent in the clear; set the CA file to the brokers' CA or to %q", systemCA)
+		errorf("SASL requires TLS, or credentials and data would be sent in the clear; set the CA file to the brokers' CA or to %q",
+			systemCA)
 	case s.Password == "" && s.PasswordFile == "":
 		errorf("user %q has no password; set a password or a password file", s.Username)
 	}
@@ -138,12 +139,14 @@ func denied(err error) error {
 	if !IsDenied(err) {
 		return err
 	}
-	return txn.Errorf(errcode.PermissionDenied, "%w; the principal of this process is not authorized; run \"platform acls\" to list the permissions that its role needs", err)
+	return txn.Errorf(errcode.PermissionDenied, "%w; the principal of this process is not authorized; "+
+		"run \"platform acls\" to list the permissions that its role needs", err)
 }
 
 // isAuthCode reports whether c means that authentication or the TLS handshake failed.
 func isAuthCode(c kafka.ErrorCode) bool {
-	return c == kafka.ErrAuthentication || c == kafka.ErrSsl || c == kafka.ErrSaslAuthenticationFailed || c == kafka.ErrUnsupportedSaslMechanism
+	return c == kafka.ErrAuthentication || c == kafka.ErrSsl || c == kafka.ErrSaslAuthenticationFailed ||
+		c == kafka.ErrUnsupportedSaslMechanism
 }
 
 // recordAuthError saves an authentication error from the event stream. Without it, requests would
@@ -162,5 +165,6 @@ func (a *Admin) recordAuthError(event kafka.Event) {
 }
 
 func (a *Admin) authError(e kafka.Error) error {
-	return txn.Errorf(errcode.Unauthenticated, "authentication or TLS verification failed for the brokers at %s: %w; see kafka.security", a.cfg.Bootstrap, e)
+	return txn.Errorf(errcode.Unauthenticated,
+		"authentication or TLS verification failed for the brokers at %s: %w; see kafka.security", a.cfg.Bootstrap, e)
 }

@@ -71,6 +71,8 @@ func TestACLsOfEveryKind(t *testing.T) {
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: broker.Bootstrap()}))
 	defer admin.Close()
 	for _, resource := range []string{"topic", "group", "transactional-id"} {
-		noError(t, admin.CreateACLs(t.Context(), []kafka.ACL{{Principal: "User:storage", Resource: resource, Name: "rkcy.", Prefix: true, Operation: "Write"}}))
+		noError(t, admin.CreateACLs(t.Context(), []kafka.ACL{
+			{Principal: "User:storage", Resource: resource, Name: "rkcy.", Prefix: true, Operation: "Write"},
+		}))
 	}
 }

@@ -105,7 +105,9 @@ func (s *SharedReader) open() (err error) {
 }
 
 // readUntil implements Reader.ReadUntil. It calls fn on another goroutine, but not after it has returned.
-func (s *SharedReader) readUntil(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) (int64, error) {
+func (s *SharedReader) readUntil(
+	ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error,
+) (int64, error) {
 	r := &sharedRead{ctx: ctx, tp: tp, from: from, end: end, fn: fn, done: make(chan struct{})}
 	select {
 	case s.requests <- r:
@@ -194,7 +196,8 @@ func (s *SharedReader) poll() {
 	}
 	for tp, r := range s.running {
 		if err := r.ctx.Err(); err != nil {
-			s.finish(r, 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, r.end, s.cfg.Bootstrap, errors.Join(err, s.lastErr)))
+			s.finish(r, 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w",
+				tp.Topic, tp.Partition, r.end, s.cfg.Bootstrap, errors.Join(err, s.lastErr)))
 		}
 	}
 }

@@ -38,7 +38,8 @@ func TestSharedReaderServesConcurrentReads(t *testing.T) {
 	}
 	canceled, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if _, err := r.ReadUntil(canceled, b.tp(0), 7, 100, func(record.Record) error { cancel(); return nil }); !errors.Is(err, context.Canceled) {
+	if _, err := r.ReadUntil(canceled, b.tp(0), 7, 100,
+		func(record.Record) error { cancel(); return nil }); !errors.Is(err, context.Canceled) {
 		t.Errorf("a canceled read: %v", err)
 	}
 	var g errgroup.Group
@@ -46,7 +47,8 @@ func TestSharedReaderServesConcurrentReads(t *testing.T) {
 		for _, span := range [][2]int64{{kafka.OffsetBeginning, 8}, {1, 5}, {4, 6}, {7, 8}} {
 			g.Go(func() error {
 				var got []string
-				_, err := r.ReadUntil(ctx, b.tp(int32(p)), span[0], span[1], func(rec record.Record) error { //nolint:gosec // too small to overflow
+				//nolint:gosec // too small to overflow
+				_, err := r.ReadUntil(ctx, b.tp(int32(p)), span[0], span[1], func(rec record.Record) error {
 					got = append(got, string(rec.Value))
 					return nil
 				})

@@ -35,8 +35,9 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 		return nil, err
 	}
 	p, err := newIdempotent(cfg, kafka.ConfigMap{
-		"transactional.id": name + "." + uuid.NewString(), "transaction.timeout.ms": transactionTimeout, "delivery.timeout.ms": transactionTimeout,
-		"partitioner": "murmur2_random",
+		"transactional.id": name + "." + uuid.NewString(), "transaction.timeout.ms": transactionTimeout,
+		"delivery.timeout.ms": transactionTimeout,
+		"partitioner":         "murmur2_random",
 	})
 	if err != nil {
 		return nil, fmt.Errorf("kafka: transactions: %w", err)

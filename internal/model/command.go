@@ -125,7 +125,10 @@ func New(def concern.Definition) (*Concern, error) {
 		{Name: txn.CommandCancel, raw: cancel},
 		{Name: protocol.CommandClaim, raw: claim},
 		{Name: protocol.CommandRepair, run: misplacedRepair},
-		{Name: protocol.CommandReindex, readOnly: true, raw: func(call *seam.Call, out *seam.Effect) error { return reindex(s, call, out) }},
+		{
+			Name: protocol.CommandReindex, readOnly: true,
+			raw: func(call *seam.Call, out *seam.Effect) error { return reindex(s, call, out) },
+		},
 	} {
 		s.byName[c.Name] = c
 	}
@@ -154,7 +157,9 @@ func New(def concern.Definition) (*Concern, error) {
 		opaque := own.NewResult().ProtoReflect().Descriptor() != def.New().ProtoReflect().Descriptor()
 		if own.External != nil {
 			o := own.External.WithDefaults()
-			s.byName[own.Name] = &Command{Name: own.Name, readOnly: true, opaqueResult: opaque, External: &o, own: own, run: misplaced(own.Name)}
+			s.byName[own.Name] = &Command{
+				Name: own.Name, readOnly: true, opaqueResult: opaque, External: &o, own: own, run: misplaced(own.Name),
+			}
 			continue
 		}
 		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
@@ -188,12 +193,15 @@ func (s *Concern) unknown(name string) *txn.Error {
 		}
 	}
 	slices.Sort(known)
-	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; available commands: %s", s.Definition.Name, name, strings.Join(known, ", "))
+	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; available commands: %s",
+		s.Definition.Name, name, strings.Join(known, ", "))
 }
 
 // errInsertOnly returns the error for any access to an insert-only Concern other than a create.
 func (s *Concern) errInsertOnly() *txn.Error {
-	return txn.Errorf(errcode.FailedPrecondition, "instances of %s can only be created, because their table has no key; use SQL to read or change its rows", s.Definition.Name)
+	return txn.Errorf(errcode.FailedPrecondition,
+		"instances of %s can only be created, because their table has no key; use SQL to read or change its rows",
+		s.Definition.Name)
 }
 
 func (s *Concern) missing(key string) error {
@@ -203,7 +211,8 @@ func (s *Concern) missing(key string) error {
 // decodePayload unmarshals the payload of a step. part and command are used in error messages.
 func decodePayload(raw []byte, part, command string, into proto.Message) error {
 	if err := codec.UnmarshalUntrusted(raw, into); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w", part, command, into.ProtoReflect().Descriptor().FullName(), err)
+		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w",
+			part, command, into.ProtoReflect().Descriptor().FullName(), err)
 	}
 	return nil
 }
@@ -232,7 +241,8 @@ func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, arg pay
 		return nil, err
 	}
 	if key := s.Definition.KeyOf(in); key != ctx.Key() {
-		return nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, but its step has key %q", s.Definition.Name, key, ctx.Key())
+		return nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, but its step has key %q",
+			s.Definition.Name, key, ctx.Key())
 	}
 	return in, nil
 }
@@ -260,7 +270,8 @@ func (s *Concern) update(ctx concern.Context, instance proto.Message, arg payloa
 	if len(change.GetPaths()) == 0 {
 		after = in
 		if s.Definition.KeyOf(in) != ctx.Key() {
-			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed (the update changes %q to %q)", s.Definition.Name, ctx.Key(), s.Definition.KeyOf(in))
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed (the update changes %q to %q)",
+				s.Definition.Name, ctx.Key(), s.Definition.KeyOf(in))
 		}
 	}
 	for _, path := range change.GetPaths() {

@@ -69,10 +69,15 @@ func (s *Concern) constrain(phases *seam.Indexes, key string, before []string, a
 			if err != nil {
 				return nil, txn.Errorf(errcode.Internal, "%w", err)
 			}
-			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: now, Command: txn.CommandCreate, Payload: payload, Owner: protocol.OwnerOf(s.Definition.Name, key)})
+			out = append(out, &rkcyv1.Step{
+				Concern: u.Index, Key: now, Command: txn.CommandCreate, Payload: payload,
+				Owner: protocol.OwnerOf(s.Definition.Name, key),
+			})
 		}
 		if old != "" && (phases.IsActive(u.Index) || txnlimit.CheckKey(old) == nil) { // an invalid value makes the build fail
-			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: old, Command: txn.CommandDelete, Owner: protocol.OwnerOf(s.Definition.Name, key)})
+			out = append(out, &rkcyv1.Step{
+				Concern: u.Index, Key: old, Command: txn.CommandDelete, Owner: protocol.OwnerOf(s.Definition.Name, key),
+			})
 		}
 	}
 	if after == nil {
@@ -93,7 +98,8 @@ func (s *Concern) constrain(phases *seam.Indexes, key string, before []string, a
 				return nil, txn.Errorf(errcode.InvalidArgument, "invalid key in a reference to %s: %w", r.Concern, err)
 			}
 			out = append(out, &rkcyv1.Step{
-				Concern: r.Concern, Key: now, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ, Owner: protocol.OwnerOf(s.Definition.Name, key),
+				Concern: r.Concern, Key: now, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ,
+				Owner: protocol.OwnerOf(s.Definition.Name, key),
 			})
 		}
 	}

@@ -30,7 +30,8 @@ func UniqueConcern(u concern.Unique) concern.Definition {
 		Name:         u.Index,
 		PartitionKey: u.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.UniqueEntry{} },
-		KeyOf:        func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() }, //nolint:forcetypeassert // New returns this type
+		//nolint:forcetypeassert // New returns this type
+		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() },
 		Taken: func(ctx concern.Context) error {
 			return txn.Errorf(errcode.AlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
 				With(errdetail.Constraint, u.Index).With(errdetail.Field, u.Field)
@@ -45,7 +46,8 @@ func IndexConcern(x concern.Index, indexed concern.Definition) concern.Definitio
 		IndexOf:      &indexed,
 		PartitionKey: x.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.IndexPage{} },
-		KeyOf:        func(m proto.Message) string { return m.(*rkcyv1.IndexPage).GetValue() }, //nolint:forcetypeassert // New returns this type
+		//nolint:forcetypeassert // New returns this type
+		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.IndexPage).GetValue() },
 	}
 }
 

@@ -24,7 +24,8 @@ func (s *Concern) events(c *Command, published []proto.Message) (events []*rkcyv
 			return nil, txn.Errorf(errcode.Internal, "%s cannot be published: it has no option (rkcy.v1.event) with a topic", name)
 		case s.Definition.Topics != nil && !slices.Contains(s.Definition.Topics, topic):
 			return nil, txn.Errorf(errcode.Internal,
-				"%s cannot be published: topic %s is not part of the platform; import the event's file from the .proto file of a Concern", name, topic)
+				"%s cannot be published: topic %s is not part of the platform; "+
+					"import the event's file from the .proto file of a Concern", name, topic)
 		}
 		value, err := codec.Marshal(m)
 		if err != nil {

@@ -46,7 +46,8 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 	switch {
 	case p.denial != nil:
 		err = p.denial
-	case c.Name == txn.CommandRead && w.Current.GetVersion() > 0 && !s.Definition.Mapping.InsertOnly && (!p.restricted || p.level == access.Full):
+	case c.Name == txn.CommandRead && w.Current.GetVersion() > 0 && !s.Definition.Mapping.InsertOnly &&
+		(!p.restricted || p.level == access.Full):
 		out.Result = w.Current.GetValue() // the stored bytes need no decoding
 	case c.raw != nil:
 		if err = c.raw(call, out); err != nil && txn.CodeOf(err) == errcode.DataLoss {

@@ -51,14 +51,16 @@ func (s *Concern) reconcile(c *Command, stored *rkcyv1.Instance, given, result p
 	switch isCopy := s.Definition.KeyOf(result) == s.Definition.KeyOf(before); {
 	case !isCopy && !modified:
 		return nil, nil, txn.Errorf(errcode.Internal,
-			"the handler of %s changed nothing, and returned a %s without the key of its instance, which cannot be stored; keep the key, or modify the instance", c.Name, name)
+			"the handler of %s changed nothing, and returned a %s without the key of its instance, "+
+				"which cannot be stored; keep the key, or modify the instance", c.Name, name)
 	case !isCopy: // the result is only a response
 	case !modified:
 		after = codec.Clone(result) // the handler may share the message, or parts of it
 		return after, after, nil
 	case !codec.Equal(result, given) && !codec.Equal(result, before):
 		return nil, nil, txn.Errorf(errcode.Internal,
-			"the handler of %s modified its %s, but returned a copy with other changes; make all changes to one of them, and return that", c.Name, name)
+			"the handler of %s modified its %s, but returned a copy with other changes; "+
+				"make all changes to one of them, and return that", c.Name, name)
 	}
 	return given, result, nil
 }

@@ -96,7 +96,8 @@ func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []posit
 			continue
 		}
 		if err := txnlimit.CheckKey(is); err != nil {
-			return nil, txn.Errorf(errcode.InvalidArgument, "the fields of index %s must form a valid key: %w", x.Name, err).With(errdetail.Constraint, x.Name)
+			return nil, txn.Errorf(errcode.InvalidArgument, "the fields of index %s must form a valid key: %w",
+				x.Name, err).With(errdetail.Constraint, x.Name)
 		}
 		if len(newOrder) > indextree.MaxOrderBytes {
 			return nil, txn.Errorf(errcode.InvalidArgument, "the fields that order index %s take %d bytes; at most %d are allowed",
@@ -246,7 +247,9 @@ func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
 			return nil
 		}
 	}
-	return txn.Errorf(errcode.PermissionDenied, "this list of index %s could reveal instances or fields of %s that the caller may not see; "+
-		"with AsCaller, its \"by\" fields must select the caller's own instances, or the index must use only fields that the caller sees in all of them",
+	return txn.Errorf(errcode.PermissionDenied,
+		"this list of index %s could reveal instances or fields of %s that the caller may not see; "+
+			"with AsCaller, its \"by\" fields must select the caller's own instances, "+
+			"or the index must use only fields that the caller sees in all of them",
 		s.Definition.Name, of.Name)
 }

@@ -54,9 +54,12 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 	case level == access.None:
 		err = s.missing(step.GetKey())
 	case (!c.readOnly || c.External != nil) && !s.rule.MayWrite(level):
-		err = txn.Errorf(errcode.PermissionDenied, "%s %q does not belong to the caller, who may therefore not run %s on it", name, step.GetKey(), c.Name)
+		err = txn.Errorf(errcode.PermissionDenied, "%s %q does not belong to the caller, who may therefore not run %s on it",
+			name, step.GetKey(), c.Name)
 	case c.opaqueResult && !s.rule.SeesAll(level):
-		err = txn.Errorf(errcode.PermissionDenied, "the result of %s could reveal private fields of %s %q, which the caller may not see", c.Name, name, step.GetKey())
+		err = txn.Errorf(errcode.PermissionDenied,
+			"the result of %s could reveal private fields of %s %q, which the caller may not see",
+			c.Name, name, step.GetKey())
 	case c.Name == txn.CommandUpdate:
 		p.payload, err = s.prepareUpdate(instance, p.payload)
 	}

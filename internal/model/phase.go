@@ -21,11 +21,13 @@ import (
 func checkPhases(c *Command, phases *seam.Indexes) *txn.Error {
 	name := c.concern.Definition.Name
 	if (c.Name == indextree.CommandScan || c.Name == indextree.CommandLookup) && !phases.IsActive(name) {
-		return txn.Errorf(errcode.Unavailable, "the index %s is not active, so it cannot be read yet; the command \"status\" shows its progress", name).
+		return txn.Errorf(errcode.Unavailable,
+			"the index %s is not active, so it cannot be read yet; the command \"status\" shows its progress", name).
 			With(errdetail.Backfill, name)
 	}
 	if index := phases.Lacking[name]; index != "" && !c.readOnly && c.raw == nil {
-		return txn.Errorf(errcode.Unavailable, "this release lacks the index %s, so it cannot write %s until that index is closed; try again", index, name)
+		return txn.Errorf(errcode.Unavailable,
+			"this release lacks the index %s, so it cannot write %s until that index is closed; try again", index, name)
 	}
 	return nil
 }

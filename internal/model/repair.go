@@ -17,7 +17,8 @@ import (
 // isRepair reports whether s is a valid repair, the built-in command with which an operator replaces the state of
 // an instance. A repair must have a precondition, and must be the transaction's own call.
 func isRepair(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return s.GetCommand() == protocol.CommandRepair && v.GetTxn().GetCall().GetCommand() == protocol.CommandRepair && s.GetPrecondition() != nil
+	return s.GetCommand() == protocol.CommandRepair && v.GetTxn().GetCall().GetCommand() == protocol.CommandRepair &&
+		s.GetPrecondition() != nil
 }
 
 // misplacedRepair is the handler registered for protocol.CommandRepair, and always fails. Execute

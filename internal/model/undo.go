@@ -18,14 +18,16 @@ func (s *Concern) builtInUndo(v *rkcyv1.Visit, c *Command, call *rkcyv1.Step, co
 	case call.GetOwner() != "": // the call maintains a constraint or an index
 	case c.Name == txn.CommandDelete && s.Definition.Keep != nil && protocol.HasBuiltInUndo(protocol.Unit(v)):
 		return nil, txn.Errorf(errcode.InvalidArgument,
-			"a saga cannot undo the delete of a %s, because other programs own some of its columns; delete it last, and use WithoutCompensation", s.Definition.Name)
+			"a saga cannot undo the delete of a %s, because other programs own some of its columns; "+
+				"delete it last, and use WithoutCompensation", s.Definition.Name)
 	case !protocol.HasBuiltInUndo(undone):
 	case c.Name == txn.CommandCreate:
 		return s.restore, nil // ValidateCreate could reject the old value, or replace it with initial values
 	case committed.GetVersion() == 0: // the delete fails by itself
 	case committed.GetVersion() != protocol.OwnVersion(undone) && !bytes.Equal(committed.GetValue(), undone.GetResult().GetValue()):
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"another transaction, or a step without a compensation, has changed %s %q since the saga created it; deleting it would discard that change", s.Definition.Name, call.GetKey())
+			"another transaction, or a step without a compensation, has changed %s %q since the saga created it; "+
+				"deleting it would discard that change", s.Definition.Name, call.GetKey())
 	}
 	return c, nil
 }

@@ -180,7 +180,9 @@ func filledOneof(before, after protoreflect.Message) protoreflect.Descriptor {
 
 // eachPair calls fn for two states of a message, and for the messages that both have in the same place. It returns the
 // first result of fn that is not nil. If lists is true, it pairs the elements of lists by position.
-func eachPair(before, after protoreflect.Message, lists bool, fn func(before, after protoreflect.Message) protoreflect.Descriptor) protoreflect.Descriptor {
+func eachPair(
+	before, after protoreflect.Message, lists bool, fn func(before, after protoreflect.Message) protoreflect.Descriptor,
+) protoreflect.Descriptor {
 	found := fn(before, after)
 	descend := func(was, is protoreflect.Value) bool {
 		if found == nil && is.IsValid() && is.Message().IsValid() {
@@ -210,7 +212,8 @@ func errNewer(s *Concern, d protoreflect.Descriptor) error {
 	if d == nil {
 		return nil
 	}
-	return txn.Errorf(errcode.Unimplemented, "this program cannot replace %s without losing fields that a newer release has stored in this %s; "+
-		"change only some of its fields, or run that release",
+	return txn.Errorf(errcode.Unimplemented,
+		"this program cannot replace %s without losing fields that a newer release has stored in this %s; "+
+			"change only some of its fields, or run that release",
 		d.FullName(), s.Definition.Name)
 }

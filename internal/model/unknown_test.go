@@ -22,7 +22,8 @@ import (
 func heroParser(t *testing.T, hero, item, member string) func(json string) proto.Message {
 	t.Helper()
 	compiler := protocompile.Compiler{Resolver: &protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(map[string]string{
-		"hero.proto": `syntax = "proto3"; message Item { string name = 1; ` + item + ` } message Job { oneof kind { string smith = 1; ` + member + ` } }
+		"hero.proto": `syntax = "proto3"; message Item { string name = 1; ` + item +
+			` } message Job { oneof kind { string smith = 1; ` + member + ` } }
 			message Hero { string id = 1; Item worn = 2; repeated Item bag = 3; map<string, Item> lent = 4; Job job = 5; ` + hero + ` }`,
 	})}}
 	files, err := compiler.Compile(t.Context(), "hero.proto")
@@ -55,7 +56,10 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 			return m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().ByNumber(protoreflect.FieldNumber(1))).String()
 		},
 		Commands: []concern.Command{
-			{Name: "Rebuild", NewPayload: empty, NewResult: empty, Run: func(_ concern.Context, _, in proto.Message) (proto.Message, error) { return in, nil }},
+			{
+				Name: "Rebuild", NewPayload: empty, NewResult: empty,
+				Run: func(_ concern.Context, _, in proto.Message) (proto.Message, error) { return in, nil },
+			},
 			{Name: "Reset", NewPayload: empty, NewResult: empty, Run: func(_ concern.Context, m, in proto.Message) (proto.Message, error) {
 				proto.Reset(m)
 				proto.Merge(m, in)
@@ -78,7 +82,8 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		{replacing, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, `,"worn":{"name":"a","worth":5}`},
 		{replacing, `,"lent":{"a":{"worth":5},"b":{"worth":6}}`, `,"lent":{"a":{},"c":{}}`, `,"lent":{"a":{"worth":5},"c":{}}`},
 		{replacing, `,"bag":[{"name":"a","worth":5},{"name":"b","worth":6}]`, `,"bag":[{"name":"b"}]`, `,"bag":[{"name":"b","worth":6}]`},
-		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"},{"name":"a"}]`, `,"bag":[{"name":"b"},{"name":"a","worth":5}]`},
+		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"},{"name":"a"}]`,
+			`,"bag":[{"name":"b"},{"name":"a","worth":5}]`},
 		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"}]`, ""},
 		{replacing, `,"job":{"miller":"a"}`, `,"job":{"smith":"b"}`, ""},
 		{replacing, `,"gold":5,"worn":{"worth":6}`, `,"gold":5,"bag":[{"worth":6}]`, `,"gold":5,"bag":[{"worth":6}]`},

@@ -34,8 +34,12 @@ import (
 
 // Admin returns the configuration of the admin service for a platform of the application. targets
 // holds the open storage targets, by name.
-func (a Application) Admin(platform platformfile.Config, log kafka.Config, router *topology.Router, targets map[string]Target) admin.Config {
-	c := admin.Config{Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform, Matches: verify.Matcher(a.Mappings())}
+func (a Application) Admin(
+	platform platformfile.Config, log kafka.Config, router *topology.Router, targets map[string]Target,
+) admin.Config {
+	c := admin.Config{
+		Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform, Matches: verify.Matcher(a.Mappings()),
+	}
 	primary := platform.Primary()
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]
@@ -68,7 +72,9 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 	c.Primary, c.HistoryOff = primary.GetName(), quantity.Duration(platform.GetStorage().GetHistory()) == 0
 	if db := targets[primary.GetName()]; db != nil {
 		c.History, c.Named = history.TableIn(db), a.keySearch(db).Expand
-		c.List = func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
+		c.List = func(
+			ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance),
+		) (next, missingIndex string, err error) {
 			return listInstances(ctx, db, platform, nil, in, each)
 		}
 	}
@@ -131,7 +137,9 @@ func RejectedRowsText(target string, rows []sink.RejectedRow) string {
 
 // checkDatabase returns the position of a database, and reports its locked tables, its rejected rows and any mismatch
 // with the log. If it fails although the database is running, the problems say why.
-func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name string, db Target, published *rkcyv1.PlatformConfig) (at sink.Position, problems []string, err error) {
+func (a Application) checkDatabase(
+	ctx context.Context, log kafka.Config, name string, db Target, published *rkcyv1.PlatformConfig,
+) (at sink.Position, problems []string, err error) {
 	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
 	locked, err := db.LockedTables(limited)
@@ -152,7 +160,8 @@ func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name s
 		return at, problems, errors.New(pg.Redact(err.Error()))
 	}
 	if len(rows) > 0 {
-		problems = append(problems, admin.Problem(RejectedRowsText(name, rows), fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", a.Name)))
+		problems = append(problems, admin.Problem(RejectedRowsText(name, rows),
+			fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", a.Name)))
 	}
 	limited, cancel = context.WithTimeout(ctx, 2*databaseTimeout)
 	defer cancel()
@@ -202,7 +211,10 @@ func (n *Node) adminServices(all bool) ([]gateway.Service, error) {
 	}
 	return []gateway.Service{
 		{Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, transactions), OpenAPI: adminv1.OpenAPI},
-		{Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }), OpenAPI: adminv1.PlatformOpenAPI},
+		{
+			Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),
+			OpenAPI:  adminv1.PlatformOpenAPI,
+		},
 		n.clusterService(),
 	}, nil
 }

@@ -189,18 +189,22 @@ func (a Application) Validate() error {
 	for _, c := range a.Concerns {
 		for _, r := range c.References {
 			if _, ok := known[r.Concern]; !ok {
-				errs = append(errs, fmt.Errorf("application: Concern %q refers to %q, which the application does not have", c.Name, r.Concern))
+				errs = append(errs, fmt.Errorf("application: Concern %q refers to %q, which the application does not have",
+					c.Name, r.Concern))
 			}
 		}
 	}
 	for i, c := range a.ChangeHandlers {
 		switch {
 		case c.Name == eventsHandler:
-			errs = append(errs, fmt.Errorf("application: the change handler name %q is reserved for publishing events; choose another name", c.Name))
+			errs = append(errs, fmt.Errorf(
+				"application: the change handler name %q is reserved for publishing events; choose another name", c.Name))
 		case c.Name == "" || c.Do == nil:
 			errs = append(errs, errors.New("application: a change handler needs a name and a function"))
 		case a.concernOf(c) == "":
-			errs = append(errs, fmt.Errorf("application: change handler %q handles changes to %s, which is not the type of any Concern", c.Name, c.Message))
+			errs = append(errs,
+				fmt.Errorf("application: change handler %q handles changes to %s, which is not the type of any Concern",
+					c.Name, c.Message))
 		case slices.ContainsFunc(a.ChangeHandlers[:i], func(o ChangeHandler) bool { return o.Name == c.Name && o.Message == c.Message }):
 			errs = append(errs, fmt.Errorf("application: change handler %q of %s is listed twice", c.Name, c.Message))
 		}
@@ -289,14 +293,19 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 	var errs []error
 	for _, c := range app.AllConcerns() {
 		if published, err := topology.ConcernOf(p, c.Name); err != nil {
-			errs = append(errs, fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
-				c.Name, app.Name))
+			errs = append(errs,
+				fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
+					c.Name, app.Name))
 		} else if of := published.GetIndexOf(); of != "" && (c.Mapping.Index == nil || c.Mapping.Index.Of.Concern != of) {
-			errs = append(errs, fmt.Errorf("the published Concern %q is an index of %s, but %s defines another Concern with that name%s", c.Name, of, app.Name, topology.IndexRemedy(published)))
+			errs = append(errs,
+				fmt.Errorf("the published Concern %q is an index of %s, but %s defines another Concern with that name%s",
+					c.Name, of, app.Name, topology.IndexRemedy(published)))
 		} else if of == "" && c.Mapping.Index != nil { // it would have no phase, so older programs could write without it
-			errs = append(errs, fmt.Errorf("the Concern %q was not published as an index of %s; run %s platform update", c.Name, c.Mapping.Index.Of.Concern, app.Name))
+			errs = append(errs, fmt.Errorf("the Concern %q was not published as an index of %s; run %s platform update",
+				c.Name, c.Mapping.Index.Of.Concern, app.Name))
 		} else if published.GetIndexLayout() != topology.IndexLayout(c.Mapping.Index) {
-			errs = append(errs, fmt.Errorf("the published platform has another definition of index %s; run the program that published it, or %s platform update", c.Name, app.Name))
+			errs = append(errs, fmt.Errorf("the published platform has another definition of index %s; "+
+				"run the program that published it, or %s platform update", c.Name, app.Name))
 		} else if err := topology.CheckPartitionKey(published, c.PartitionKey); err != nil {
 			errs = append(errs, err)
 		} else if by := access.Looser(visibilityOf(c), published.GetVisibility(), c.New().ProtoReflect().Descriptor()); by != nil {
@@ -306,7 +315,8 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 	}
 	for _, h := range app.changeHandlers() {
 		if c, err := topology.ConcernOf(p, app.concernOf(h)); err == nil && topology.ChangeHandlerOf(c, h.Name) == nil {
-			errs = append(errs, fmt.Errorf("the published platform has no change handler %q of %s; run %s platform update", h.Name, c.GetName(), app.Name))
+			errs = append(errs, fmt.Errorf("the published platform has no change handler %q of %s; run %s platform update",
+				h.Name, c.GetName(), app.Name))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {

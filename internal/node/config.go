@@ -104,7 +104,8 @@ func (c Config) Validate() error {
 	errs := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
 	errs = append(errs, c.Cluster.Validate())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
-		errs = append(errs, fmt.Errorf("session timeout %v is out of range; it must be positive and at most 1h (the default is %v)", c.SessionTimeout, defaults.SessionTimeout))
+		errs = append(errs, fmt.Errorf("session timeout %v is out of range; it must be positive and at most 1h (the default is %v)",
+			c.SessionTimeout, defaults.SessionTimeout))
 	}
 	if c.Roles == (Roles{}) {
 		errs = append(errs, errors.New("no role to run; enable at least one in Roles"))

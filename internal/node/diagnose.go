@@ -80,7 +80,8 @@ func diagnosePartitions(ctx context.Context, n *Node, router *topology.Router) (
 					cause = "does not respond"
 					remedy = "check that the brokers are reachable and accept writes, and that the partition has an owner and is not paused"
 				case skew > maxSkew:
-					cause, remedy = fmt.Sprintf("has a clock that is %v ahead of the edge's", skew.Round(time.Second)), "synchronize the clocks"
+					cause, remedy = fmt.Sprintf("has a clock that is %v ahead of the edge's", skew.Round(time.Second)),
+						"synchronize the clocks"
 				default:
 					return nil
 				}

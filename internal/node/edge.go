@@ -37,7 +37,8 @@ func (n *Node) newEdge() (err error) {
 	edgeconfig.WarnWithoutTenants(n.cfg.Platform.GetEdge(), app.Concerns, n.rules, n.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = n.cfg.Now, n.cfg.Logger, n.cfg.TracerProvider, n.cfg.MeterProvider
-	n.server, err = edgeserver.New(cfg, slices.Concat(edgeserver.ServicesOf(gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}, app.Services...), operations, []gateway.Service{
+	n.server, err = edgeserver.New(cfg, slices.Concat(edgeserver.ServicesOf(
+		gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}, app.Services...), operations, []gateway.Service{
 		{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, n.reads) }, OpenAPI: edgev1.ReadOpenAPI},
 		n.push.Service(),
 	})...)
@@ -48,7 +49,8 @@ func (n *Node) newEdge() (err error) {
 func (n *Node) sessionConfig(router *topology.Router) submit.Config {
 	types := n.cfg.Application.Types()
 	return submit.Config{
-		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetResponsePartitions(), Logger: n.cfg.Logger,
+		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(),
+		ResponsePartitions: router.Config().GetResponsePartitions(), Logger: n.cfg.Logger,
 		Client: txnclient.Config{
 			Router: router, Describe: types.Describe,
 			RecordBytes: router.RecordBytes, EdgeID: n.edgeID, Now: n.cfg.Now,
@@ -61,7 +63,9 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 	e := n.cfg.Platform.GetEdge()
 	cfg := n.sessionConfig(router)
 	cfg.Owners = &submit.Owners{Local: n.processors.submitLocal, Peers: n.peers}
-	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
+	cfg.Client.Router = &submit.PauseGate{
+		Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight()),
+	}
 	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight()), quantity.Duration(e.GetDefaultTimeout())
 	return submit.Open(cfg)
 }

@@ -30,7 +30,10 @@ func (r *processorRole) setIndexes(s *registry.State) error {
 		return nil
 	}
 	own := r.cfg.Application.indexNames()
-	phases := &seam.Indexes{Revision: s.IndexRevision(), Unmaintained: map[string]bool{}, Unreadable: map[string]bool{}, Lacking: map[string]string{}}
+	phases := &seam.Indexes{
+		Revision: s.IndexRevision(), Unmaintained: map[string]bool{}, Unreadable: map[string]bool{},
+		Lacking: map[string]string{},
+	}
 	for _, x := range s.Indexes() {
 		if x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE {
 			phases.Unreadable[x.GetName()] = true

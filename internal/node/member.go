@@ -49,7 +49,8 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 		OnPauses: n.processors.setPauses,
 		OnState: func(previous, s *registry.State) {
 			if s.Current.GetVersion() > n.versions.Version().GetVersion() {
-				n.cfg.Logger.Info("a new version of the platform was published", "version", s.Current.GetVersion(), "author", s.Current.GetAuthor())
+				n.cfg.Logger.Info("a new version of the platform was published", "version", s.Current.GetVersion(),
+					"author", s.Current.GetAuthor())
 				router.Update(s.Current.GetConfig())
 				n.versions.Update(s.Current)
 			}
@@ -78,7 +79,8 @@ func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
 	author := "maintenance " + log.ClientID
 	cfg := maintenance.Config{
 		Log: log, Router: router, Member: n.id, State: n.member.State, Author: author, Logger: n.cfg.Logger,
-		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: n.cfg.Roles.Processor, Report: n.member.SetMaintenanceStall,
+		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: n.cfg.Roles.Processor,
+		Report: n.member.SetMaintenanceStall,
 		Operator: admin.New(admin.Config{
 			Log: log, Router: router, Primary: primary, History: history.TableIn(n.targets[primary]), HistoryOff: n.cfg.history() == 0,
 			Author: func(context.Context) string { return author },

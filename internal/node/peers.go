@@ -56,7 +56,9 @@ func (n *Node) localState() peers.Local {
 func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
 	for _, u := range n.server.Callers(limit) {
 		out = append(out, &adminv1.CallerUse{
-			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests), Rejected: int32(u.Rejected), //nolint:gosec // the value is too small to overflow
+			//nolint:gosec // the value is too small to overflow
+			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests),
+			Rejected: int32(u.Rejected),
 		})
 	}
 	return out
@@ -81,7 +83,9 @@ func (n *Node) clusterService() gateway.Service {
 	if n.cfg.Roles.Edge {
 		s.Callers = n.callers
 	}
-	return gateway.Service{Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterClusterServiceServer(r, s) }, OpenAPI: adminv1.ClusterOpenAPI}
+	return gateway.Service{
+		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterClusterServiceServer(r, s) }, OpenAPI: adminv1.ClusterOpenAPI,
+	}
 }
 
 // tunnelHandler serves calls from other nodes.

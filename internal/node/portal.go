@@ -158,8 +158,9 @@ type portalService struct {
 func (s portalService) GetPortal(ctx context.Context, _ *adminv1.GetPortalRequest) (*adminv1.Portal, error) {
 	n, p := s.node, s.node.published()
 	out := &adminv1.Portal{
-		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(), Version: n.versions.Version().GetVersion(),
-		StorageTargets: p.GetStorageTargets(), TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx), NowMs: time.Now().UnixMilli(),
+		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(),
+		Version: n.versions.Version().GetVersion(), StorageTargets: p.GetStorageTargets(),
+		TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx), NowMs: time.Now().UnixMilli(),
 	}
 	if caller, known := auth.PrincipalFrom(ctx); known {
 		out.User, out.Role = caller.ID(), caller.Role.String()

@@ -124,7 +124,9 @@ func (r *processorRole) read(ctx context.Context, in tunnel.Read) ([]tunnel.Answ
 }
 
 // submit passes first visits or relayed messages to the processor. Without a processor, it rejects every record.
-func (r *processorRole) submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, rejected []bool, err error) {
+func (r *processorRole) submit(
+	ctx context.Context, edge uint64, records ...record.Record,
+) (responses [][]byte, rejected []bool, err error) {
 	if p := r.current.Load(); p != nil {
 		return p.Submit(ctx, edge, records...)
 	}
@@ -132,7 +134,9 @@ func (r *processorRole) submit(ctx context.Context, edge uint64, records ...reco
 }
 
 // submitLocal implements submit.Processor.
-func (r *processorRole) submitLocal(edge uint64, records []record.Record, timeout time.Duration, done func(int, [][]byte, error)) (foreign []int) {
+func (r *processorRole) submitLocal(
+	edge uint64, records []record.Record, timeout time.Duration, done func(int, [][]byte, error),
+) (foreign []int) {
 	if p := r.current.Load(); p != nil {
 		return p.SubmitLocal(edge, records, timeout, done)
 	}

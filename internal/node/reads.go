@@ -58,7 +58,9 @@ func (d listDatabase) Await(ctx context.Context, concern string, after []string)
 }
 
 // List implements reads.Database.
-func (d listDatabase) List(ctx context.Context, in *edgev1.ListRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
+func (d listDatabase) List(
+	ctx context.Context, in *edgev1.ListRequest, each func(string, *rkcyv1.Instance),
+) (next, missingIndex string, err error) {
 	if d.db.Target == nil {
 		return "", "", query.ErrNoDatabase()
 	}
@@ -74,10 +76,13 @@ type listRequest interface {
 	GetPageToken() string
 }
 
-func listInstances(ctx context.Context, db query.Target, p platformfile.Config, rules *access.Rules, in listRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
+func listInstances(
+	ctx context.Context, db query.Target, p platformfile.Config, rules *access.Rules, in listRequest,
+	each func(string, *rkcyv1.Instance),
+) (next, missingIndex string, err error) {
 	page, err := db.List(ctx, pg.ListRequest{
-		Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), PageSize: int(in.GetPageSize()), PageToken: in.GetPageToken(),
-		Slow: p.GetEdge().GetSlowLists() == "report", Caller: access.CallerFrom(ctx), Rules: rules,
+		Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), PageSize: int(in.GetPageSize()),
+		PageToken: in.GetPageToken(), Slow: p.GetEdge().GetSlowLists() == "report", Caller: access.CallerFrom(ctx), Rules: rules,
 	})
 	if err != nil {
 		return "", "", err

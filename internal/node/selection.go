@@ -67,7 +67,8 @@ func (c Config) usedTargets() []*platformv1.Target {
 	if primary := c.Platform.Primary(); primary != nil && c.Roles.Processor {
 		used[primary.GetName()] = true
 	}
-	return slices.DeleteFunc(slices.Clone(c.Platform.GetStorage().GetTargets()), func(t *platformv1.Target) bool { return !used[t.GetName()] })
+	return slices.DeleteFunc(slices.Clone(c.Platform.GetStorage().GetTargets()),
+		func(t *platformv1.Target) bool { return !used[t.GetName()] })
 }
 
 // openedTargets returns usedTargets and, for an edge or a portal, every other target that has an
@@ -109,7 +110,8 @@ func (c Config) checkSelection() error {
 	}
 	var err error
 	if active := c.Platform.GetActiveProcessors(); c.Roles.Processor && len(c.usedConcerns()) < len(concerns) && active != "all" {
-		err = fmt.Errorf("active_processors is %s, so a processor must serve every Concern; remove --concern, or set active_processors: all", active)
+		err = fmt.Errorf("active_processors is %s, so a processor must serve every Concern; "+
+			"remove --concern, or set active_processors: all", active)
 	}
 	return errors.Join(err, checkNames("Concern", c.Application.Name, c.Concerns, concerns),
 		checkNames("storage target", "the platform file", c.Targets, targets))
@@ -119,7 +121,8 @@ func checkNames(kind, source string, wanted, known []string) error {
 	var errs []error
 	for _, name := range wanted {
 		if !slices.Contains(known, name) {
-			errs = append(errs, fmt.Errorf("%s has no %s %q%s; available: %s", source, kind, name, suggest.Hint(name, known), strings.Join(known, ", ")))
+			errs = append(errs, fmt.Errorf("%s has no %s %q%s; available: %s",
+				source, kind, name, suggest.Hint(name, known), strings.Join(known, ", ")))
 		}
 	}
 	return errors.Join(errs...)

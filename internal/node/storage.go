@@ -61,10 +61,13 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 		}
 		readers = append(readers, own...)
 		c.supervise(ctx, "storage in "+t.GetName(), func(ctx context.Context) error {
-			return generation.UnlessPaused(ctx, n.member, t.GetName(), func(ctx context.Context) error { return n.runWriter(ctx, t.GetName(), own) })
+			return generation.UnlessPaused(ctx, n.member, t.GetName(), func(ctx context.Context) error {
+				return n.runWriter(ctx, t.GetName(), own)
+			})
 		})
 		c.Go(func() {
-			erasure.Expire(ctx, n.targets[t.GetName()], n.cfg.history(), n.published, func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
+			erasure.Expire(ctx, n.targets[t.GetName()], n.cfg.history(), n.published,
+				func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
 		})
 		c.Go(func() { recovery.Keep(ctx, n.cfg.log(), n.member.State, t.GetName(), n.targets[t.GetName()]) })
 	}
@@ -142,15 +145,19 @@ func (n *Node) changeHandlerConfig(c *rkcyv1.ConcernConfig, name, topic string) 
 	return changehandler.Config{
 		Log: n.cfg.log(), Concern: c.GetName(), Group: group, Topic: topic, Partitions: topology.PartitionsOf(c, topic),
 		Primary: names.TargetGroup(n.cfg.Platform.Primary().GetName()),
-		Guard:   &registry.OffsetGuard{Log: n.cfg.log(), Names: names, State: n.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group},
-		Since:   time.UnixMilli(published.GetSinceMs()), All: published.GetAll(),
+		Guard: &registry.OffsetGuard{
+			Log: n.cfg.log(), Names: names, State: n.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group,
+		},
+		Since: time.UnixMilli(published.GetSinceMs()), All: published.GetAll(),
 		SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger.With("change_handler", name),
 	}
 }
 
 func (c Config) eventEncoder(concern string) changehandler.Encoder {
 	p, events := c.Platform, c.Platform.GetEvents()
-	e := changehandler.Encoder{Source: "/" + p.GetName() + "/" + p.GetEnvironment() + "/" + concern, Protobuf: events.GetFormat() == "protobuf"}
+	e := changehandler.Encoder{
+		Source: "/" + p.GetName() + "/" + p.GetEnvironment() + "/" + concern, Protobuf: events.GetFormat() == "protobuf",
+	}
 	if address := events.GetSchemaRegistry(); address != "" {
 		e.Registry = &changehandler.Registry{URL: address}
 	}

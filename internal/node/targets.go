@@ -52,7 +52,8 @@ func (s targetSet) check(ctx context.Context, cfg *Config, state *registry.State
 		}
 		switch {
 		case err == nil:
-		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated: // an operator can fix permissions without a restart
+		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated:
+			// An operator can fix permissions without a restart.
 			message := "a database is unavailable; starting without it"
 			if schemaOK {
 				message = "cannot index the existing rows; a storage worker will do it"
@@ -65,7 +66,8 @@ func (s targetSet) check(ctx context.Context, cfg *Config, state *registry.State
 		}
 	}
 	if err := errors.Join(schemaErrs...); err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\" to create the tables, or \"db draft\" to write a missing migration", err)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%w; run \"db migrate\" to create the tables, or \"db draft\" to write a missing migration", err)
 	}
 	if err := errors.Join(valueErrs...); err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w", err)

@@ -48,7 +48,8 @@ func (c Config) Wrap(api http.Handler) http.Handler {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		if c.Local && !weborigin.Local(r.Host, c.Hosts...) {
-			refuse(w, http.StatusMisdirectedRequest, fmt.Sprintf("%q is not a name of this server; to allow it, add it with --portal-host", r.Host))
+			refuse(w, http.StatusMisdirectedRequest,
+				fmt.Sprintf("%q is not a name of this server; to allow it, add it with --portal-host", r.Host))
 			return
 		}
 		f, found := files[strings.TrimPrefix(r.URL.Path, "/")]
@@ -94,7 +95,10 @@ func (f file) serve(w http.ResponseWriter, r *http.Request) {
 // load returns the assets by URL path. index.html is also served at the empty path.
 func load() (map[string]file, error) {
 	// Use fixed types, since the system's MIME table varies between machines.
-	kinds := map[string]string{".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+	kinds := map[string]string{
+		".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8",
+		".svg": "image/svg+xml",
+	}
 	files := map[string]file{}
 	err := fs.WalkDir(assets, "assets", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {

@@ -59,7 +59,8 @@ func TestWrap(t *testing.T) {
 		})
 	}
 	first := serve(local, "GET", "/", "localhost", "")
-	if again := serve(local, "GET", "/", "localhost", first.Header().Get("Etag")); again.Code != http.StatusNotModified || again.Body.Len() > 0 {
+	if again := serve(local, "GET", "/", "localhost", first.Header().Get("Etag")); again.Code != http.StatusNotModified ||
+		again.Body.Len() > 0 {
 		t.Errorf("an unchanged file was sent again: %d", again.Code)
 	}
 	if other := serve(local, "GET", "/assets/app.css", "localhost", first.Header().Get("Etag")); other.Code != http.StatusOK {
@@ -71,7 +72,8 @@ func TestWrap(t *testing.T) {
 // import only modules that exist.
 func TestAssets(t *testing.T) {
 	elsewhere := regexp.MustCompile(`(https?:)?//[a-z0-9-]+\.[a-z]`)
-	forbidden := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|setAttribute\('style'|\son[a-z]+="`)
+	forbidden := regexp.MustCompile(
+		`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|setAttribute\('style'|\son[a-z]+="`)
 	imports := regexp.MustCompile(`from '(\.[^']+)'`)
 	n := 0
 	err := filepath.WalkDir("assets", func(path string, entry fs.DirEntry, err error) error {

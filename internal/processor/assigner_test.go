@@ -83,7 +83,8 @@ func TestSlotsFollowMembersAndTheirNumber(t *testing.T) {
 		t.Errorf("after a standby has stopped, the group has %d members, want 3: %v", n, err)
 	}
 	work()
-	if text := log.String(); active.Standby() || strings.Contains(text, "partitions revoked") || strings.Count(text, "partition restored") != 4 {
+	if text := log.String(); active.Standby() || strings.Contains(text, "partitions revoked") ||
+		strings.Count(text, "partition restored") != 4 {
 		t.Errorf("standbys have interrupted the active processor:\n%s", text)
 	}
 

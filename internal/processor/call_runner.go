@@ -141,15 +141,21 @@ func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
 		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now()))
 	}
 	if timeout <= 0 {
-		report(&driver.CallResult{Call: c.Call, Err: txn.Errorf(errcode.ResourceExhausted, "the deadline passed while the call was queued; the command allows %d concurrent calls", c.Command.External.Parallel)})
+		report(&driver.CallResult{
+			Call: c.Call, Err: txn.Errorf(errcode.ResourceExhausted, "the deadline passed while the call was queued; "+
+				"the command allows %d concurrent calls", c.Command.External.Parallel),
+		})
 		return
 	}
 	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
 	defer time.AfterFunc(timeout+callGracePeriod, func() {
 		if ctx.Err() == nil {
-			cr.member.cfg.Logger.Error("an external call ignores the cancellation of its context; it may be retried while it is still running", attrs...)
+			cr.member.cfg.Logger.Error("an external call ignores the cancellation of its context; "+
+				"it may be retried while it is still running", attrs...)
 		}
-		report(&driver.CallResult{Call: c.Call, Err: txn.Errorf(errcode.DeadlineExceeded, "the external call did not return within %v", timeout)})
+		report(&driver.CallResult{
+			Call: c.Call, Err: txn.Errorf(errcode.DeadlineExceeded, "the external call did not return within %v", timeout),
+		})
 	}).Stop()
 	ctxCall, done := cr.member.p.telemetry.call(ctx, c)
 	r := c.Run(ctxCall, timeout)

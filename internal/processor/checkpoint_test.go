@@ -37,7 +37,9 @@ const crashKeys = 8
 func newCrashRig(t *testing.T) *crashRig {
 	t.Helper()
 	links := devbroker.NewLinks()
-	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Links: links, Properties: map[string]string{"group.min.session.timeout.ms": "100"}})
+	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{
+		Links: links, Properties: map[string]string{"group.min.session.timeout.ms": "100"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +143,9 @@ func (r *crashRig) resetOffsets(group string, offsets map[record.TopicPartition]
 		}
 		for _, topic := range id.Topics {
 			if *topic.Topic == tp.Topic {
-				req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: tp.Topic, TopicID: topic.TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}})
+				req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{
+					Topic: tp.Topic, TopicID: topic.TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p},
+				})
 			}
 		}
 	}
@@ -161,7 +165,9 @@ func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
 			r.resetOffsets(r.prefix+".storage", r.ends("storage"))
 		},
 		"expired": func(r *crashRig) {
-			await(r.t, "the group is deleted", func() bool { return r.admin.DeleteGroups(r.t.Context(), []string{r.prefix + ".process"}) == nil })
+			await(r.t, "the group is deleted", func() bool {
+				return r.admin.DeleteGroups(r.t.Context(), []string{r.prefix + ".process"}) == nil
+			})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -269,7 +275,8 @@ func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
 	if err := w.member.admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 5}); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.checkFetched([]record.Record{{Topic: tp.Topic, Offset: 5}}); err == nil || !strings.Contains(err.Error(), "offsets 3 to 4") {
+	if err := w.checkFetched([]record.Record{{Topic: tp.Topic, Offset: 5}}); err == nil ||
+		!strings.Contains(err.Error(), "offsets 3 to 4") {
 		t.Errorf("got %v, want an error about offsets 3 to 4", err)
 	}
 }

@@ -143,7 +143,9 @@ func (cp *checkpointer) startWrite(e *engine.Engine) {
 // write appends checkpoints to their state partitions, commits a group offset for each acknowledged
 // checkpoint, and returns their offsets. It may run on any goroutine. A failure is harmless, because
 // the previous checkpoint stays valid.
-func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Checkpoint) (offsets map[record.TopicPartition]int64, failed bool) {
+func (cp *checkpointer) write(
+	checkpoints map[record.TopicPartition]engine.Checkpoint,
+) (offsets map[record.TopicPartition]int64, failed bool) {
 	records := make([]record.Record, 0, len(checkpoints))
 	for tp, c := range checkpoints {
 		records = append(records, c.Record(cp.member.p.stateOf(tp)))
@@ -152,7 +154,8 @@ func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Check
 	defer cancel()
 	offsets, err := cp.member.bulk.Deliver(ctx, records).Wait(ctx)
 	if err != nil && cp.member.base.Err() == nil {
-		cp.member.cfg.Logger.Warn("cannot write checkpoints; retrying. No commit is lost, but a takeover would replay more of the journal", "error", err)
+		cp.member.cfg.Logger.Warn("cannot write checkpoints; retrying. "+
+			"No commit is lost, but a takeover would replay more of the journal", "error", err)
 	}
 	positions := map[record.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
@@ -203,7 +206,8 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	offsets, err := cp.member.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
 	if err != nil {
 		cp.lastSaveFailure = time.Now()
-		cp.member.cfg.Logger.Warn("cannot record a handler attempt in a checkpoint", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+		cp.member.cfg.Logger.Warn("cannot record a handler attempt in a checkpoint", "topic", tp.Topic,
+			"partition", tp.Partition, "error", err)
 		return 0, false
 	}
 	return offsets[state], true
@@ -221,7 +225,8 @@ func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 		defer cancel()
 		// After an error, the next snapshot tries again with a later offset. ErrDeleteDenied is not logged here,
 		// because the platform's maintenance task reports it.
-		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil && !errors.Is(err, kafka.ErrDeleteDenied) && cp.member.base.Err() == nil {
+		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil &&
+			!errors.Is(err, kafka.ErrDeleteDenied) && cp.member.base.Err() == nil {
 			cp.member.cfg.Logger.Warn("cannot delete obsolete state records", "error", err)
 		}
 	})

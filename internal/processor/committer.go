@@ -135,9 +135,12 @@ type committedBatch struct {
 	last map[record.TopicPartition]int64
 }
 
-func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.CutReport)) *committer {
+func newCommitter(
+	ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.CutReport),
+) *committer {
 	c := &committer{
-		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
+		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1),
+		capacity:     semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
 		released:     make(chan *engine.Effects, 8),
 		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),

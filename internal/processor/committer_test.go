@@ -38,7 +38,8 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	}
 	w := newWorker(p)
 	w.member.base = t.Context()
-	w.member.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, noListener{})
+	w.member.group, err = kafka.NewGroup(r.cfg,
+		kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, noListener{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +124,9 @@ func TestNoRestartWhileCommitIsInFlight(t *testing.T) {
 func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	tp, id, now := adoptEmpty(w), txn.NewID(), time.Now()
-	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: now.UnixMilli()}}})
+	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: now.UnixMilli()}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -284,9 +287,13 @@ func TestFlushesPreserveOrder(t *testing.T) {
 		to := func(topic string) []record.Record {
 			return []record.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
 		}
-		b := &engine.Batch{Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []engine.Reply{{Edge: 1}}}}
+		b := &engine.Batch{
+			Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []engine.Reply{{Edge: 1}}},
+		}
 		if i%7 != 0 {
-			b.Submissions = []*engine.Submission{{Record: to(topics.Process)[0], Tag: &submission{edge: 1, done: make(chan submissionResult, 1)}}}
+			b.Submissions = []*engine.Submission{
+				{Record: to(topics.Process)[0], Tag: &submission{edge: 1, done: make(chan submissionResult, 1)}},
+			}
 		}
 		if i%checkpoints == 0 {
 			b.Checkpoint, b.StateRecords = true, to(topics.State)
@@ -319,7 +326,8 @@ func TestFlushesPreserveOrder(t *testing.T) {
 			i, err := strconv.Atoi(string(r.Value))
 			immediate := topic == responses && i%7 == 0
 			if i <= last[immediate] || r.Time.After(committed) {
-				t.Fatalf("%s has value %d with timestamp %v, want one above %d with the time of its commit", topic, i, r.Time, last[immediate])
+				t.Fatalf("%s has value %d with timestamp %v, want one above %d with the time of its commit",
+					topic, i, r.Time, last[immediate])
 			}
 			count, last[immediate] = count+1, i
 			return err

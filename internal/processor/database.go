@@ -16,7 +16,9 @@ import (
 type KeyLoader interface {
 	// LoadKeys returns the idempotency records that were written for keys within the window, and
 	// the start of the window by the database's clock. It reports errors as Loader.LoadWithDeleted does.
-	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
+	LoadKeys(
+		ctx context.Context, keys []string, window time.Duration,
+	) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
 	// ScanKeys reads the data for a partition's Bloom filter of idempotency keys. It calls add with
 	// the index terms (see idempotency.Row) of each row that is indexed by key hashes and belongs
 	// either to the partition or to another generation. It may include other rows as well.
@@ -154,7 +156,8 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	}
 	err := cfg.Loader.ScanKeys(ctx, scan.Generation, scan.Partition.Partition, scan.AddTerms)
 	if err != nil {
-		cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic, "partition", scan.Partition.Partition, "error", err)
+		cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic,
+			"partition", scan.Partition.Partition, "error", err)
 		select {
 		case <-time.After(keyScanPause):
 		case <-ctx.Done():

@@ -25,7 +25,9 @@ type damagedDatabase struct {
 	mixed *atomic.Bool
 }
 
-func (d damagedDatabase) LoadWithDeleted(_ context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (d damagedDatabase) LoadWithDeleted(
+	_ context.Context, _ string, keys []string, _ record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	var errs []error
 	for _, key := range keys {
 		if strings.HasPrefix(key, "bad") {
@@ -90,7 +92,9 @@ type blockingDatabase struct {
 	release chan struct{}
 }
 
-func (d blockingDatabase) LoadWithDeleted(ctx context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (d blockingDatabase) LoadWithDeleted(
+	ctx context.Context, _ string, keys []string, _ record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	if slices.Contains(keys, "slow") {
 		d.blocked.Store(true)
 		select {

@@ -96,7 +96,8 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	case len(r.Keys) == 0 || len(r.Keys) > MaxReadKeys:
 		return nil, txn.Errorf(errcode.InvalidArgument, "the read has %d keys; it must have 1 to %d", len(r.Keys), MaxReadKeys)
 	case len(r.After) > cache.MaxSession:
-		return nil, txn.Errorf(errcode.InvalidArgument, "the read lists %d transactions to wait for; at most %d are allowed", len(r.After), cache.MaxSession)
+		return nil, txn.Errorf(errcode.InvalidArgument, "the read lists %d transactions to wait for; at most %d are allowed",
+			len(r.After), cache.MaxSession)
 	case !p.Serves(r.Concern):
 		return nil, txn.Errorf(errcode.Unimplemented, "this processor does not serve Concern %q", r.Concern)
 	}
@@ -156,7 +157,8 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 		}
 		if lookup.Uncertain {
 			return lookup, txn.Errorf(errcode.Unavailable,
-				"%s %q is locked by a transaction that may belong to this session, so its cached value may be stale; read it through the log",
+				"%s %q is locked by a transaction that may belong to this session, so its cached value may be stale; "+
+					"read it through the log",
 				r.Concern, key).
 				With(errdetail.NotOwner, "true")
 		}
@@ -264,7 +266,8 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 }
 
 func errNotOwner(concern, key string) *txn.Error {
-	return txn.Errorf(errcode.Unavailable, "this processor does not currently own %s %q; send the read to its owner", concern, key).With(errdetail.NotOwner, "true")
+	return txn.Errorf(errcode.Unavailable, "this processor does not currently own %s %q; send the read to its owner",
+		concern, key).With(errdetail.NotOwner, "true")
 }
 
 // serveDirect opens a partition that the worker has just taken over to direct reads and direct submissions.

@@ -17,8 +17,13 @@ func BenchmarkDirectRead(b *testing.B) {
 	router := &rig{partitions: 1}
 	cfg := Config{
 		Group: "g", TargetGroup: "t", ResponseTopic: "r", CutTopic: "e", Router: router, Loader: emptyDatabase{},
-		Journal:  func(string, int32) record.TopicPartition { return record.TopicPartition{Topic: "j"} },
-		Concerns: []Served{{Definition: enginetest.ListDefinition("list"), Partitions: 1, Topics: engine.Topics{Process: "p", State: "s", Storage: "c", DeadLetter: "d"}}},
+		Journal: func(string, int32) record.TopicPartition { return record.TopicPartition{Topic: "j"} },
+		Concerns: []Served{
+			{
+				Definition: enginetest.ListDefinition("list"), Partitions: 1,
+				Topics: engine.Topics{Process: "p", State: "s", Storage: "c", DeadLetter: "d"},
+			},
+		},
 	}
 	p, err := New(cfg)
 	if err != nil {

@@ -62,7 +62,9 @@ func TestDirectReadsSeeOwnWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, version, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{key}, Session: true, After: []txn.ID{res.ID}}); err != nil || version != 1 {
+		if _, version, err := readAny(ctx, ps, Read{
+			Concern: "list", Keys: []string{key}, Session: true, After: []txn.ID{res.ID},
+		}); err != nil || version != 1 {
 			t.Fatalf("%s after its create: version %d, %v", key, version, err)
 		}
 	}
@@ -143,13 +145,15 @@ func TestDirectReadErrors(t *testing.T) {
 	// read through the log.
 	for n, rejected := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
-		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected || rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
+		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected ||
+			rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 			t.Errorf("instance locked by another transaction, session of %d: %v, %v", n, found, err)
 		}
 	}
 	locked.RemoveIntent("nobody", id)
 	stop()
-	if found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
+	if found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil ||
+		txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 		t.Errorf("a processor that has stopped: %v, %v", found, err)
 	}
 }
@@ -195,7 +199,8 @@ func TestLeaseIgnoresRetiredPartitions(t *testing.T) {
 		"process.1": {Retired: &engine.Retirement{}}, "process.2": {Topics: engine.Topics{State: "state.2"}},
 	}}
 	before, now := record.TopicPartition{Topic: "process.1", Partition: 1}, record.TopicPartition{Topic: "process.2", Partition: 2}
-	if at, owned := p.leasePartition([]record.TopicPartition{before, now}); !owned || at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
+	if at, owned := p.leasePartition([]record.TopicPartition{before, now}); !owned ||
+		at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
 		t.Errorf("%v, %v", at, owned)
 	}
 	if at, owned := p.leasePartition([]record.TopicPartition{before}); owned {
@@ -218,7 +223,9 @@ func (d *sharedDatabase) insert(key string, m proto.Message) error {
 	return err
 }
 
-func (d *sharedDatabase) LoadWithDeleted(_ context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (d *sharedDatabase) LoadWithDeleted(
+	_ context.Context, _ string, keys []string, _ record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	found := map[string]*rkcyv1.Instance{}

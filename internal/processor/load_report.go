@@ -55,15 +55,18 @@ func (m *loadMeter) measure(now loadSample, visited *hotkeys.Sketch) *adminv1.Wo
 	from, to := &first.stats, &now.stats
 	commits := float64(to.Traffic.Commits - from.Traffic.Commits)
 	load := &adminv1.WorkerLoad{
-		Worker: m.worker, TimeMs: now.at.UnixMilli(), Busy: min((now.busy-first.busy).Seconds()/seconds, 1), TransactionsPerSecond: commits / seconds,
-		LockWaitsPerSecond: float64(to.LockWaits-from.LockWaits) / seconds, RestartsPerSecond: float64(to.Restarts-from.Restarts) / seconds,
-		Crossing: float64(to.Traffic.Crossed-from.Traffic.Crossed) / max(commits, 1),
+		Worker: m.worker, TimeMs: now.at.UnixMilli(), Busy: min((now.busy-first.busy).Seconds()/seconds, 1),
+		TransactionsPerSecond: commits / seconds, LockWaitsPerSecond: float64(to.LockWaits-from.LockWaits) / seconds,
+		RestartsPerSecond: float64(to.Restarts-from.Restarts) / seconds,
+		Crossing:          float64(to.Traffic.Crossed-from.Traffic.Crossed) / max(commits, 1),
 	}
 	visits := float64(to.Visits - from.Visits)
 	for _, e := range visited.Top(maxHotInstances) {
 		if share := float64(e.Count) / float64(visited.Total()); share >= minHotShare && e.Count >= minHotVisits && visits > 0 {
 			key := strings.ToValidUTF8(e.Key.Name[:min(len(e.Key.Name), maxHotKeyBytes)], "")
-			load.Hottest = append(load.Hottest, &adminv1.HotInstance{Concern: e.Key.Space, Key: key, VisitsPerSecond: share * visits / seconds})
+			load.Hottest = append(load.Hottest, &adminv1.HotInstance{
+				Concern: e.Key.Space, Key: key, VisitsPerSecond: share * visits / seconds,
+			})
 		}
 	}
 	return load

@@ -29,7 +29,8 @@ func TestLoadReportCoversOnlyItsWindow(t *testing.T) {
 		}
 	}
 	run(30, 800)
-	if load.GetBusy() != 0.8 || load.GetTransactionsPerSecond() != 800 || load.GetCrossing() != 0.25 || len(load.GetHottest()) != maxHotInstances {
+	if load.GetBusy() != 0.8 || load.GetTransactionsPerSecond() != 800 || load.GetCrossing() != 0.25 ||
+		len(load.GetHottest()) != maxHotInstances {
 		t.Fatalf("under load: %v", load)
 	}
 	if got := load.GetHottest()[0].GetVisitsPerSecond(); got < 95 || got > 105 {

@@ -273,7 +273,8 @@ func (w *worker) syncIndexes(report int64) error {
 	ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
 	defer cancel()
 	tp := record.TopicPartition{Topic: w.cfg.PlatformTopic}
-	value, _ := proto.Marshal(&rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Takeover{Takeover: report}}) // cannot fail: it has no text
+	// Cannot fail: it has no text.
+	value, _ := proto.Marshal(&rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Takeover{Takeover: report}})
 	offsets, err := w.member.fast.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte("takeover"), Value: value}}).Wait(ctx)
 	if err == nil {
 		err = w.cfg.AwaitPlatform(ctx, offsets[tp])
@@ -302,7 +303,8 @@ func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 func (w *worker) checkFetched(records []record.Record) error {
 	for len(records) > 0 {
 		first, n := &records[0], 1
-		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic && records[n].Offset <= records[n-1].Offset+1 {
+		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic &&
+			records[n].Offset <= records[n-1].Offset+1 {
 			n++
 		}
 		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
@@ -316,7 +318,8 @@ func (w *worker) checkFetched(records []record.Record) error {
 				return err
 			}
 			if lows[tp] > want {
-				return fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were processed", tp.Topic, tp.Partition, want, first.Offset-1)
+				return fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were processed",
+					tp.Topic, tp.Partition, want, first.Offset-1)
 			}
 		}
 		w.fetched[tp], records = max(w.fetched[tp], records[n-1].Offset+1), records[n:]

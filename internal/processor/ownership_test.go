@@ -36,7 +36,9 @@ func TestFailedJournalAcquisitionRestartsAllRestores(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	w.restorer.running[reading] = cancel
-	w.restorer.results <- restoredPartition{ctx: t.Context(), partition: restored, restorer: engine.NewRestorer(restored, w.p.served[topic])}
+	w.restorer.results <- restoredPartition{
+		ctx: t.Context(), partition: restored, restorer: engine.NewRestorer(restored, w.p.served[topic]),
+	}
 	w.adopt()
 	if w.pipeline.committer.Load() != nil {
 		t.Fatal("the worker has acquired a journal")

@@ -119,7 +119,8 @@ func (pl *preloader) preload(ctx context.Context, c Served) error {
 	for tp, view := range pl.open {
 		pl.done[tp] = weak.Make(view)
 	}
-	pl.p.cfg.Logger.Info("preloading has ended", "concern", name, "complete_partitions", len(pl.open), "took", time.Since(began).Round(time.Millisecond))
+	pl.p.cfg.Logger.Info("preloading has ended", "concern", name, "complete_partitions", len(pl.open),
+		"took", time.Since(began).Round(time.Millisecond))
 	return nil
 }
 

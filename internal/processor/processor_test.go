@@ -147,11 +147,12 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	started := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		err := reader.Follow(ctx, record.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd, func() { close(started) }, func(rec record.Record) {
-			if err := r.client.Deliver(rec.Value); err != nil {
-				t.Error(err)
-			}
-		})
+		err := reader.Follow(ctx, record.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd,
+			func() { close(started) }, func(rec record.Record) {
+				if err := r.client.Deliver(rec.Value); err != nil {
+					t.Error(err)
+				}
+			})
 		if err != nil {
 			t.Error(err)
 		}
@@ -173,7 +174,9 @@ func (r *rig) setSlots(n int32) {
 		r.t.Fatal(err)
 	}
 	defer admin.Close()
-	if _, err := admin.EnsureTopics(r.t.Context(), []kafka.TopicSpec{{Name: r.slotTopic(n), Partitions: int(n), Replication: 1}}); err != nil {
+	if _, err := admin.EnsureTopics(r.t.Context(), []kafka.TopicSpec{
+		{Name: r.slotTopic(n), Partitions: int(n), Replication: 1},
+	}); err != nil {
 		r.t.Fatal(err)
 	}
 	r.slots.Store(n)
@@ -278,7 +281,8 @@ func TestProcessorRunsTransactions(t *testing.T) {
 	for i := range runners {
 		g.Go(func() error {
 			for j := range each {
-				res, err := r.client.Run(ctx, listSteps("Append", fmt.Sprint("instance-", (i+j)%keys), fmt.Sprint("instance-", (i+3*j+1)%keys)))
+				res, err := r.client.Run(ctx, listSteps("Append", fmt.Sprint("instance-", (i+j)%keys),
+					fmt.Sprint("instance-", (i+3*j+1)%keys)))
 				if err != nil {
 					return err
 				}
@@ -310,7 +314,8 @@ func TestProcessorRunsTransactions(t *testing.T) {
 type unavailableDatabase struct{ emptyDatabase }
 
 func (unavailableDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
-	return nil, txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
+	return nil, txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w",
+		errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
 }
 
 // When an instance cannot be read, the client gets only a code, a generic message and an error ID.
@@ -381,7 +386,8 @@ func TestProcessorsShareAndTakeOver(t *testing.T) {
 				if j == 20 {
 					half <- struct{}{}
 				}
-				if _, err := r.client.Run(ctx, listSteps("Append", fmt.Sprint("instance-", (i+j)%keys), fmt.Sprint("instance-", (i+3*j+1)%keys))); err != nil {
+				if _, err := r.client.Run(ctx, listSteps("Append", fmt.Sprint("instance-", (i+j)%keys),
+					fmt.Sprint("instance-", (i+3*j+1)%keys))); err != nil {
 					return err
 				}
 			}

@@ -15,7 +15,8 @@ import (
 // checkpoints record that offset, so no processor serves these partitions again until the
 // repartitioning has succeeded or failed.
 func Recover(
-	ctx context.Context, stream kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]engine.Topics, partitions []record.TopicPartition,
+	ctx context.Context, stream kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]engine.Topics,
+	partitions []record.TopicPartition,
 	announcement int64,
 ) (map[record.TopicPartition]engine.Settled, error) {
 	states, storages := make([]record.TopicPartition, len(partitions)), make([]record.TopicPartition, len(partitions))
@@ -40,7 +41,8 @@ func Recover(
 	if err != nil {
 		return nil, err
 	}
-	tails, bids, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.Bid, len(partitions)), map[record.TopicPartition]kafka.Position{}
+	tails, bids, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.Bid, len(partitions)),
+		map[record.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
 		if c.Writer != 0 {
@@ -60,7 +62,9 @@ func Recover(
 		if err := c.CheckRetained(tp, lows[tp], max(ends[tp], c.Next), read+ends[storages[i]] > 0); err != nil {
 			return nil, err
 		}
-		bids[i], offsets[tp] = &engine.Bid{Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read}, groupPosition(c)
+		bids[i], offsets[tp] = &engine.Bid{
+			Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read,
+		}, groupPosition(c)
 		bids[i].First.Announcement = max(c.Announcement, announcement)
 	}
 	// A successful offset commit proves that the caller was still a group member after it read the checkpoints,
@@ -74,7 +78,10 @@ func Recover(
 		if b.Err != nil {
 			return nil, b.Err
 		}
-		out[partitions[i]] = engine.Settled{Epoch: b.First.Epoch, Next: b.First.Next, Changes: b.First.Changes, StateEnd: b.Offset + 1, StorageEnd: b.First.StorageEnd}
+		out[partitions[i]] = engine.Settled{
+			Epoch: b.First.Epoch, Next: b.First.Next, Changes: b.First.Changes, StateEnd: b.Offset + 1,
+			StorageEnd: b.First.StorageEnd,
+		}
 	}
 	return out, nil
 }

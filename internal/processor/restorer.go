@@ -97,7 +97,9 @@ func (rs *restorer) start(tp record.TopicPartition) {
 // partition" in docs/design/takeover.md. takeOver returns the restored partition and the previous owner's
 // checkpoint, advanced to the end of its journal. If warm is not nil, takeOver reads only the records that this
 // copy lacks.
-func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition, warm *engine.WarmCopy) (*engine.Restorer, engine.Checkpoint, error) {
+func (rs *restorer) takeOver(
+	ctx context.Context, tp record.TopicPartition, warm *engine.WarmCopy,
+) (*engine.Restorer, engine.Checkpoint, error) {
 	began := time.Now()
 	served := rs.member.p.served[tp.Topic]
 	changes, state := rs.member.p.storageOf(tp), rs.member.p.stateOf(tp)
@@ -226,7 +228,8 @@ func (rs *restorer) appliedOffset(ctx context.Context, tp, changes record.TopicP
 	if at, known := applied[tp]; known || err != nil {
 		return at, err
 	}
-	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database",
+	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable,
+		"the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database",
 		rs.member.cfg.TargetGroup, changes.Topic, changes.Partition)
 }
 
@@ -255,13 +258,17 @@ func (rs *restorer) checkNotBehind(r *engine.Restorer, c engine.Checkpoint, tp r
 	if r.Checkpoint().Epoch != c.Epoch {
 		return fmt.Errorf("another worker has begun epoch %d", r.Checkpoint().Epoch)
 	}
-	return txn.Errorf(errcode.DataLoss, "%s[%d] has committed %d changes, but its checkpoint and journal have only %d: the brokers have lost acknowledged records",
+	return txn.Errorf(errcode.DataLoss, "%s[%d] has committed %d changes, but its checkpoint and journal have only %d: "+
+		"the brokers have lost acknowledged records",
 		tp.Topic, tp.Partition, known, c.Changes)
 }
 
 // readChanges passes to r the changes that the primary target has not applied yet, reading up to
 // the given end offset.
-func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, feed record.TopicPartition, end int64) (err error) {
+func (rs *restorer) readChanges(
+	ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint,
+	tp, feed record.TopicPartition, end int64,
+) (err error) {
 	var applied record.AppliedOffset
 	if end > 0 {
 		if applied, err = rs.appliedOffset(ctx, tp, feed); err != nil {
@@ -283,7 +290,8 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		// it. If the applied offset has advanced during the read, return an ordinary error instead of reporting data
 		// loss.
 		if now, nowErr := rs.appliedOffset(ctx, tp, feed); nowErr == nil && now.Next > applied.Next {
-			return fmt.Errorf("%s[%d] may have been trimmed during the read, because the applied offset has moved from %d to %d", feed.Topic, feed.Partition, applied.Next, now.Next)
+			return fmt.Errorf("%s[%d] may have been trimmed during the read, because the applied offset has moved from %d to %d",
+				feed.Topic, feed.Partition, applied.Next, now.Next)
 		}
 	}
 	return err
@@ -304,7 +312,9 @@ const maxWarmLag = 10_000
 var errFarBehind = errors.New("the copy is far behind the primary database")
 
 // catchUp passes to a standby's copy the changes that it lacks, reading up to the given end offset.
-func (rs *restorer) catchUp(ctx context.Context, reader *kafka.Reader, warm *engine.WarmCopy, c engine.Checkpoint, tp record.TopicPartition, end int64) error {
+func (rs *restorer) catchUp(
+	ctx context.Context, reader *kafka.Reader, warm *engine.WarmCopy, c engine.Checkpoint, tp record.TopicPartition, end int64,
+) error {
 	changes := rs.member.p.storageOf(tp)
 	if _, next := warm.Offsets(); end-next > maxWarmLag {
 		if applied, err := rs.appliedOffset(ctx, tp, changes); err == nil && applied.Next-next > maxWarmLag {

@@ -46,7 +46,8 @@ func restoreCondition(tp record.TopicPartition, err error) engine.Condition {
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return engine.Condition{
 			Partition: tp, Reason: stallDataLoss, Cause: "the partition is not served because data is missing: " + err.Error(),
-			Remedy: "do not reset offsets or delete topics; bring back the brokers that have the data, or stop all processes and run \"log recover\" (see the runbook partition-stalled)",
+			Remedy: "do not reset offsets or delete topics; bring back the brokers that have the data, " +
+				"or stop all processes and run \"log recover\" (see the runbook partition-stalled)",
 		}
 	}
 	return engine.Condition{
@@ -183,8 +184,9 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 		for _, tp := range owned {
 			conditions = append(conditions, observedCondition{since: since, Condition: engine.Condition{
 				Partition: tp, Reason: stallHandlerBlocked,
-				Cause:  fmt.Sprintf("the worker is blocked in %s (transaction %s)", h.name(), h.id),
-				Remedy: "fix the handler or function: it must not block, loop or make many slow calls; the worker ends it after processor.handler_timeout",
+				Cause: fmt.Sprintf("the worker is blocked in %s (transaction %s)", h.name(), h.id),
+				Remedy: "fix the handler or function: it must not block, loop or make many slow calls; " +
+					"the worker ends it after processor.handler_timeout",
 			}})
 		}
 	}

@@ -68,10 +68,13 @@ func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
 	w.engine.Delivered(idle, nil, engine.JournalPosition{})
 	for _, failed := range []bool{false, true, false} {
 		w.checkpointer.dirty = false
-		w.checkpointer.running = &checkpointWrite{checkpoints: map[record.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{})}
+		w.checkpointer.running = &checkpointWrite{
+			checkpoints: map[record.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{}),
+		}
 		close(w.checkpointer.running.done)
 		w.checkpointer.wait(w.engine)
-		if repeated := len(w.engine.Delivered(idle, nil, engine.JournalPosition{})) > 0; repeated != failed || w.checkpointer.dirty != failed {
+		if repeated := len(w.engine.Delivered(idle, nil, engine.JournalPosition{})) > 0; repeated != failed ||
+			w.checkpointer.dirty != failed {
 			t.Errorf("write failed: %v; repeated: %v, checkpoint scheduled: %v", failed, repeated, w.checkpointer.dirty)
 		}
 	}
@@ -112,7 +115,8 @@ func TestViolatedInvariantStopsOnlyItsPartition(t *testing.T) {
 	if _, err := txn.Do(ctx, r.client, listStep("Append", other)); err != nil {
 		t.Errorf("the other partition: %v", err)
 	}
-	if got := p.Status().Stalls; len(got) != 1 || got[0].Reason != stallInvariant || got[0].Partition != partition || len(p.ReadsDirectly()) > 1 {
+	if got := p.Status().Stalls; len(got) != 1 || got[0].Reason != stallInvariant || got[0].Partition != partition ||
+		len(p.ReadsDirectly()) > 1 {
 		t.Errorf("stalls %+v, direct reads of %v", got, p.ReadsDirectly())
 	}
 }

@@ -36,7 +36,9 @@ type memoryDatabase struct {
 
 func newMemoryDatabase() *memoryDatabase { return &memoryDatabase{rows: map[string]*rkcyv1.Instance{}} }
 
-func (db *memoryDatabase) LoadWithDeleted(_ context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (db *memoryDatabase) LoadWithDeleted(
+	_ context.Context, _ string, keys []string, _ record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	if db.down.Load() {
 		return nil, txn.Errorf(errcode.Unavailable, "the database is down")
 	}
@@ -129,7 +131,9 @@ type standbyRig struct {
 func newStandbyRig(t *testing.T, partitions int32) *standbyRig {
 	t.Helper()
 	links := devbroker.NewLinks()
-	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Links: links, Properties: map[string]string{"group.min.session.timeout.ms": "100"}})
+	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{
+		Links: links, Properties: map[string]string{"group.min.session.timeout.ms": "100"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -334,7 +338,9 @@ type slowLoader struct {
 	meanwhile func()
 }
 
-func (l slowLoader) LoadWithDeleted(ctx context.Context, concern string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (l slowLoader) LoadWithDeleted(
+	ctx context.Context, concern string, keys []string, _ record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	defer l.meanwhile()
 	return l.memoryDatabase.LoadWithDeleted(ctx, concern, keys, nil)
 }

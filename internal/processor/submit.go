@@ -30,7 +30,8 @@ type submission struct {
 	settled atomic.Bool
 }
 
-func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // Submit sets Tag to a *submission
+//nolint:forcetypeassert // Submit sets Tag to a *submission
+func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) }
 
 // decline finishes submissions with kafka.ErrNotTaken, which makes their senders send the records
 // through the log.
@@ -94,7 +95,9 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 // so it delays no other.
 //
 // The caller must deliver the responses that done receives, because they are not written to the response topic.
-func (p *Processor) SubmitLocal(edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error)) (foreign []int) {
+func (p *Processor) SubmitLocal(
+	edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error),
+) (foreign []int) {
 	all, byQueue := p.route(edge, true, records)
 	for i := range all {
 		if all[i].queue == nil {
@@ -161,7 +164,9 @@ func enqueue(ctx context.Context, queue chan []*engine.Submission, list []*engin
 }
 
 // route returns a submission for each record, and groups them by queue. A submission that no worker takes has no queue.
-func (p *Processor) route(edge uint64, local bool, records []record.Record) (all []submission, byQueue map[chan []*engine.Submission][]*engine.Submission) {
+func (p *Processor) route(
+	edge uint64, local bool, records []record.Record,
+) (all []submission, byQueue map[chan []*engine.Submission][]*engine.Submission) {
 	all, byQueue = make([]submission, len(records)), map[chan []*engine.Submission][]*engine.Submission{}
 	for i, r := range records {
 		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
@@ -176,7 +181,10 @@ func (p *Processor) route(edge uint64, local bool, records []record.Record) (all
 		}
 		r.Time = p.cfg.Now()
 		r.Date(time.Now())
-		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, local: local, worker: at.worker, queue: queue, done: make(chan submissionResult, 1)}
+		all[i] = submission{
+			Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, local: local, worker: at.worker,
+			queue: queue, done: make(chan submissionResult, 1),
+		}
 		byQueue[queue] = append(byQueue[queue], &all[i].Submission)
 	}
 	return all, byQueue

@@ -70,7 +70,9 @@ func TestOnlyAwaitedLocalResultIsCertain(t *testing.T) {
 		s := &submission{edge: rigEdge, local: c.local, done: make(chan submissionResult, 1)}
 		s.Tag = s
 		s.settled.Store(c.abandoned)
-		b := &engine.Batch{Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []engine.Reply{{Edge: rigEdge}}}}
+		b := &engine.Batch{
+			Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []engine.Reply{{Edge: rigEdge}}},
+		}
 		if all, certain := completeSubmissions(b); !all || certain != c.want {
 			t.Errorf("%+v: completeSubmissions = %t, %t", c, all, certain)
 		}

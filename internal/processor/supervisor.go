@@ -48,7 +48,8 @@ func (w *worker) supervise(ctx context.Context) error {
 			w.abandon(h, errTimedOut)
 		}
 		if n := w.watchdog.abandoned.Load(); n >= maxAbandoned {
-			return fmt.Errorf("%d handlers or functions have exceeded processor.handler_timeout and are still running; restart the process", n)
+			return fmt.Errorf("%d handlers or functions have exceeded processor.handler_timeout and are still running; "+
+				"restart the process", n)
 		}
 	}
 }

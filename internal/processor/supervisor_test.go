@@ -134,11 +134,13 @@ func TestHungFunctionIsDeadLettered(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := txn.Do(ctx, r.client, txn.Invoke[*list](endless, &list{}))
-	if e := txn.AsError(err); txn.CodeOf(err) != errcode.Internal || e.Details[errdetail.Function] != endless.Name || !strings.Contains(e.Message, "function test.Endless") {
+	if e := txn.AsError(err); txn.CodeOf(err) != errcode.Internal || e.Details[errdetail.Function] != endless.Name ||
+		!strings.Contains(e.Message, "function test.Endless") {
 		t.Fatalf("got %v, want INTERNAL with the name of the function", err)
 	}
 	if !slices.ContainsFunc(slices.Collect(strings.Lines(log.String())), func(line string) bool {
-		return strings.Contains(line, "abandoning") && strings.Contains(line, "function=test.Endless") && !strings.Contains(line, "concern=")
+		return strings.Contains(line, "abandoning") && strings.Contains(line, "function=test.Endless") &&
+			!strings.Contains(line, "concern=")
 	}) {
 		t.Errorf("the log does not name the function:\n%s", log.String())
 	}
@@ -167,7 +169,8 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 	p.mu.Unlock()
 	w.watchdog.Begin(txn.NewID(), &rkcyv1.Step{Function: "test.Endless"})
 	w.watchdog.late = w.watchdog.running
-	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Reason != stallHandlerBlocked || !strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
+	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Reason != stallHandlerBlocked ||
+		!strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -220,7 +223,8 @@ func TestRunawayFunctionFailsAlone(t *testing.T) {
 		t.Errorf("got %v, %v; want no effect", l, err)
 	}
 	await(t, "nothing is blocked", func() bool { return p.Status().Blocked == 0 })
-	if text := log.String(); !strings.Contains(text, "is blocked") || strings.Count(text, "abandoning") != strings.Count(text, "runtime.Goexit") {
+	if text := log.String(); !strings.Contains(text, "is blocked") ||
+		strings.Count(text, "abandoning") != strings.Count(text, "runtime.Goexit") {
 		t.Errorf("want a report of the slow function, and an abandoned engine only after Goexit:\n%s", text)
 	}
 }

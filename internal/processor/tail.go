@@ -83,7 +83,9 @@ func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[rec
 
 // replayJournal seals the journal that c names, reads the commits after c into t, and sends their
 // effects again. It returns the offset of the last record in each state and storage partition.
-func replayJournal(ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
+func replayJournal(
+	ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint,
+) (map[record.TopicPartition]int64, error) {
 	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}

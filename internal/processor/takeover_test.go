@@ -217,7 +217,9 @@ func TestTakeoverRejectsJournalThatIsBehind(t *testing.T) {
 			addChange(r, &cfg, committed+1)
 			defer r.run(cfg)()
 			restored := func() bool { return strings.Contains(log.String(), "partition restored") }
-			await(t, "the restore ends", func() bool { return restored() || strings.Contains(log.String(), errcode.Name(errcode.DataLoss)) })
+			await(t, "the restore ends", func() bool {
+				return restored() || strings.Contains(log.String(), errcode.Name(errcode.DataLoss))
+			})
 			want := fmt.Sprintf("has committed %d changes, but its checkpoint and journal have only %d", committed+1, committed)
 			if restored() || !strings.Contains(log.String(), want) {
 				t.Errorf("want only errors that contain %q, got:\n%s", want, log.String())

@@ -35,7 +35,8 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	}
 	served := &engine.Concern{Model: set}
 	telemetry, err := newProcessorTelemetry(Config{
-		Group: "group", MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader())), TracerProvider: tracer,
+		Group: "group", MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader())),
+		TracerProvider: tracer,
 	}, map[string]*engine.Concern{"topic": served})
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +44,8 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	id := txn.NewID()
 	return newStepRecorder(telemetry), engine.Execution{
 		Partition: record.TopicPartition{Topic: "topic", Partition: 3}, Command: slices.Collect(set.All())[0],
-		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(), Config: &concern.ConfigSet{Version: 4},
+		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(),
+		Config: &concern.ConfigSet{Version: 4},
 	}
 }
 
@@ -85,7 +87,9 @@ func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 	spans := tracetest.NewInMemoryExporter()
 	r, s := testRecorder(t, sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans)))
 	for i := range 3 {
-		s.Visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-0" + string(rune('1'+i)) + "000000000000000000000000000000-0200000000000000-01"}
+		s.Visit.Txn.Headers = map[string]string{
+			txnctx.HeaderTraceparent: "00-0" + string(rune('1'+i)) + "000000000000000000000000000000-0200000000000000-01",
+		}
 		r.Started(nil)
 		r.Finished(s)
 	}
@@ -127,7 +131,8 @@ func TestSpansOfSuspendedFunction(t *testing.T) {
 		t.Fatalf("got %v", got)
 	}
 	for i, want := range []trace.SpanID{request, request, got[1].SpanContext.SpanID()} {
-		if parent := got[i].Parent.SpanID(); parent != want || !slices.Contains(got[i].Attributes, attribute.String("rkcy.function", function.ListName)) {
+		if parent := got[i].Parent.SpanID(); parent != want ||
+			!slices.Contains(got[i].Attributes, attribute.String("rkcy.function", function.ListName)) {
 			t.Errorf("span %d has parent %v, want %v; attributes %v", i, parent, want, got[i].Attributes)
 		}
 	}
@@ -169,7 +174,8 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 		case "commit":
 			commits++
 		case function.ListName: // its span is emitted before those of its calls
-			if run.IsValid() || s.Parent.SpanID() != request.SpanContext().SpanID() || has["rkcy.suspended"] != "false" || has["txn.id"] != result.ID.String() {
+			if run.IsValid() || s.Parent.SpanID() != request.SpanContext().SpanID() ||
+				has["rkcy.suspended"] != "false" || has["txn.id"] != result.ID.String() {
 				t.Errorf("a run of the function with parent %v and attributes %v", s.Parent, has)
 			}
 			run = s.SpanContext.SpanID()
@@ -208,7 +214,8 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 			if v, _ := point.Attributes.Value("function"); (v.AsString() == function.ListName) != (m.Name == "rkcy.function.duration") {
 				t.Errorf("%s has the function %q", m.Name, v.AsString())
 			}
-			if v, ok := point.Attributes.Value(attribute.Key("command")); ok && !slices.Contains([]string{"Append", "create"}, v.AsString()) {
+			if v, ok := point.Attributes.Value(attribute.Key("command")); ok &&
+				!slices.Contains([]string{"Append", "create"}, v.AsString()) {
 				t.Errorf("%s has the command %q", m.Name, v.AsString())
 			}
 		}

@@ -70,11 +70,12 @@ func (t *processorTelemetry) trace(b *stepBatch, began, ended time.Time, failure
 		}
 		parent := trace.ContextWithRemoteSpanContext(context.Background(), s.traced.parent)
 		if commit == nil {
-			_, commit = t.tracer.Start(parent, "commit", trace.WithTimestamp(began), trace.WithSpanKind(trace.SpanKindProducer), trace.WithAttributes(
-				attribute.String("messaging.system", "kafka"), attribute.String("messaging.operation.name", "commit"),
-				attribute.String("messaging.operation.type", "send"), attribute.String("messaging.consumer.group.name", t.group),
-				attribute.Int("messaging.batch.message_count", len(b.steps)),
-			))
+			_, commit = t.tracer.Start(parent, "commit", trace.WithTimestamp(began),
+				trace.WithSpanKind(trace.SpanKindProducer), trace.WithAttributes(
+					attribute.String("messaging.system", "kafka"), attribute.String("messaging.operation.name", "commit"),
+					attribute.String("messaging.operation.type", "send"), attribute.String("messaging.consumer.group.name", t.group),
+					attribute.Int("messaging.batch.message_count", len(b.steps)),
+				))
 		}
 		commit.AddLink(trace.Link{SpanContext: t.traceStep(parent, s, commit.SpanContext(), ended, failure)})
 	}
@@ -84,7 +85,9 @@ func (t *processorTelemetry) trace(b *stepBatch, began, ended time.Time, failure
 	commit.End(trace.WithTimestamp(ended))
 }
 
-func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, commit trace.SpanContext, ended time.Time, failure error) trace.SpanContext {
+func (t *processorTelemetry) traceStep(
+	parent context.Context, s *stepTimes, commit trace.SpanContext, ended time.Time, failure error,
+) trace.SpanContext {
 	start, of := s.began, s.traced
 	if !s.queued.IsZero() && s.queued.Before(start) {
 		start = s.queued
@@ -115,7 +118,8 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 		attributes = append(attributes, attribute.Bool("rkcy.suspended", of.suspended))
 	} else {
 		name = s.command.concern + "." + s.command.command
-		attributes = append(attributes, attribute.String("rkcy.concern", s.command.concern), attribute.String("rkcy.command", s.command.command))
+		attributes = append(attributes, attribute.String("rkcy.concern", s.command.concern),
+			attribute.String("rkcy.command", s.command.command))
 	}
 	if of.run != nil {
 		parent = trace.ContextWithSpanContext(parent, of.run.span)

@@ -112,7 +112,10 @@ func newWorker(p *Processor) *worker {
 		fetched:      map[record.TopicPartition]int64{},
 	}
 	w.poller = newPoller(m)
-	w.pipeline = &commitPipeline{member: m, recorder: w.recorder, reporter: w.reporter, relay: &relay{from: w, paused: make(chan struct{}, 1)}, ownWriters: map[uint64]bool{}}
+	w.pipeline = &commitPipeline{
+		member: m, recorder: w.recorder, reporter: w.reporter, relay: &relay{from: w, paused: make(chan struct{}, 1)},
+		ownWriters: map[uint64]bool{},
+	}
 	w.restorer = &restorer{
 		member: m, pipeline: w.pipeline, stalls: &w.stalls,
 		running: map[record.TopicPartition]context.CancelFunc{}, results: make(chan restoredPartition, 1024),
@@ -127,11 +130,14 @@ func (w *worker) newEngine() *engine.Engine {
 		Sequencer: saga.Driver{},
 		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters,
 		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
-		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls, Router: w.cfg.Router,
-		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.UnflushedBytes/n, 1), StateRecords: w.cfg.StateRecords,
+		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls,
+		Router: w.cfg.Router, BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n,
+		UnflushedBytes:   max(w.cfg.UnflushedBytes/n, 1),
+		StateRecords:     w.cfg.StateRecords,
 		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
-		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes,
-		Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
+		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow,
+		IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes, Watchdog: &w.watchdog, Observer: w.recorder.observer(),
+		Logger: w.cfg.Logger,
 	})
 }
 
@@ -469,7 +475,8 @@ func (w *worker) takeDelivered() (undelivered int) {
 	delivered, undelivered := c.take()
 	for _, s := range delivered {
 		w.checkpointer.truncate(s.batch.Obsolete)
-		maps.Copy(w.checkpointer.pending, w.engine.Delivered(s.batch, s.last, engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
+		maps.Copy(w.checkpointer.pending, w.engine.Delivered(s.batch, s.last,
+			engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
 	}
 	w.checkpointer.startWrite(w.engine)
 	return undelivered

@@ -21,7 +21,8 @@ func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 	}
 	w.startCommit(false)
 	if w.pipeline.inFlight != nil || w.engine.Room() == 0 || !w.checkpointer.dirty {
-		t.Errorf("in flight: %v, full: %v, checkpoint scheduled: %v", w.pipeline.inFlight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
+		t.Errorf("in flight: %v, full: %v, checkpoint scheduled: %v",
+			w.pipeline.inFlight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
 	}
 }
 
@@ -30,7 +31,12 @@ func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	const waiting = 5
 	for range waiting {
-		w.submissions <- []*engine.Submission{{Record: record.Record{Value: make([]byte, maxSubmissionBytes/2)}, Tag: &submission{done: make(chan submissionResult, 1)}}}
+		w.submissions <- []*engine.Submission{
+			{
+				Record: record.Record{Value: make([]byte, maxSubmissionBytes/2)},
+				Tag:    &submission{done: make(chan submissionResult, 1)},
+			},
+		}
 	}
 	if _, err := w.poller.take(pollResult{more: true}); err != nil {
 		t.Fatal(err)

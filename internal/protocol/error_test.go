@@ -18,16 +18,19 @@ func TestRedactRemovesCause(t *testing.T) {
 		err  error
 		want string // "" if nothing is redacted
 	}{
-		"a sentence and its cause": {txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w", secret), "the database is unavailable; try again later"},
-		"the cause in the middle":  {txn.Errorf(errcode.Internal, "instances cannot be read (%w); migrate", secret), "instances cannot be read"},
-		"two causes":               {txn.Errorf(errcode.Unavailable, "the log: %w, %w", secret, secret), "the log"},
-		"only the cause":           {txn.Errorf(errcode.Unavailable, "%w", secret), "a part of the platform is unavailable; try again later"},
-		"nested Error":             {txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("x: %w", txn.Errorf(errcode.Unavailable, "no broker is reachable: %w", secret))), "no broker is reachable"},
-		"wrapped":                  {fmt.Errorf("handler: %w", txn.Errorf(errcode.DataLoss, "a gap: %w", secret)), "a gap"},
-		"plain error":              {secret, "internal error"},
-		"client error":             {txn.Errorf(errcode.InvalidArgument, "key: %w", errors.New("is empty")), ""},
-		"no cause":                 {txn.Errorf(errcode.Unavailable, "the edge is shutting down"), ""},
-		"from a record":            {protocol.ErrorFromProto(protocol.ErrorToProto(txn.Errorf(errcode.Unavailable, "away"))), ""},
+		"a sentence and its cause": {txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w",
+			secret), "the database is unavailable; try again later"},
+		"the cause in the middle": {txn.Errorf(errcode.Internal, "instances cannot be read (%w); migrate", secret),
+			"instances cannot be read"},
+		"two causes":     {txn.Errorf(errcode.Unavailable, "the log: %w, %w", secret, secret), "the log"},
+		"only the cause": {txn.Errorf(errcode.Unavailable, "%w", secret), "a part of the platform is unavailable; try again later"},
+		"nested Error": {txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("x: %w",
+			txn.Errorf(errcode.Unavailable, "no broker is reachable: %w", secret))), "no broker is reachable"},
+		"wrapped":       {fmt.Errorf("handler: %w", txn.Errorf(errcode.DataLoss, "a gap: %w", secret)), "a gap"},
+		"plain error":   {secret, "internal error"},
+		"client error":  {txn.Errorf(errcode.InvalidArgument, "key: %w", errors.New("is empty")), ""},
+		"no cause":      {txn.Errorf(errcode.Unavailable, "the edge is shutting down"), ""},
+		"from a record": {protocol.ErrorFromProto(protocol.ErrorToProto(txn.Errorf(errcode.Unavailable, "away"))), ""},
 	} {
 		redacted, id := protocol.Redact(c.err)
 		if c.want == "" {
@@ -36,7 +39,8 @@ func TestRedactRemovesCause(t *testing.T) {
 			}
 			continue
 		}
-		if id == "" || redacted.Details[errdetail.ErrorID] != id || redacted.Message != c.want || redacted.Code != txn.CodeOf(c.err) || errors.Is(redacted, secret) {
+		if id == "" || redacted.Details[errdetail.ErrorID] != id || redacted.Message != c.want ||
+			redacted.Code != txn.CodeOf(c.err) || errors.Is(redacted, secret) {
 			t.Errorf("%s: %v, want %q", name, redacted, c.want)
 		}
 		if again, other := protocol.Redact(redacted); other != "" || again != redacted {

@@ -25,7 +25,8 @@ func VisitSize(v *rkcyv1.Visit) int {
 func CallsSize(v *rkcyv1.Visit) int {
 	const fixed = 192 // the id and the numeric fields of the visit, the transaction and the saga
 	t, key := v.GetTxn(), v.GetTxn().GetIdempotency()
-	n := fixed + StepSize(t.GetCall()) + len(t.GetRequest()) + len(t.GetCaller()) + len(t.ProtoReflect().GetUnknown()) + int(v.GetSaga().GetBytes())
+	n := fixed + StepSize(t.GetCall()) + len(t.GetRequest()) + len(t.GetCaller()) + len(t.ProtoReflect().GetUnknown()) +
+		int(v.GetSaga().GetBytes())
 	if caller := len(t.GetCallerName()) + len(t.GetCallerTenant()); caller > 0 {
 		n += caller + 2*FieldOverhead
 	}
@@ -33,7 +34,8 @@ func CallsSize(v *rkcyv1.Visit) int {
 		n += secret + FieldOverhead
 	}
 	if key != nil {
-		n += len(key.GetKey()) + len(key.GetFingerprint()) + len(key.GetSignature()) + len(key.GetCoordinator().GetTopic()) + 2*FieldOverhead
+		n += len(key.GetKey()) + len(key.GetFingerprint()) + len(key.GetSignature()) +
+			len(key.GetCoordinator().GetTopic()) + 2*FieldOverhead
 	}
 	for name, value := range t.GetHeaders() {
 		n += len(name) + len(value) + FieldOverhead

@@ -34,7 +34,8 @@ func NewTransaction(id txn.ID, s txn.Step, now, deadline time.Time) (*rkcyv1.Tra
 // InitTransaction is like NewTransaction, but fills in t, which must have its id and an empty call.
 func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time) error {
 	if timeout := deadline.Sub(now); timeout > txn.MaxTimeout {
-		return txn.Errorf(errcode.InvalidArgument, "the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), txn.MaxTimeout)
+		return txn.Errorf(errcode.InvalidArgument, "the deadline is %v after the start; at most %v are allowed",
+			timeout.Round(time.Second), txn.MaxTimeout)
 	}
 	if s.Saga && s.Function == "" {
 		return txn.Errorf(errcode.InvalidArgument, "a saga must call a function")
@@ -97,7 +98,8 @@ func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool
 
 func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	switch n := len(s.Precondition.GetVersions()) + len(s.Precondition.GetOtherThan()); {
-	case !utf8.ValidString(s.Function) || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) || !utf8.ValidString(out.GetCompensation()):
+	case !utf8.ValidString(s.Function) || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) ||
+		!utf8.ValidString(out.GetCompensation()):
 		return errors.New("a name in the step is not valid UTF-8")
 	case n > txnlimit.MaxPreconditionVersions:
 		return fmt.Errorf("the precondition lists %d versions; at most %d are allowed", n, txnlimit.MaxPreconditionVersions)
@@ -108,9 +110,11 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	case s.Within > 0 && !saga:
 		return errors.New("an external call cannot be rolled back or run under a lock; call it from a saga function")
 	case saga && s.Access != rkcyv1.Access_ACCESS_READ && s.Compensation == "" && !s.NoCompensation:
-		return errors.New("a saga cannot undo this step: declare a compensation in the options of its rpc, or use CompensatedBy or WithoutCompensation")
+		return errors.New("a saga cannot undo this step: declare a compensation in the options of its rpc, " +
+			"or use CompensatedBy or WithoutCompensation")
 	case out.GetCompensation() == txn.CommandDelete && (s.Command == txn.CommandEnsure || s.Command == txn.CommandUpsert):
-		return errors.New("a delete cannot undo this step, because the instance may have existed before; use Create, and handle ALREADY_EXISTS")
+		return errors.New("a delete cannot undo this step, because the instance may have existed before; " +
+			"use Create, and handle ALREADY_EXISTS")
 	case s.Function == "":
 		return checkCommand(out)
 	case s.AsCaller:
@@ -173,7 +177,8 @@ func Describe(s *rkcyv1.Step) string {
 func StepError(err error, s *rkcyv1.Step) *txn.Error {
 	e := txn.AsError(err)
 	for _, d := range [][2]string{
-		{errdetail.Function, s.GetFunction()}, {errdetail.Concern, s.GetConcern()}, {errdetail.Key, s.GetKey()}, {errdetail.Command, s.GetCommand()},
+		{errdetail.Function, s.GetFunction()}, {errdetail.Concern, s.GetConcern()}, {errdetail.Key, s.GetKey()},
+		{errdetail.Command, s.GetCommand()},
 	} {
 		if _, ok := e.Details[d[0]]; !ok && d[1] != "" {
 			e = e.With(d[0], d[1])
@@ -241,10 +246,12 @@ func ResponseCalls(t *rkcyv1.Transaction, r *rkcyv1.Response) ([]*rkcyv1.Step, e
 // StepSize returns an upper bound for the bytes that a step adds to a record. It is cheaper than proto.Size.
 func StepSize(s *rkcyv1.Step) int {
 	const framing = 43 // tags and lengths of the usual fields, the access and the version
-	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternalMs() != 0 || s.GetResult().GetError() != nil || len(s.GetCalls()) > 0 {
+	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternalMs() != 0 || s.GetResult().GetError() != nil ||
+		len(s.GetCalls()) > 0 {
 		return proto.Size(s) + framing
 	}
-	n := len(s.GetFunction()) + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload()) + len(s.GetResult().GetValue()) + framing
+	n := len(s.GetFunction()) + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload()) +
+		len(s.GetResult().GetValue()) + framing
 	if extra := len(s.GetCompensation()) + len(s.GetOwner()); extra > 0 {
 		n += extra + 8
 	}

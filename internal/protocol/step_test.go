@@ -49,7 +49,8 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 	} {
 		s := txn.Step{Concern: "thing", Key: "k", Command: "Do"}
 		c.spoil(&s)
-		if got, err := newTransaction(s); txn.CodeOf(err) != errcode.InvalidArgument || got != nil || !strings.Contains(err.Error(), c.want) {
+		if got, err := newTransaction(s); txn.CodeOf(err) != errcode.InvalidArgument || got != nil ||
+			!strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, %v; want INVALID_ARGUMENT with %q", name, got, err, c.want)
 		}
 	}
@@ -57,7 +58,9 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 
 func TestNewTransactionCarriesItsStep(t *testing.T) {
 	id, p := txn.ID{1}, &txn.Precondition{Exists: true}
-	got, err := newTransaction(txn.Step{Function: "f", Saga: true, Payload: &rkcyv1.Visit{Attempt: 5}, Precondition: p, NotBefore: time.UnixMilli(5000)})
+	got, err := newTransaction(txn.Step{
+		Function: "f", Saga: true, Payload: &rkcyv1.Visit{Attempt: 5}, Precondition: p, NotBefore: time.UnixMilli(5000),
+	})
 	want := &rkcyv1.Transaction{
 		Id: id[:], SubmitTimeMs: 1000, DeadlineMs: 6000, EffectiveTimeMs: 5000, NotBeforeMs: 5000, Mode: rkcyv1.Mode_MODE_SAGA,
 		Call: &rkcyv1.Step{Function: "f", Payload: []byte{0x10, 5}, Precondition: p},
@@ -78,12 +81,14 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 	if got, err := EncodePayload(in); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the payload is %x, %v; want %x", got, err, want)
 	}
-	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a panic would fail the test
+	//nolint:forcetypeassert // a panic would fail the test
+	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) {
 		t.Errorf("update has %x, want %x", got, want)
 	}
 	for _, a := range []*Arena{nil, {}} { // a replay has no arena
 		call := &rkcyv1.Step{}
-		if _, err := a.EncodeStep(call, &txn.Step{Function: "f", Payload: in}, false); err != nil || len(call.GetPayload()) != proto.Size(in) {
+		if _, err := a.EncodeStep(call, &txn.Step{Function: "f", Payload: in}, false); err != nil ||
+			len(call.GetPayload()) != proto.Size(in) {
 			t.Errorf("the payload of a call is %x, %v", call.GetPayload(), err)
 		}
 	}
@@ -96,7 +101,10 @@ func TestStepSizeIsAnUpperBound(t *testing.T) {
 	for i, s := range []*rkcyv1.Step{
 		{},
 		{Concern: name, Key: key, Command: name, Payload: value, Access: rkcyv1.Access_ACCESS_READ, NewKey: true, Result: full},
-		{Concern: name, Key: key, Command: name, Payload: value, Compensation: name, CompensateWithResult: true, NewKey: true, Result: &rkcyv1.StepResult{Value: value, Version: 1 << 63, Undone: true}},
+		{
+			Concern: name, Key: key, Command: name, Payload: value, Compensation: name, CompensateWithResult: true,
+			NewKey: true, Result: &rkcyv1.StepResult{Value: value, Version: 1 << 63, Undone: true},
+		},
 		{Concern: name, Key: key, Command: name, Owner: name, Result: &rkcyv1.StepResult{Error: &rkcyv1.Error{Message: name}}},
 		{Wait: &rkcyv1.Wait{DurationMs: 1 << 60, UntilMs: 1 << 60}, Result: &rkcyv1.StepResult{TimeMs: 1 << 60}},
 	} {

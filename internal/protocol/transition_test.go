@@ -15,7 +15,8 @@ func TestRestartDropsCallsAndKeepsAge(t *testing.T) {
 	v := goodVisit()
 	v.Hints, v.Mismatches = []*rkcyv1.Step{{Concern: "b", Key: "1"}}, 1
 	before, got := proto.Clone(v), Restart(v)
-	if want := (&rkcyv1.Visit{Txn: v.GetTxn(), Attempt: 2, Hints: v.GetHints(), Mismatches: 1}); !proto.Equal(got, want) || !proto.Equal(v, before) {
+	if want := (&rkcyv1.Visit{Txn: v.GetTxn(), Attempt: 2, Hints: v.GetHints(), Mismatches: 1}); !proto.Equal(got, want) ||
+		!proto.Equal(v, before) {
 		t.Errorf("%v restarts as %v", v, got)
 	}
 	younger := proto.CloneOf(v)

@@ -267,7 +267,8 @@ func CheckPrecondition(s *rkcyv1.Step, version uint64) *txn.Error {
 		is = "does not exist"
 	}
 	wanted := DescribePrecondition(p)
-	return txn.Errorf(errcode.FailedPrecondition, "%s %q %s, but the precondition requires %s; nothing was done", s.GetConcern(), s.GetKey(), is, wanted).
+	return txn.Errorf(errcode.FailedPrecondition, "%s %q %s, but the precondition requires %s; nothing was done",
+		s.GetConcern(), s.GetKey(), is, wanted).
 		With(errdetail.Precondition, wanted).With(errdetail.Version, strconv.FormatUint(version, 10))
 }
 
@@ -312,7 +313,8 @@ func CheckWire(t *rkcyv1.Transaction) *txn.Error {
 		return nil
 	}
 	return txn.Errorf(errcode.Unimplemented,
-		"the transaction needs version %d of the protocol, but this processor supports version %d; upgrade processors before edges, or roll back the edges",
+		"the transaction needs version %d of the protocol, but this processor supports version %d; "+
+			"upgrade processors before edges, or roll back the edges",
 		t.GetWire(), WireVersion)
 }
 

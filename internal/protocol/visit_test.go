@@ -99,7 +99,9 @@ func TestIDs(t *testing.T) {
 func goodVisit() *rkcyv1.Visit {
 	return &rkcyv1.Visit{
 		Attempt: 1, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "a"}}, Target: &rkcyv1.Step{Concern: "b", Key: "1"},
-		Steps: []*rkcyv1.Step{{Concern: "a", Key: "1", Command: "Do", Result: &rkcyv1.StepResult{}}, {Concern: "b", Key: "1", Command: "Do"}},
+		Steps: []*rkcyv1.Step{
+			{Concern: "a", Key: "1", Command: "Do", Result: &rkcyv1.StepResult{}}, {Concern: "b", Key: "1", Command: "Do"},
+		},
 		Txn: &rkcyv1.Transaction{
 			Id: make([]byte, 16), ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Function: "f"},
 		},
@@ -146,7 +148,8 @@ func (c coordinatedBy) IdempotencyCoordinator() string { return string(c) }
 func TestFirstVisitStartsWithPartitionKey(t *testing.T) {
 	const partitions = 1 << 20
 	for value, usable := range map[string]bool{
-		"eu": true, "7": true, "a/b%2F": true, "": false, "a}b": false, "\x00": false, "\xff": false, strings.Repeat("k", txnlimit.MaxKeyBytes): false,
+		"eu": true, "7": true, "a/b%2F": true, "": false, "a}b": false, "\x00": false, "\xff": false,
+		strings.Repeat("k", txnlimit.MaxKeyBytes): false,
 	} {
 		for _, key := range []*rkcyv1.Idempotency{nil, {Key: "k"}} {
 			own := goodVisit().GetTxn()
@@ -156,7 +159,8 @@ func TestFirstVisitStartsWithPartitionKey(t *testing.T) {
 				t.Errorf("%q: %v, %v", value, v, err)
 			}
 			_, start := Instance(v)
-			if near := record.NoPartitionKey.Partition(start, partitions) == record.WholeKey.Partition(value, partitions); value != "" && near != usable {
+			if near := record.NoPartitionKey.Partition(start, partitions) == record.WholeKey.Partition(value,
+				partitions); value != "" && near != usable {
 				t.Errorf("%q: the function starts at %q", value, start)
 			}
 			if _, to := Destination(v, coordinatedBy("a")); key != nil && to != CoordinatorKey("k") {

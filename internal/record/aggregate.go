@@ -61,15 +61,20 @@ func (l *load) add(r *Record) bool {
 
 // appendInner appends r to the value of an aggregated record.
 func appendInner(aggregate []byte, r *Record) []byte {
-	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r))) //nolint:gosec // the value is never negative
+	//nolint:gosec // the value is never negative
+	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r)))
 	aggregate = appendBytes(appendBytes(aggregate, fieldKey, r.Key), fieldValue, r.Value)
 	for _, h := range r.Headers {
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType), uint64(sizeHeader(h))) //nolint:gosec // the value is never negative
+		//nolint:gosec // the value is never negative
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType),
+			uint64(sizeHeader(h)))
 		aggregate = appendBytes(appendBytes(aggregate, fieldKey, []byte(h.Key)), fieldValue, h.Value)
 	}
 	if r.Sequence != 0 {
 		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldNumber, protowire.VarintType), r.Sequence)
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType), uint64(r.CreateTimeMs)) //nolint:gosec // the conversion only reinterprets the bits
+		//nolint:gosec // the conversion only reinterprets the bits
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType),
+			uint64(r.CreateTimeMs))
 	}
 	return aggregate
 }
@@ -80,7 +85,8 @@ func sizeInner(r *Record) int {
 		size += sizeBytes(fieldHeaders, sizeHeader(h))
 	}
 	if r.Sequence != 0 {
-		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs)) //nolint:gosec // the conversion only reinterprets the bits
+		//nolint:gosec // the conversion only reinterprets the bits
+		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs))
 	}
 	return size
 }
@@ -262,7 +268,10 @@ func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
 		}
 		// Give the aggregate the timestamp of its last change, so that a search by time misses no
 		// change.
-		aggregate := Record{Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey), Value: slices.Clip(buffer[start:]), CreateTimeMs: rest[taken.records-1].CreateTimeMs}
+		aggregate := Record{
+			Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey),
+			Value: slices.Clip(buffer[start:]), CreateTimeMs: rest[taken.records-1].CreateTimeMs,
+		}
 		out, rest = append(out, aggregate), rest[taken.records:]
 	}
 	return out

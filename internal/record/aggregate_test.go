@@ -15,7 +15,8 @@ import (
 
 func sameRecords(a, b []Record) bool {
 	return slices.EqualFunc(a, b, func(a, b Record) bool {
-		return a.Topic == b.Topic && a.Partition == b.Partition && a.Next() == b.Next() && bytes.Equal(a.Key, b.Key) && bytes.Equal(a.Value, b.Value) &&
+		return a.Topic == b.Topic && a.Partition == b.Partition && a.Next() == b.Next() && bytes.Equal(a.Key, b.Key) &&
+			bytes.Equal(a.Value, b.Value) &&
 			slices.EqualFunc(a.Headers, b.Headers, func(a, b Header) bool { return a.Key == b.Key && bytes.Equal(a.Value, b.Value) })
 	})
 }
@@ -73,7 +74,8 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 	}
 	long := strings.Repeat("x", MaxAggregateBytes/2)
 	in := []Record{
-		r("a", 0, "1", true), r("a", 1, "2", true), r("b", 0, "3", false), r("a", 0, "4", true), r("a", 0, "5", false), r("a", 0, "6", true),
+		r("a", 0, "1", true), r("a", 1, "2", true), r("b", 0, "3", false), r("a", 0, "4", true),
+		r("a", 0, "5", false), r("a", 0, "6", true),
 		r("a", 0, "7", true), r("a", 0, long, true), r("a", 0, "8", true), {Topic: "a", Key: []byte("gone"), Aggregatable: true},
 	}
 	for range MaxAggregateRecords + 1 {
@@ -119,7 +121,9 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 // No value makes split panic, and its result survives another round trip.
 func FuzzSplit(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(appendInner(nil, &Record{Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Sequence: 300, CreateTimeMs: 5}))
+	f.Add(appendInner(nil, &Record{
+		Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Sequence: 300, CreateTimeMs: 5,
+	}))
 	f.Add(appendInner(appendInner(nil, &Record{}), &Record{Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 200)}))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		first := Record{Topic: "a"}
@@ -156,7 +160,10 @@ func TestAggregateChanges(t *testing.T) {
 	}
 	var other []Record
 	for i := range MaxAggregateRecords + 2 {
-		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Sequence: uint64(i + 1), CreateTimeMs: int64(101 + i)})
+		other = append(other, Record{
+			Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Sequence: uint64(i + 1),
+			CreateTimeMs: int64(101 + i),
+		})
 	}
 	var sizes []int
 	want := slices.Concat(in, other)
@@ -164,12 +171,15 @@ func TestAggregateChanges(t *testing.T) {
 		r.Time = time.UnixMilli(r.CreateTimeMs)
 		list, aggregate := r.Split(), &rkcyv1.AggregatedRecord{}
 		for i, got := range list {
-			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Sequence != w.Sequence || got.Time.UnixMilli() != w.CreateTimeMs || got.Time.After(r.Time) {
+			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) ||
+				got.Sequence != w.Sequence || got.Time.UnixMilli() != w.CreateTimeMs || got.Time.After(r.Time) {
 				t.Errorf("%q has number %d and time %d in place of %q", got.Key, got.Sequence, got.Time.UnixMilli(), w.Key)
 			}
 		}
 		if len(list) > 1 {
-			if err := proto.Unmarshal(r.Value, aggregate); err != nil || aggregate.GetRecords()[1].GetSequence() != want[1].Sequence || aggregate.GetRecords()[1].GetTimeMs() != want[1].CreateTimeMs {
+			if err := proto.Unmarshal(r.Value, aggregate); err != nil ||
+				aggregate.GetRecords()[1].GetSequence() != want[1].Sequence ||
+				aggregate.GetRecords()[1].GetTimeMs() != want[1].CreateTimeMs {
 				t.Errorf("protobuf reads %v, %v", aggregate, err)
 			}
 		}

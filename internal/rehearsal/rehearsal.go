@@ -89,7 +89,8 @@ func New(cfg Config) (*Rehearsal, error) {
 	}
 	r := &Rehearsal{
 		concerns: map[string]*engine.Concern{}, processes: map[string]string{}, coordinator: cfg.Concerns[0].Name,
-		applied: map[record.TopicPartition]uint64{}, ends: map[record.TopicPartition]int64{}, state: map[string]map[string]*rkcyv1.Instance{},
+		applied: map[record.TopicPartition]uint64{}, ends: map[record.TopicPartition]int64{},
+		state:   map[string]map[string]*rkcyv1.Instance{},
 		deleted: map[string]record.DeletedVersions{},
 	}
 	var all []concern.Definition
@@ -204,7 +205,10 @@ func (r *Rehearsal) Scheduled() []*rkcyv1.Visit { return r.engine.Scheduled() }
 func (r *Rehearsal) Run(now time.Time) error {
 	r.now = now
 	for {
-		in := engine.Input{Now: func() time.Time { return now }, Records: r.waiting, CallResults: r.results, Loads: r.loads, Applied: r.applied, Config: r.config}
+		in := engine.Input{
+			Now: func() time.Time { return now }, Records: r.waiting, CallResults: r.results, Loads: r.loads,
+			Applied: r.applied, Config: r.config,
+		}
 		r.waiting, r.results = nil, nil
 		r.engine.Step(in)
 		r.engine.Tick()

@@ -208,6 +208,7 @@ func errCallGivenUp(p driver.Partition, t *timers.Timer) *txn.Error {
 	if t.Visit.GetTxn().GetEndUser() {
 		last = "not shown to end users"
 	}
-	return protocol.StepError(txn.Errorf(errcode.Unavailable, "external command %s did not succeed within %v (%d failed calls); last error: %s", s.GetCommand(),
+	return protocol.StepError(txn.Errorf(errcode.Unavailable,
+		"external command %s did not succeed within %v (%d failed calls); last error: %s", s.GetCommand(),
 		time.Duration(callDeadline(p, t)-t.Call.GetSinceMs())*time.Millisecond, t.Call.GetFailed(), last), s)
 }

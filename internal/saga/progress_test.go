@@ -69,7 +69,8 @@ func TestFailedStepOfSaga(t *testing.T) {
 		if protocol.Undoing(v) != uncertain || uncertain && (protocol.Unit(v).GetCommand() != "give" || !endUndo(v)) {
 			t.Fatalf("uncertain %v: got %v", uncertain, v)
 		}
-		if steps := protocol.Calls(v); len(steps) != 1 || protocol.Unit(v) != nil || protocol.Undoing(v) || hasUndo(v) || v.GetSaga().GetBytes() != int64(protocol.StepSize(steps[0])) {
+		if steps := protocol.Calls(v); len(steps) != 1 || protocol.Unit(v) != nil || protocol.Undoing(v) ||
+			hasUndo(v) || v.GetSaga().GetBytes() != int64(protocol.StepSize(steps[0])) {
 			t.Errorf("uncertain %v: got %v", uncertain, v)
 		}
 	}
@@ -132,7 +133,9 @@ func FuzzCheckVisit(f *testing.F) {
 func goodVisit() *rkcyv1.Visit {
 	return &rkcyv1.Visit{
 		Attempt: 1, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "a"}}, Target: &rkcyv1.Step{Concern: "b", Key: "1"},
-		Steps: []*rkcyv1.Step{{Concern: "a", Key: "1", Command: "Do", Result: &rkcyv1.StepResult{}}, {Concern: "b", Key: "1", Command: "Do"}},
+		Steps: []*rkcyv1.Step{
+			{Concern: "a", Key: "1", Command: "Do", Result: &rkcyv1.StepResult{}}, {Concern: "b", Key: "1", Command: "Do"},
+		},
 		Txn:   &rkcyv1.Transaction{Id: make([]byte, 16), ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Function: "f"}},
 		Hints: []*rkcyv1.Step{{Concern: "a", Key: "1", Command: "Do"}},
 	}
@@ -143,7 +146,8 @@ func TestRestartOfSagaKeepsCompletedSteps(t *testing.T) {
 		t.Errorf("a saga without effects restarts as %v", got)
 	}
 	v := sagaAfter(t, 2)
-	if got := protocol.Restart(v); protocol.Unit(got) != protocol.Unit(v) || got.GetAttempt() <= v.GetAttempt() || got.GetVisit() <= v.GetVisit() || protocol.CheckVisit(got) != nil {
+	if got := protocol.Restart(v); protocol.Unit(got) != protocol.Unit(v) || got.GetAttempt() <= v.GetAttempt() ||
+		got.GetVisit() <= v.GetVisit() || protocol.CheckVisit(got) != nil {
 		t.Errorf("%v restarts as %v", v, got)
 	}
 }

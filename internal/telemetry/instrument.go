@@ -51,7 +51,8 @@ func Buckets() []float64 {
 // Histogram returns a histogram of durations.
 func (i *Instruments) Histogram(name string) metric.Float64Histogram {
 	m := i.find(name, KindHistogram)
-	h, err := i.meter.Float64Histogram(name, metric.WithUnit(m.Unit), metric.WithDescription(m.Help), metric.WithExplicitBucketBoundaries(Buckets()...))
+	h, err := i.meter.Float64Histogram(name, metric.WithUnit(m.Unit), metric.WithDescription(m.Help),
+		metric.WithExplicitBucketBoundaries(Buckets()...))
 	i.errs = append(i.errs, err)
 	return h
 }

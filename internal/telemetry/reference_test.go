@@ -33,10 +33,12 @@ func reference() string {
 	var b strings.Builder
 	b.WriteString(`# Metrics
 
-Made from the source (` + "`internal/telemetry/catalogue.go`" + `) by ` + "`go test ./internal/telemetry -update`" + `; a test fails when this page is
+Made from the source (` + "`internal/telemetry/catalogue.go`" + `) by ` + "`go test ./internal/telemetry -update`" +
+		`; a test fails when this page is
 stale, another one when a running platform has other metrics or labels than these. How to get them: [Operate a platform](../guide/operations.md#collect-metrics-and-traces).
 
-Besides these there are the usual ` + "`go_*` and `process_*`" + ` of a Go program. No label has a key or an id: each has as many values as the
+Besides these there are the usual ` + "`go_*` and `process_*`" +
+		` of a Go program. No label has a key or an id: each has as many values as the
 application, the platform file or the program has names for.
 `)
 	for _, role := range []string{telemetry.RoleAll, telemetry.RoleEdge, telemetry.RoleProcessor, telemetry.RoleStorage} {

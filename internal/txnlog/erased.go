@@ -15,7 +15,10 @@ func Erased(r *rkcyv1.Response) *rkcyv1.Response {
 	if r.GetError() == nil {
 		return erased
 	}
-	erased.Error = &rkcyv1.Error{Code: r.GetError().GetCode(), Message: "the transaction failed, and the cause has been erased", Details: map[string]string{}}
+	erased.Error = &rkcyv1.Error{
+		Code: r.GetError().GetCode(), Message: "the transaction failed, and the cause has been erased",
+		Details: map[string]string{},
+	}
 	for name, value := range r.GetError().GetDetails() {
 		switch name {
 		case errdetail.Function, errdetail.Saga, errdetail.Step, errdetail.Kept, errdetail.Outcome:

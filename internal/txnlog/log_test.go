@@ -40,7 +40,10 @@ type memoryLog struct {
 }
 
 func newLog() *memoryLog {
-	return &memoryLog{records: map[record.TopicPartition][]record.Record{}, start: txnlog.Offsets{}, now: time.Now(), more: make(chan struct{})}
+	return &memoryLog{
+		records: map[record.TopicPartition][]record.Record{}, start: txnlog.Offsets{}, now: time.Now(),
+		more: make(chan struct{}),
+	}
 }
 
 // append appends m, or a tombstone if m is nil.
@@ -57,7 +60,8 @@ func (l *memoryLog) appendRaw(tp record.TopicPartition, key string, sequence uin
 	defer l.mu.Unlock()
 	l.now = l.now.Add(time.Millisecond)
 	l.records[tp] = append(l.records[tp], record.Record{
-		Topic: tp.Topic, Partition: tp.Partition, Offset: int64(len(l.records[tp])), Key: []byte(key), Value: value, Sequence: sequence, Time: l.now,
+		Topic: tp.Topic, Partition: tp.Partition, Offset: int64(len(l.records[tp])), Key: []byte(key), Value: value,
+		Sequence: sequence, Time: l.now,
 	})
 	close(l.more)
 	l.more = make(chan struct{})

@@ -67,7 +67,8 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 				t.Fatalf("%s, order %v: %s with %v, want %s with %v", name, order, o.Rank().State(), o.Response, c.state, c.want)
 			}
 			if got := markers(o.Decision); got != c.markers || (o.Decision.Response != nil) != c.decided {
-				t.Fatalf("%s, order %v: markers %q, response %v; want %q, decided %v", name, order, got, o.Decision.Response, c.markers, c.decided)
+				t.Fatalf("%s, order %v: markers %q, response %v; want %q, decided %v",
+					name, order, got, o.Decision.Response, c.markers, c.decided)
 			}
 		}
 	}
@@ -76,7 +77,9 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 // The visit of a saga proves how its earlier attempts ended, but not its own.
 func TestDecisionFromVisit(t *testing.T) {
 	v := firstVisit(txn.NewID())
-	v.Attempt, v.Saga = 3, &rkcyv1.Saga{Commits: []*rkcyv1.SentMarker{{Marker: &rkcyv1.Marker{Attempt: 2, Commit: true, CutNumber: committed.GetCutNumber()}}}}
+	v.Attempt, v.Saga = 3, &rkcyv1.Saga{
+		Commits: []*rkcyv1.SentMarker{{Marker: &rkcyv1.Marker{Attempt: 2, Commit: true, CutNumber: committed.GetCutNumber()}}},
+	}
 	for mode, want := range map[rkcyv1.Mode]string{rkcyv1.Mode_MODE_SAGA: "ac?", rkcyv1.Mode_MODE_ISOLATED: "???"} {
 		var d txnlog.Decision
 		v.Txn.Mode = mode

@@ -141,7 +141,8 @@ func (d Definition) Validate() error {
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
 		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true,
-		indextree.CommandScan: true, indextree.CommandLookup: true, // the platform recognizes them by name, and AsCaller does not restrict a lookup
+		// The platform recognizes them by name, and AsCaller does not restrict a lookup.
+		indextree.CommandScan: true, indextree.CommandLookup: true,
 	}
 	for _, c := range d.Commands {
 		if seen[c.Name] || c.Name == "" {
@@ -152,7 +153,8 @@ func (d Definition) Validate() error {
 			errs = append(errs, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and External", c.Name))
 		}
 		if o := c.External; o != nil && (o.Call == nil || o.Within < 0 || o.Timeout < 0 || o.Parallel < 0 || c.ReadOnly) {
-			errs = append(errs, fmt.Errorf("command %q makes an external call, so it needs a Call handler, must have no negative limits and cannot be read-only", c.Name))
+			errs = append(errs, fmt.Errorf("command %q makes an external call, so it needs a Call handler, "+
+				"must have no negative limits and cannot be read-only", c.Name))
 		}
 	}
 	for _, u := range d.Unique {
@@ -165,7 +167,8 @@ func (d Definition) Validate() error {
 			errs = append(errs, fmt.Errorf("index %q needs a name that matches %s, and a Value function", x.Name, validName))
 		}
 		if d.Keep != nil {
-			errs = append(errs, fmt.Errorf("index %q would miss the rows that other programs write; remove the index or the read-only columns", x.Name))
+			errs = append(errs, fmt.Errorf(
+				"index %q would miss the rows that other programs write; remove the index or the read-only columns", x.Name))
 		}
 	}
 	for _, r := range d.References {

@@ -189,7 +189,8 @@ func (r Range[K, M, B]) scan(n int) func() (*rkcyv1.IndexKeys, error) {
 	}
 	r = r.pastCursor()
 	return txn.Call(r.tx, indextree.Scan(r.source.Index, r.value, &rkcyv1.IndexScan{
-		From: r.from, To: r.to, Descending: r.reverse, Skip: uint64(r.skip), Limit: uint32(min(n, r.limit)), //nolint:gosec // neither is negative
+		//nolint:gosec // neither is negative
+		From: r.from, To: r.to, Descending: r.reverse, Skip: uint64(r.skip), Limit: uint32(min(n, r.limit)),
 	})).Get
 }
 
@@ -311,7 +312,8 @@ func (r Range[K, M, B]) iterate(batch int, yield func(M) bool) error {
 			}
 			instance, err := reads[taken].Get()
 			if txn.CodeOf(err) == errcode.NotFound {
-				return txn.Errorf(errcode.DataLoss, "index %s lists %s %q, which does not exist", r.source.Index, r.source.Concern, keys[taken])
+				return txn.Errorf(errcode.DataLoss, "index %s lists %s %q, which does not exist",
+					r.source.Index, r.source.Concern, keys[taken])
 			}
 			if err != nil || !yield(instance) {
 				return err

@@ -74,8 +74,9 @@ func TestLoopMayChangeItsList(t *testing.T) {
 		each func(realm.PurseCalls, *realm.Purse)
 		want string
 	}{
-		"deletes each":     {func(c realm.PurseCalls, p *realm.Purse) { c.Delete(p.Key()) }, "7:70 6:60 5:50 4:40 3:30 2:20 1:10"},
-		"moves each ahead": {func(c realm.PurseCalls, p *realm.Purse) { c.Update(purse(p.GetOwner(), p.GetGold()-15), "gold") }, "7:70 6:60 5:50 4:40 3:30 2:20 1:10"},
+		"deletes each": {func(c realm.PurseCalls, p *realm.Purse) { c.Delete(p.Key()) }, "7:70 6:60 5:50 4:40 3:30 2:20 1:10"},
+		"moves each ahead": {func(c realm.PurseCalls, p *realm.Purse) { c.Update(purse(p.GetOwner(), p.GetGold()-15), "gold") },
+			"7:70 6:60 5:50 4:40 3:30 2:20 1:10"},
 		"changes what was read ahead": {func(c realm.PurseCalls, p *realm.Purse) {
 			if p.GetOwner() == "4" {
 				c.Delete(keyOf(3))
@@ -192,10 +193,11 @@ func TestEndUserScansOnlyVisibleLists(t *testing.T) {
 		run    body
 		want   string
 	}{
-		"no rule":                 {nil, "ann", of(new("ann")), denied},
-		"public":                  {&rule{Public: true, Private: []string{"tag"}}, "ann", queue, "2"},
-		"private order":           {&rule{Public: true, Private: []string{"score"}}, "ann", queue, denied},
-		"private by":              {&rule{Public: true, Owner: []string{"owner"}, Private: []string{"owner"}}, "bob", of(new("ann")), denied},
+		"no rule":       {nil, "ann", of(new("ann")), denied},
+		"public":        {&rule{Public: true, Private: []string{"tag"}}, "ann", queue, "2"},
+		"private order": {&rule{Public: true, Private: []string{"score"}}, "ann", queue, denied},
+		"private by": {&rule{Public: true, Owner: []string{"owner"}, Private: []string{"owner"}}, "bob",
+			of(new("ann")), denied},
 		"own list, private order": {&rule{Owner: []string{"owner"}, Private: []string{"tag"}}, "ann", of(new("ann")), "[a]"},
 		"list of another owner":   {&rule{Owner: []string{"owner"}}, "bob", of(new("ann")), denied},
 		"list of all owners":      {&rule{Owner: []string{"owner"}}, "ann", queue, denied},

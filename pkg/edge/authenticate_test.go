@@ -144,7 +144,8 @@ func (always) Now() time.Time { return time.Now() }
 // Principal names may contain non-ASCII characters.
 func TestContractNonASCIIPrincipalNames(t *testing.T) {
 	for _, name := range []string{"jürgen", "李", "a\nb"} {
-		s := startServices(t, edge.Config{Authenticator: always{Kind: auth.KindJWT, Name: name, Role: auth.Viewer}}, (&fake{read: whoami}).service(t))
+		s := startServices(t, edge.Config{Authenticator: always{Kind: auth.KindJWT, Name: name, Role: auth.Viewer}},
+			(&fake{read: whoami}).service(t))
 		for _, w := range ways() {
 			got, err := w.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"})
 			if want := "jwt:" + name + " (viewer)"; err != nil || got.player.GetId() != want {
@@ -162,11 +163,16 @@ func TestForgedPrincipal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"Rkcy-Edge-Principal", "Grpc-Metadata-Rkcy-Edge-Principal-Bin", "Grpcgateway-Rkcy-Edge-Principal-Bin", "Rkcy-Edge-Principal-Bin"} {
-		if a := s.do(http.MethodGet, "/v1/players/p", "", name, string(forged)); a.Code != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") == "" {
+	for _, name := range []string{
+		"Rkcy-Edge-Principal", "Grpc-Metadata-Rkcy-Edge-Principal-Bin", "Grpcgateway-Rkcy-Edge-Principal-Bin",
+		"Rkcy-Edge-Principal-Bin",
+	} {
+		if a := s.do(http.MethodGet, "/v1/players/p", "", name, string(forged)); a.Code != http.StatusUnauthorized ||
+			a.Header.Get("WWW-Authenticate") == "" {
 			t.Errorf("%s, no credentials: %d %s", name, a.Code, a.Body)
 		}
-		if a := s.do(http.MethodGet, "/v1/players/p", "", name, string(forged), "X-Api-Key", keys[auth.Viewer]); a.Code != http.StatusOK || !strings.Contains(a.Body, "the-viewer") {
+		if a := s.do(http.MethodGet, "/v1/players/p", "", name, string(forged),
+			"X-Api-Key", keys[auth.Viewer]); a.Code != http.StatusOK || !strings.Contains(a.Body, "the-viewer") {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}
@@ -174,12 +180,14 @@ func TestForgedPrincipal(t *testing.T) {
 	if _, err := s.client().ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); codeOf(err) != codes.Unauthenticated {
 		t.Errorf("gRPC, no credentials: %v", err)
 	}
-	p, err := s.client().ReadPlayer(metadata.AppendToOutgoingContext(ctx, "x-api-key", keys[auth.Viewer]), &rpgv1.ReadPlayerRequest{Id: "p"})
+	p, err := s.client().ReadPlayer(metadata.AppendToOutgoingContext(ctx, "x-api-key", keys[auth.Viewer]),
+		&rpgv1.ReadPlayerRequest{Id: "p"})
 	if err != nil || p.GetId() != "key:the-viewer (viewer)" {
 		t.Errorf("gRPC: %v %v", p, err)
 	}
 	// Two sets of credentials are ambiguous, and are rejected.
-	if a := s.do(http.MethodGet, "/v1/players/p", "", "X-Api-Key", keys[auth.Viewer], "Authorization", "Bearer "+keys[auth.Admin]); a.Code != http.StatusUnauthorized {
+	if a := s.do(http.MethodGet, "/v1/players/p", "", "X-Api-Key", keys[auth.Viewer],
+		"Authorization", "Bearer "+keys[auth.Admin]); a.Code != http.StatusUnauthorized {
 		t.Errorf("two: %d %s", a.Code, a.Body)
 	}
 }
@@ -221,9 +229,11 @@ func TestSocketBearerProtocol(t *testing.T) {
 	a, _, keys := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a}, (&fake{read: whoami}).service(t))
 	dial := func(protocols ...string) (*websocket.Conn, *http.Response, error) {
-		return websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{HTTPClient: s.web, Subprotocols: protocols})
+		return websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath,
+			&websocket.DialOptions{HTTPClient: s.web, Subprotocols: protocols})
 	}
-	ws, _, err := dial("rkcy.bearer."+keys[auth.Viewer], frame.SubprotocolJSON) //nolint:bodyclose // websocket.Dial closes the response body
+	//nolint:bodyclose // websocket.Dial closes the response body
+	ws, _, err := dial("rkcy.bearer."+keys[auth.Viewer], frame.SubprotocolJSON)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +246,9 @@ func TestSocketBearerProtocol(t *testing.T) {
 	if got, err := toldOf(frame.JSON, own.answer()); err != nil || got.player.GetId() != "key:the-viewer (viewer)" {
 		t.Errorf("%v %v", got, err)
 	}
-	if _, res, err := dial("rkcy.bearer.rkcy_x", frame.SubprotocolJSON); err == nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // websocket.Dial closes the response body
+	//nolint:bodyclose // websocket.Dial closes the response body
+	if _, res, err := dial("rkcy.bearer.rkcy_x", frame.SubprotocolJSON); err == nil ||
+		res.StatusCode != http.StatusUnauthorized {
 		t.Errorf("unknown: %v %v", res, err)
 	}
 	_, res, err := dial("rkcy.bearer."+keys[auth.Viewer], "no-such") //nolint:bodyclose // websocket.Dial closes the response body
@@ -288,7 +300,9 @@ func TestSocketEndsWithCredentials(t *testing.T) {
 		"key is taken away": {&short{}, (*short).leave},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startServices(t, edge.Config{Authenticator: c.short, WebSocket: edge.WebSocketConfig{PingInterval: 50 * time.Millisecond}}, (&fake{}).service(t))
+			s := startServices(t, edge.Config{
+				Authenticator: c.short, WebSocket: edge.WebSocketConfig{PingInterval: 50 * time.Millisecond},
+			}, (&fake{}).service(t))
 			ws := s.socket(frame.JSON)
 			c.act(c.short)
 			_, err := ws.try()
@@ -365,7 +379,8 @@ func TestIdempotencyKeyIsScopedToPrincipal(t *testing.T) {
 	}
 	long := strings.Repeat("k", txnlimit.MaxIdempotencyKeyBytes)
 	for _, c := range [][2]string{
-		{keys[auth.Submitter], "k"}, {keys[auth.Submitter], "k"}, {keys[auth.Admin], "k"}, {keys[auth.Submitter], long}, {keys[auth.Admin], long},
+		{keys[auth.Submitter], "k"}, {keys[auth.Submitter], "k"}, {keys[auth.Admin], "k"}, {keys[auth.Submitter], long},
+		{keys[auth.Admin], long},
 	} {
 		if a := send(c[0], c[1]); a.Code != http.StatusOK {
 			t.Fatalf("%d %s", a.Code, a.Body)

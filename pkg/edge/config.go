@@ -207,7 +207,8 @@ func (c Config) Validate() error {
 	}{
 		{"MaxRequestBytes", int64(c.MaxRequestBytes)}, {"MaxInFlight", int64(c.MaxInFlight)},
 		{"DefaultTimeout", int64(c.DefaultTimeout)}, {"DrainDelay", int64(c.DrainDelay)}, {"DrainTimeout", int64(c.DrainTimeout)},
-		{"MaxWatches", int64(c.MaxWatches)}, {"MaxWatchesPerConnection", int64(c.MaxWatchesPerConnection)}, {"SlowReader", int64(c.SlowReader)},
+		{"MaxWatches", int64(c.MaxWatches)}, {"MaxWatchesPerConnection", int64(c.MaxWatchesPerConnection)},
+		{"SlowReader", int64(c.SlowReader)},
 		{"WebSocket.MaxConnections", int64(c.WebSocket.MaxConnections)},
 		{"WebSocket.OutboxBytes", int64(c.WebSocket.OutboxBytes)}, {"WebSocket.PingInterval", int64(c.WebSocket.PingInterval)},
 		{"WebSocket.IdleTimeout", int64(c.WebSocket.IdleTimeout)}, {"WebSocket.WriteTimeout", int64(c.WebSocket.WriteTimeout)},
@@ -216,7 +217,8 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("%s is negative; it must be 0 or greater", n.name))
 		}
 	}
-	errs = append(errs, c.TLS.Validate(), gateway.CheckProxies(c.TrustedProxies), gateway.CheckAccessLog(c.AccessLog), c.Keepalive.validate())
+	errs = append(errs, c.TLS.Validate(), gateway.CheckProxies(c.TrustedProxies), gateway.CheckAccessLog(c.AccessLog),
+		c.Keepalive.validate())
 	for _, o := range c.AllowedOrigins {
 		if o != "*" && !weborigin.Valid(o) {
 			errs = append(errs, fmt.Errorf("AllowedOrigins: %q is not scheme://host[:port]", o))

@@ -160,7 +160,8 @@ func TestConnectGet(t *testing.T) {
 		connect.WithHTTPGet(), connect.WithIdempotency(connect.IdempotencyNoSideEffects))
 	request := connect.NewRequest(&rpgv1.ReadPlayerRequest{Id: "p"})
 	got, err := client.CallUnary(t.Context(), request)
-	if err != nil || request.HTTPMethod() != http.MethodGet || got.Msg.GetId() != "p" || got.Header().Get("Cache-Control") != "private, no-cache" {
+	if err != nil || request.HTTPMethod() != http.MethodGet || got.Msg.GetId() != "p" ||
+		got.Header().Get("Cache-Control") != "private, no-cache" {
 		t.Fatalf("%s: %v, %v", request.HTTPMethod(), got, err)
 	}
 	request.Header().Set("If-None-Match", got.Header().Get("Etag"))
@@ -171,7 +172,8 @@ func TestConnectGet(t *testing.T) {
 	if reasonIn(connectconn.StatusError(err)) != errreason.TooLarge {
 		t.Errorf("a large message in the URL: %v", err)
 	}
-	if a := s.plain(http.MethodGet, createPlayerPath+"?connect=v1&encoding=json&message="+url.QueryEscape("{}"), ""); a.Code != http.StatusMethodNotAllowed {
+	if a := s.plain(http.MethodGet, createPlayerPath+"?connect=v1&encoding=json&message="+url.QueryEscape("{}"),
+		""); a.Code != http.StatusMethodNotAllowed {
 		t.Errorf("GET of a method with side effects: %v", a)
 	}
 }
@@ -184,19 +186,23 @@ func TestConnectRejectsForgedRequests(t *testing.T) {
 		ran.Add(1)
 		return &rpgv1.Player{}, nil
 	}})
-	for _, contentType := range []string{"", "text/plain", "application/x-www-form-urlencoded", "multipart/form-data", "text/plain; application/json"} {
+	for _, contentType := range []string{
+		"", "text/plain", "application/x-www-form-urlencoded", "multipart/form-data", "text/plain; application/json",
+	} {
 		if a := s.postRaw(createPlayerPath, contentType, "{}"); a.Code != http.StatusUnsupportedMediaType {
 			t.Errorf("%q: %v", contentType, a)
 		}
 	}
-	if a := s.postRaw(createPlayerPath, "application/json", "{}", "Origin", "https://evil.example"); a.Code != http.StatusForbidden || !strings.Contains(a.Body, `"permission_denied"`) {
+	if a := s.postRaw(createPlayerPath, "application/json", "{}", "Origin",
+		"https://evil.example"); a.Code != http.StatusForbidden || !strings.Contains(a.Body, `"permission_denied"`) {
 		t.Errorf("another origin: %v", a)
 	}
 	if n := ran.Load(); n != 0 {
 		t.Errorf("%d forged requests ran", n)
 	}
 	for _, contentType := range []string{"application/json", "application/json; charset=UTF-8"} {
-		if a := s.postRaw(createPlayerPath, contentType, "{}"); a.Code != http.StatusOK || a.Header.Get("X-Content-Type-Options") != "nosniff" {
+		if a := s.postRaw(createPlayerPath, contentType, "{}"); a.Code != http.StatusOK ||
+			a.Header.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("%q: %v", contentType, a)
 		}
 	}
@@ -207,8 +213,10 @@ func TestConnectCORS(t *testing.T) {
 	const page = "https://game.example"
 	authenticator, _, _ := guarded(t)
 	s := start(t, edge.Config{AllowedOrigins: []string{page}, Authenticator: authenticator}, &fake{})
-	const sent = "authorization,connect-protocol-version,connect-timeout-ms,content-type,grpc-timeout,idempotency-key,x-grpc-web,x-user-agent"
-	a := s.plain(http.MethodOptions, createPlayerPath, "", "Origin", page, "Access-Control-Request-Method", http.MethodPost, "Access-Control-Request-Headers", sent)
+	const sent = "authorization,connect-protocol-version,connect-timeout-ms,content-type,grpc-timeout," +
+		"idempotency-key,x-grpc-web,x-user-agent"
+	a := s.plain(http.MethodOptions, createPlayerPath, "", "Origin", page,
+		"Access-Control-Request-Method", http.MethodPost, "Access-Control-Request-Headers", sent)
 	if a.Code != http.StatusNoContent || a.Header.Get("Access-Control-Allow-Headers") != sent {
 		t.Errorf("preflight: %v", a)
 	}
@@ -229,7 +237,8 @@ func TestConnectLimitsDecompressedSize(t *testing.T) {
 	s := startServices(t, edge.Config{MaxRequestBytes: limit}, (&fake{}).service(t), lastingService(t, counting))
 	for _, d := range dialects() {
 		for size, want := range map[int]string{limit - 100: "", limit + 100: errreason.TooLarge} {
-			_, err := rpgv1.NewRpgServiceClient(d.conn(s)).CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: strings.Repeat("x", size)}})
+			_, err := rpgv1.NewRpgServiceClient(d.conn(s)).CreatePlayer(t.Context(),
+				&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: strings.Repeat("x", size)}})
 			if reasonIn(err) != want {
 				t.Errorf("%s, %d bytes: %v", d.name, size, err)
 			}
@@ -264,10 +273,11 @@ func TestConnectRejectsMalformedRequests(t *testing.T) {
 		"huge length":       {s.postRaw("/"+watchName, stream, "\x00\xff\xff\xff\xff"), "malformed"},
 		"wrong type":        {s.postRaw("/"+watchName, stream, framed("7")), "invalid value"},
 		"stream timeout":    {s.postRaw("/"+watchName, stream, framed(one), "Connect-Timeout-Ms", "0"), "connect-timeout-ms"},
-		"long timeout":      {s.postRaw(createPlayerPath, "application/json", "{}", "Connect-Timeout-Ms", "9999999999"), "connect-timeout-ms"},
-		"unknown field":     {s.postRaw(createPlayerPath, "application/json", `{"playr":{}}`), "did you mean"},
-		"not gzip":          {s.postRaw(createPlayerPath, "application/json", "{}", "Content-Encoding", "gzip"), "decompress"},
-		"header":            {s.postRaw(createPlayerPath, "application/json", "{}", "Idempotency-Key", "ö"), "printable"},
+		"long timeout": {s.postRaw(createPlayerPath, "application/json", "{}", "Connect-Timeout-Ms", "9999999999"),
+			"connect-timeout-ms"},
+		"unknown field": {s.postRaw(createPlayerPath, "application/json", `{"playr":{}}`), "did you mean"},
+		"not gzip":      {s.postRaw(createPlayerPath, "application/json", "{}", "Content-Encoding", "gzip"), "decompress"},
+		"header":        {s.postRaw(createPlayerPath, "application/json", "{}", "Idempotency-Key", "ö"), "printable"},
 	} {
 		if !strings.Contains(c.got.Body, `"invalid_argument"`) || !strings.Contains(c.got.Body, c.want) {
 			t.Errorf("%s: %v", name, c.got)
@@ -321,7 +331,8 @@ func TestConnectServerStreams(t *testing.T) {
 			if got, err := w.next(); got != want || err != nil {
 				t.Errorf("%s, %s: %q, %v", d.name, name, got, err)
 			}
-			if header, _ := w.(overGRPC).stream.Header(); fmt.Sprint(header.Get(edge.TxnIDKey), header.Get("cache-control")) != "[t-1] [no-store]" {
+			if header, _ := w.(overGRPC).stream.Header(); fmt.Sprint(header.Get(edge.TxnIDKey),
+				header.Get("cache-control")) != "[t-1] [no-store]" {
 				t.Errorf("%s, %s: headers %v", d.name, name, header)
 			}
 			if _, err := w.next(); !errors.Is(err, io.EOF) {
@@ -350,7 +361,8 @@ func TestConnectWatchNeedsCredentials(t *testing.T) {
 		if got, err := s.watchConnect(conn, watchName, "1").next(); got != "0" || err != nil {
 			t.Errorf("%s, a viewer: %q, %v", d.name, got, err)
 		}
-		if _, err := expiring.watchConnect(d.conn(expiring), watchName, "0 on").next(); codeOf(err) != codes.Unauthenticated || !strings.Contains(err.Error(), "expired") {
+		if _, err := expiring.watchConnect(d.conn(expiring), watchName, "0 on").next(); codeOf(err) != codes.Unauthenticated ||
+			!strings.Contains(err.Error(), "expired") {
 			t.Errorf("%s, expired credentials: %v", d.name, err)
 		}
 	}
@@ -361,7 +373,8 @@ func TestConnectWatchWithMissingBody(t *testing.T) {
 	for want, timeout := range map[string]time.Duration{"did not arrive in time": 200 * time.Millisecond, errreason.Reconnect: time.Hour} {
 		s := startServices(t, edge.Config{DefaultTimeout: timeout, DrainTimeout: time.Minute}, lastingService(t, counting))
 		c := open(t, s.HTTPAddr())
-		if _, err := io.WriteString(c, "POST /"+watchName+" HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/connect+json\r\nContent-Length: 9\r\n\r\n"); err != nil {
+		if _, err := io.WriteString(c, "POST /"+watchName+
+			" HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/connect+json\r\nContent-Length: 9\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
 		if want == errreason.Reconnect {
@@ -402,7 +415,8 @@ func TestConnectDeadlinePrecedesClient(t *testing.T) {
 // gRPC-Web and streams report errors with the HTTP status 200. The access log still counts them as failures.
 func TestConnectFailuresAreLogged(t *testing.T) {
 	l := &logs{}
-	s := startServices(t, edge.Config{AccessLog: "failed", Logger: l.json(slog.LevelInfo)}, (&fake{}).service(t), lastingService(t, counting))
+	s := startServices(t, edge.Config{AccessLog: "failed", Logger: l.json(slog.LevelInfo)}, (&fake{}).service(t),
+		lastingService(t, counting))
 	s.postRaw(createPlayerPath, "application/grpc-web", framed(""))
 	s.postRaw(createPlayerPath, "application/grpc-web", "")
 	s.postRaw("/"+watchName, "application/connect+json", framed(`"1 bad"`))

@@ -279,7 +279,8 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 	case http.StatusOK:
 	case http.StatusAccepted:
 		p := &edgev1.Pending{}
-		if err := protojson.Unmarshal(text, p); err != nil || p.GetTxnId() != out.txnID || p.GetLocation() != out.location || p.GetTxnId() == "" {
+		if err := protojson.Unmarshal(text, p); err != nil || p.GetTxnId() != out.txnID ||
+			p.GetLocation() != out.location || p.GetTxnId() == "" {
 			return out, fmt.Errorf("%w: %s", err, text)
 		}
 		out.pending = true

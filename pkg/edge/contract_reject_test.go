@@ -37,10 +37,11 @@ func TestContractUndecodable(t *testing.T) {
 
 // An oversized request is rejected before decoding, on every protocol.
 func TestContractTooLarge(t *testing.T) {
-	s := start(t, edge.Config{MaxRequestBytes: 4096}, &fake{create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
-		t.Error("it ran")
-		return nil, txn.Errorf(errcode.Internal, "no")
-	}})
+	s := start(t, edge.Config{MaxRequestBytes: 4096},
+		&fake{create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
+			t.Error("it ran")
+			return nil, txn.Errorf(errcode.Internal, "no")
+		}})
 	name := strings.Repeat("x", 8000)
 	a := ask{method: rpgv1.RpgService_CreatePlayer_FullMethodName, bodyFor: `{"player":{"username":"` + name + `"}}`}
 	a.body = append([]byte{0x0a, 0xc3, 0x3e, 0x12, 0xc0, 0x3e}, name...) // player.username

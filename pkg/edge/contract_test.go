@@ -43,7 +43,8 @@ func TestContract(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			return nil, fmt.Errorf("wrapped: %w", txn.Errorf(errcode.Code(n), "no way").With(errdetail.Concern, "Player")) //nolint:gosec // the value is too small to overflow
+			//nolint:gosec // the value is too small to overflow
+			return nil, fmt.Errorf("wrapped: %w", txn.Errorf(errcode.Code(n), "no way").With(errdetail.Concern, "Player"))
 		case in.GetId() == "panic":
 			panic("secret")
 		case in.GetId() == "mistake":
@@ -58,7 +59,10 @@ func TestContract(t *testing.T) {
 				return nil, err
 			}
 		case in.GetId() == "metadata":
-			return &rpgv1.Player{Id: incoming(ctx, "authorization") + "|" + incoming(ctx, edge.IdempotencyKey) + "|" + incoming(ctx, "x-request-id")}, nil
+			return &rpgv1.Player{
+				Id: incoming(ctx, "authorization") + "|" + incoming(ctx, edge.IdempotencyKey) + "|" +
+					incoming(ctx, "x-request-id"),
+			}, nil
 		case in.GetId() == "deadline":
 			at, ok := ctx.Deadline()
 			return &rpgv1.Player{Id: fmt.Sprint(ok && time.Until(at) <= time.Minute)}, nil
@@ -81,15 +85,18 @@ func TestContract(t *testing.T) {
 		want want
 	}
 	cases := map[string]check{
-		"success":         {ask{method: method, player: "p"}, want{player: "p"}},
-		"transaction id":  {ask{method: method, player: "run"}, want{player: "run", txnID: id.String()}},
-		"panic":           {ask{method: method, player: "panic"}, want{code: codes.Internal, text: "internal error"}},
-		"mistake":         {ask{method: method, player: "mistake"}, want{code: codes.Internal, text: "internal error"}},
-		"metadata":        {ask{method: method, player: "metadata", auth: "Bearer me", key: "k1", request: "r1"}, want{player: "Bearer me|k1|r1"}},
-		"no metadata":     {ask{method: method, player: "metadata"}, want{player: "||"}},
-		"long key":        {ask{method: method, player: "p", key: strings.Repeat("k", 300)}, want{code: codes.InvalidArgument, text: "300 bytes"}},
-		"deadline passes": {ask{method: method, player: "wait", timeout: 2 * time.Second}, want{code: codes.DeadlineExceeded, detail: [2]string{errdetail.TxnID, "t-1"}}},
-		"default":         {ask{method: method, player: "deadline"}, want{player: "true"}},
+		"success":        {ask{method: method, player: "p"}, want{player: "p"}},
+		"transaction id": {ask{method: method, player: "run"}, want{player: "run", txnID: id.String()}},
+		"panic":          {ask{method: method, player: "panic"}, want{code: codes.Internal, text: "internal error"}},
+		"mistake":        {ask{method: method, player: "mistake"}, want{code: codes.Internal, text: "internal error"}},
+		"metadata": {ask{method: method, player: "metadata", auth: "Bearer me", key: "k1", request: "r1"},
+			want{player: "Bearer me|k1|r1"}},
+		"no metadata": {ask{method: method, player: "metadata"}, want{player: "||"}},
+		"long key": {ask{method: method, player: "p", key: strings.Repeat("k", 300)},
+			want{code: codes.InvalidArgument, text: "300 bytes"}},
+		"deadline passes": {ask{method: method, player: "wait", timeout: 2 * time.Second},
+			want{code: codes.DeadlineExceeded, detail: [2]string{errdetail.TxnID, "t-1"}}},
+		"default": {ask{method: method, player: "deadline"}, want{player: "true"}},
 		"not decodable": {ask{method: rpgv1.RpgService_CreatePlayer_FullMethodName, body: []byte{0x0a, 0xff}, bodyFor: `{"player":`},
 			want{code: codes.InvalidArgument}},
 		"internal":       {ask{method: "/lab.edge.v1.Lab/Secret"}, want{code: codes.PermissionDenied, reason: errreason.Internal}},
@@ -102,7 +109,8 @@ func TestContract(t *testing.T) {
 			continue // not applicable to this protocol
 		}
 		cases["code "+c.String()] = check{ask{method: method, player: "code-" + strconv.Itoa(int(own))}, want{
-			code: c, text: "no way", detail: [2]string{errdetail.Concern, "Player"}, retry: c == codes.Unavailable || c == codes.ResourceExhausted,
+			code: c, text: "no way", detail: [2]string{errdetail.Concern, "Player"},
+			retry: c == codes.Unavailable || c == codes.ResourceExhausted,
 		}}
 	}
 	if len(cases) < 25 {
@@ -126,7 +134,8 @@ func TestContract(t *testing.T) {
 				if w.name == "HTTP" && expected.code == codes.Unimplemented && strings.HasPrefix(name, "unknown") {
 					expected.code, expected.text = codes.NotFound, "" // HTTP routes by path, not by method name
 				}
-				if got.code() != expected.code || !strings.Contains(got.status.Message(), expected.text) || strings.Contains(got.status.Message(), "secret") {
+				if got.code() != expected.code || !strings.Contains(got.status.Message(), expected.text) ||
+					strings.Contains(got.status.Message(), "secret") {
 					t.Fatalf("got %v, want %+v", got.status, expected)
 				}
 				if got.txnID != expected.txnID {
@@ -142,7 +151,8 @@ func TestContract(t *testing.T) {
 				if reason == "" {
 					reason = errcode.Name(gateway.TxnCode(expected.code))
 				}
-				if info := got.info(); info.GetReason() != reason || info.GetDomain() != errreason.Domain || got.retry() != expected.retry ||
+				if info := got.info(); info.GetReason() != reason || info.GetDomain() != errreason.Domain ||
+					got.retry() != expected.retry ||
 					expected.detail[0] != "" && info.GetMetadata()[expected.detail[0]] != expected.detail[1] {
 					t.Errorf("details %v, want %+v", got.status.Details(), expected)
 				}
@@ -243,11 +253,13 @@ func TestContractWithholdsCauses(t *testing.T) {
 		code codes.Code
 		text string
 	}{
-		"database": {fmt.Errorf("read: %w", txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", cause)), codes.Unavailable, "the database is away; try again later"},
-		"mistake":  {cause, codes.Internal, "internal error"},
+		"database": {fmt.Errorf("read: %w", txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w",
+			cause)), codes.Unavailable, "the database is away; try again later"},
+		"mistake": {cause, codes.Internal, "internal error"},
 	} {
 		var l logs
-		s := start(t, edge.Config{Logger: l.logger()}, &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { return nil, c.err }})
+		s := start(t, edge.Config{Logger: l.logger()},
+			&fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { return nil, c.err }})
 		for _, w := range ways() {
 			got, err := w.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"})
 			if err != nil {
@@ -279,7 +291,9 @@ func TestContractInFlight(t *testing.T) {
 			s := start(t, edge.Config{MaxInFlight: 1}, &fake{read: b.read})
 			var waiting sync.WaitGroup
 			waiting.Go(func() {
-				if a, err := first.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"}); err != nil || a.status != nil {
+				if a, err := first.ask(t.Context(), s, ask{
+					method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p",
+				}); err != nil || a.status != nil {
 					t.Errorf("first: %v %v", a, err)
 				}
 			})

@@ -42,7 +42,8 @@ func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 			_ = resp.Body.Close()
 			return resp.StatusCode, resp.Header
 		}
-		code, before := ask(http.MethodOptions, "Access-Control-Request-Method", http.MethodDelete, "Access-Control-Request-Headers", "idempotency-key")
+		code, before := ask(http.MethodOptions, "Access-Control-Request-Method", http.MethodDelete,
+			"Access-Control-Request-Headers", "idempotency-key")
 		if got := before.Get("Access-Control-Allow-Origin"); got != c.yes {
 			t.Errorf("%v, asked by %s: allowed %q, want %q", c.allowed, c.origin, got, c.yes)
 		}
@@ -118,7 +119,8 @@ func TestDNSRebindingIsRejected(t *testing.T) {
 				{http.MethodGet, "/v1/players/p", nil, http.StatusOK}, // browsers send no Origin with such a GET
 				{http.MethodPost, "/v1/players", []string{"Origin", "http://" + c.host + ":" + port}, http.StatusOK},
 				{http.MethodGet, edge.SocketPath, []string{
-					"Origin", "http://" + c.host + ":" + port, "Connection", "Upgrade", "Upgrade", "websocket", "Sec-WebSocket-Version", "13",
+					"Origin", "http://" + c.host + ":" + port, "Connection", "Upgrade", "Upgrade", "websocket",
+					"Sec-WebSocket-Version", "13",
 					"Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA==", "Sec-WebSocket-Protocol", frame.SubprotocolJSON,
 				}, http.StatusSwitchingProtocols},
 			} {

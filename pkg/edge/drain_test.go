@@ -152,7 +152,8 @@ func TestHeaderLimit(t *testing.T) {
 			t.Errorf("HTTP: %d", res.StatusCode)
 		}
 	}
-	if _, err := s.client().ReadPlayer(metadata.AppendToOutgoingContext(t.Context(), "x-big", big[:32<<10]), &rpgv1.ReadPlayerRequest{}); err != nil {
+	if _, err := s.client().ReadPlayer(metadata.AppendToOutgoingContext(t.Context(), "x-big", big[:32<<10]),
+		&rpgv1.ReadPlayerRequest{}); err != nil {
 		t.Errorf("within the limit: %v", err)
 	}
 }
@@ -174,11 +175,12 @@ func TestDrainReportsMethodsThatIgnoreContext(t *testing.T) {
 	for _, w := range ways()[:3] { // each protocol
 		t.Run(w.name, func(t *testing.T) {
 			entered, release := make(chan struct{}, 1), make(chan struct{})
-			s := start(t, edge.Config{DrainTimeout: time.Second}, &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
-				entered <- struct{}{}
-				<-release
-				return &rpgv1.Player{}, nil
-			}})
+			s := start(t, edge.Config{DrainTimeout: time.Second},
+				&fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
+					entered <- struct{}{}
+					<-release
+					return &rpgv1.Player{}, nil
+				}})
 			var waiting sync.WaitGroup
 			defer waiting.Wait()
 			defer close(release)

@@ -109,7 +109,10 @@ func startServices(t testing.TB, cfg edge.Config, services ...gateway.Service) *
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	transport := &http.Transport{MaxIdleConnsPerHost: 100}
-	r := &running{Server: s, t: t, stop: stop, done: make(chan struct{}), web: &http.Client{Transport: transport, Timeout: 30 * time.Second}}
+	r := &running{
+		Server: s, t: t, stop: stop, done: make(chan struct{}),
+		web: &http.Client{Transport: transport, Timeout: 30 * time.Second},
+	}
 	go func() {
 		defer close(r.done)
 		r.result = s.Run(ctx)

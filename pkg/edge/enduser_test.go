@@ -129,14 +129,17 @@ func answerNotes(ctx context.Context, in any) (any, error) {
 		at, _ := ctx.Deadline()
 		return page(fmt.Sprint(time.Until(at) > 10*time.Minute)), nil
 	case "outage":
-		return nil, txn.Errorf(errcode.Unavailable, "partition 7 has no owner").With(errdetail.Owner, "node 7").With(errdetail.Outcome, errdetail.OutcomeUnknown)
+		return nil, txn.Errorf(errcode.Unavailable, "partition 7 has no owner").With(errdetail.Owner, "node 7").
+			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	case "detail":
-		st, err := status.New(codes.FailedPrecondition, "see the note").WithDetails(protoadapt.MessageV1Of(notesMessage("Note", alicesNote)))
+		st, err := status.New(codes.FailedPrecondition, "see the note").WithDetails(
+			protoadapt.MessageV1Of(notesMessage("Note", alicesNote)))
 		return nil, errors.Join(st.Err(), err)
 	case "notes":
 		return notesMessage("Page", `{"notes":[`+alicesNote+`,`+othersNote+`]}`), nil
 	default: // the text is the secret of a note with an ETag
-		_, err := gateway.Runner{Runner: versioned{}}.Run(ctx, txn.Step{Concern: "note", Key: "n", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
+		_, err := gateway.Runner{Runner: versioned{}}.Run(ctx,
+			txn.Step{Concern: "note", Key: "n", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
 		return notesMessage("Page", `{"notes":[`+strings.Replace(alicesNote, "MARKER", text, 1)+`]}`), err
 	}
 }
@@ -146,7 +149,8 @@ func followAll(_ any, stream grpc.ServerStream) error {
 	in := &wrapperspb.StringValue{}
 	err := stream.RecvMsg(in)
 	for first := true; err == nil && (first || in.GetValue() == "forever"); first = false {
-		err = errors.Join(stream.SendMsg(notesMessage("Note", othersNote)), stream.SendMsg(gateway.Prepare(notesMessage("Note", alicesNote))))
+		err = errors.Join(stream.SendMsg(notesMessage("Note", othersNote)),
+			stream.SendMsg(gateway.Prepare(notesMessage("Note", alicesNote))))
 		time.Sleep(5 * time.Millisecond)
 	}
 	return err
@@ -170,10 +174,13 @@ func startNotes(t *testing.T, cfg edge.Config) *notes {
 	}
 	cfg.Concerns = []concern.Definition{{Name: "note", New: func() proto.Message { return notesMessage("Note", "{}") }}}
 	desc := &grpc.ServiceDesc{
-		ServiceName: "lab.notes.v1.Notes", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{StreamName: "Follow", ServerStreams: true, Handler: followAll}},
+		ServiceName: "lab.notes.v1.Notes", HandlerType: (*any)(nil),
+		Streams: []grpc.StreamDesc{{StreamName: "Follow", ServerStreams: true, Handler: followAll}},
 	}
 	for _, name := range []string{"Open", "Closed"} {
-		desc.Methods = append(desc.Methods, grpc.MethodDesc{MethodName: name, Handler: func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
+		desc.Methods = append(desc.Methods, grpc.MethodDesc{MethodName: name, Handler: func(
+			_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+		) (any, error) {
 			in := page("")
 			if err := decode(in); err != nil {
 				return nil, err
@@ -305,12 +312,15 @@ func TestMethodsAreClosedToEndUsersUnlessMarked(t *testing.T) {
 	}{
 		{alice, openNotes, codes.OK}, {alice, closedNotes, codes.PermissionDenied},
 		{operator, openNotes, codes.OK}, {operator, closedNotes, codes.OK},
-		{auth.Principal{Name: "vera", Role: auth.Viewer}, openNotes, codes.PermissionDenied}, // the option does not lower the role for staff
+		// The option does not lower the role for staff.
+		{auth.Principal{Name: "vera", Role: auth.Viewer}, openNotes, codes.PermissionDenied},
 	} {
 		n.each(t, n.token(c.who), func(t *testing.T, conn grpc.ClientConnInterface) {
 			out := page("")
 			err := conn.Invoke(t.Context(), c.method, page("caller"), out)
-			want := fmt.Sprintf("%+v", txn.Caller{ID: "jwt:" + c.who.Name, Name: c.who.Name, Tenant: c.who.Tenant, EndUser: c.who.Role == auth.None})
+			want := fmt.Sprintf("%+v", txn.Caller{
+				ID: "jwt:" + c.who.Name, Name: c.who.Name, Tenant: c.who.Tenant, EndUser: c.who.Role == auth.None,
+			})
 			if codeOf(err) != c.code || err == nil && textOf(out) != want {
 				t.Errorf("%v calls %s: %v, %v; want %v", c.who, c.method, out, err, c.code)
 			}
@@ -373,7 +383,8 @@ func TestResponsesToEndUsersAreFiltered(t *testing.T) {
 	tags := func(who auth.Principal) (out []string) {
 		for _, secret := range []string{"1", "2"} {
 			var md metadata.MD
-			if err := n.clients.As(n.token(who)).GRPC().Invoke(t.Context(), openNotes, page(secret), page(""), grpc.Header(&md)); err != nil {
+			if err := n.clients.As(n.token(who)).GRPC().Invoke(t.Context(), openNotes, page(secret), page(""),
+				grpc.Header(&md)); err != nil {
 				t.Fatal(err)
 			}
 			out = append(out, md.Get(edge.ETagKey)...)
@@ -397,7 +408,8 @@ func TestEndUsersLackOptionsAndErrorsOfStaff(t *testing.T) {
 				t.Errorf("%s gets a long timeout: %v, %v", who.Name, out, err)
 			}
 			st := status.Convert(conn.Invoke(ctx, openNotes, page("outage"), out))
-			if text := fmt.Sprint(st.Message(), st.Details()); st.Code() != codes.Unavailable || !strings.Contains(text, errdetail.OutcomeUnknown) ||
+			if text := fmt.Sprint(st.Message(), st.Details()); st.Code() != codes.Unavailable ||
+				!strings.Contains(text, errdetail.OutcomeUnknown) ||
 				strings.Contains(text, "partition 7") != staff || strings.Contains(text, "node 7") != staff {
 				t.Errorf("%s gets %s", who.Name, text)
 			}
@@ -426,7 +438,9 @@ func (*changeable) Now() time.Time { return time.Unix(1000, 0) }
 // The stream's method ignores its context, and never stops sending.
 func TestStreamsEndWhenCredentialsChange(t *testing.T) {
 	a := &changeable{}
-	n := startNotes(t, edge.Config{Authenticator: a, WebSocket: edge.WebSocketConfig{PingInterval: 20 * time.Millisecond, WriteTimeout: time.Minute}})
+	n := startNotes(t, edge.Config{
+		Authenticator: a, WebSocket: edge.WebSocketConfig{PingInterval: 20 * time.Millisecond, WriteTimeout: time.Minute},
+	})
 	expiring := &auth.Principal{Name: "alice", Tenant: "acme", Expires: a.Now().Add(100 * time.Millisecond)}
 	for name, c := range map[string]struct{ before, after *auth.Principal }{
 		"revoked": {&alice, nil},
@@ -459,10 +473,13 @@ func TestOnlyDevelopmentModeIssuesTokens(t *testing.T) {
 	issuer.Open = true
 	n := startNotes(t, edge.Config{Authenticator: issuer})
 	var issued struct{ Token string }
-	if a := n.do(http.MethodPost, devtoken.Path, `{"user":"alice","tenant":"acme"}`); json.Unmarshal([]byte(a.Body), &issued) != nil || a.Code != http.StatusOK {
+	if a := n.do(http.MethodPost, devtoken.Path,
+		`{"user":"alice","tenant":"acme"}`); json.Unmarshal([]byte(a.Body), &issued) != nil || a.Code != http.StatusOK {
 		t.Fatalf("%d %s", a.Code, a.Body)
 	}
-	for token, want := range map[string]codes.Code{"": codes.OK, issued.Token: codes.PermissionDenied, issued.Token + "x": codes.Unauthenticated} {
+	for token, want := range map[string]codes.Code{
+		"": codes.OK, issued.Token: codes.PermissionDenied, issued.Token + "x": codes.Unauthenticated,
+	} {
 		n.each(t, token, func(t *testing.T, conn grpc.ClientConnInterface) {
 			if err := conn.Invoke(t.Context(), closedNotes, page("caller"), page("")); codeOf(err) != want {
 				t.Errorf("got %v, want %v", err, want)
@@ -478,7 +495,8 @@ func TestOnlyDevelopmentModeIssuesTokens(t *testing.T) {
 	if a := n.do(http.MethodPost, devtoken.Path, `{"user":"alice"}`, "Origin", "https://evil.example"); a.Code != http.StatusForbidden {
 		t.Errorf("another origin: %d %s", a.Code, a.Body)
 	}
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.HTTPAddr()+devtoken.Path, strings.NewReader(`{"user":"alice"}`))
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.HTTPAddr()+devtoken.Path,
+		strings.NewReader(`{"user":"alice"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -491,7 +509,9 @@ func TestOnlyDevelopmentModeIssuesTokens(t *testing.T) {
 	keyed, _, keys := guarded(t)
 	strict := startNotes(t, edge.Config{})
 	for s, token := range map[*running]string{
-		start(t, edge.Config{}, &fake{}): "", start(t, edge.Config{Authenticator: keyed}, &fake{}): keys[auth.Admin], strict.running: strict.token(operator),
+		start(t, edge.Config{}, &fake{}):                     "",
+		start(t, edge.Config{Authenticator: keyed}, &fake{}): keys[auth.Admin],
+		strict.running: strict.token(operator),
 	} {
 		if a := s.do(http.MethodPost, devtoken.Path, `{"user":"alice"}`, "Authorization", "Bearer "+token); a.Code != http.StatusNotFound {
 			t.Errorf("outside development mode: %d %s", a.Code, a.Body)

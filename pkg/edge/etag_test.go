@@ -34,25 +34,28 @@ func TestContractConditions(t *testing.T) {
 		etag   string // expected prefix of the ETag
 		exists bool   // false: the player does not exist
 	}{
-		"read":                         {read(ask{}), 0, "", "", `"3-`, true},
-		"update":                       {update(ask{}), 0, "", "", `"4"`, true},
-		"if-match":                     {update(ask{match: `"3"`}), 0, "", "", `"4"`, true},
-		"if-match, of a read":          {update(ask{match: `"3-5a0c"`}), 0, "", "", `"4"`, true},
-		"if-match, with a suffix":      {update(ask{match: `"3-gzip"`}), 0, "", "", `"4"`, true}, // as Apache rewrites it
-		"if-match, one of several":     {update(ask{match: `"7", "3" ,"foreign"`}), 0, "", "", `"4"`, true},
-		"if-match *":                   {update(ask{match: "*"}), 0, "", "", `"4"`, true},
-		"if-match on a read":           {read(ask{match: `"3"`}), 0, "", "", `"3-`, true},
-		"another version":              {update(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "version 3, but the precondition requires version 2", "", true},
-		"another version of a read":    {read(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
-		"nothing there":                {update(ask{match: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "does not exist", "", false},
-		"nothing there, *":             {update(ask{match: "*"}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
-		"weak":                         {update(ask{match: `W/"3"`}), codes.FailedPrecondition, errreason.Precondition, "weak", "", true},
-		"foreign":                      {update(ask{match: `"abc"`}), codes.FailedPrecondition, errreason.Precondition, "like", "", true},
-		"version 0":                    {update(ask{match: `"0"`}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
-		"if-none-match":                {update(ask{none: `"2"`}), 0, "", "", `"4"`, true},
-		"if-none-match, that version":  {update(ask{none: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
-		"if-none-match, weak":          {update(ask{none: `W/"3"`}), 0, "", "", `"4"`, true},
-		"if-none-match *":              {update(ask{none: "*"}), codes.FailedPrecondition, errreason.Precondition, "requires that it does not exist", "", true},
+		"read":                     {read(ask{}), 0, "", "", `"3-`, true},
+		"update":                   {update(ask{}), 0, "", "", `"4"`, true},
+		"if-match":                 {update(ask{match: `"3"`}), 0, "", "", `"4"`, true},
+		"if-match, of a read":      {update(ask{match: `"3-5a0c"`}), 0, "", "", `"4"`, true},
+		"if-match, with a suffix":  {update(ask{match: `"3-gzip"`}), 0, "", "", `"4"`, true}, // as Apache rewrites it
+		"if-match, one of several": {update(ask{match: `"7", "3" ,"foreign"`}), 0, "", "", `"4"`, true},
+		"if-match *":               {update(ask{match: "*"}), 0, "", "", `"4"`, true},
+		"if-match on a read":       {read(ask{match: `"3"`}), 0, "", "", `"3-`, true},
+		"another version": {update(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition,
+			"version 3, but the precondition requires version 2", "", true},
+		"another version of a read": {read(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
+		"nothing there": {update(ask{match: `"3"`}), codes.FailedPrecondition, errreason.Precondition,
+			"does not exist", "", false},
+		"nothing there, *":            {update(ask{match: "*"}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
+		"weak":                        {update(ask{match: `W/"3"`}), codes.FailedPrecondition, errreason.Precondition, "weak", "", true},
+		"foreign":                     {update(ask{match: `"abc"`}), codes.FailedPrecondition, errreason.Precondition, "like", "", true},
+		"version 0":                   {update(ask{match: `"0"`}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
+		"if-none-match":               {update(ask{none: `"2"`}), 0, "", "", `"4"`, true},
+		"if-none-match, that version": {update(ask{none: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
+		"if-none-match, weak":         {update(ask{none: `W/"3"`}), 0, "", "", `"4"`, true},
+		"if-none-match *": {update(ask{none: "*"}), codes.FailedPrecondition, errreason.Precondition,
+			"requires that it does not exist", "", true},
 		"if-none-match * of a new one": {update(ask{none: "*"}), 0, "", "", `"1"`, false},
 		"both":                         {update(ask{match: `"3"`, none: `"2"`}), 0, "", "", `"4"`, true},
 		"no quotes":                    {update(ask{match: `3`}), codes.InvalidArgument, "", "quoted tags", "", true},
@@ -60,7 +63,8 @@ func TestContractConditions(t *testing.T) {
 		"between the tags":             {update(ask{match: `"3" x "4"`}), codes.InvalidArgument, "", "quoted tags", "", true},
 		"no tags":                      {update(ask{match: `,`}), codes.InvalidArgument, "", "quoted tags", "", true},
 		"no quotes in if-none-match":   {read(ask{none: `3`}), codes.InvalidArgument, "", "If-None-Match", "", true},
-		"too many":                     {update(ask{match: strings.Repeat(`"1",`, 64) + `"3"`}), codes.InvalidArgument, "", "at most 64", "", true},
+		"too many": {update(ask{match: strings.Repeat(`"1",`, 64) + `"3"`}), codes.InvalidArgument, "",
+			"at most 64", "", true},
 	}
 	for name, c := range cases {
 		for i, w := range ways() {
@@ -76,7 +80,8 @@ func TestContractConditions(t *testing.T) {
 					t.Fatal(err)
 				}
 				if got.code() != c.code || !strings.Contains(got.status.Message(), c.text) ||
-					c.reason != "" && got.info().GetReason() != c.reason || !strings.HasPrefix(got.etag, c.etag) || c.etag == "" && got.etag != "" {
+					c.reason != "" && got.info().GetReason() != c.reason || !strings.HasPrefix(got.etag, c.etag) ||
+					c.etag == "" && got.etag != "" {
 					t.Errorf("got %v, tag %s; want %v", got.status, got.etag, c)
 				}
 				changed := c.code == 0 && a.update
@@ -136,7 +141,8 @@ func TestContractNotModified(t *testing.T) {
 			}
 			tag := get("").etag
 			for _, none := range []string{tag, "W/" + tag, `"other", ` + tag, "*"} {
-				if got := get(none); got.code() != codes.FailedPrecondition || got.info().GetReason() != errreason.NotModified || got.etag != tag {
+				if got := get(none); got.code() != codes.FailedPrecondition ||
+					got.info().GetReason() != errreason.NotModified || got.etag != tag {
 					t.Errorf("%s: %v %s", none, got.status, got.etag)
 				}
 			}
@@ -198,16 +204,19 @@ func TestConditionsOverHTTP(t *testing.T) {
 	if a.Code != http.StatusOK || tag == "" || a.Header.Get("Cache-Control") != "private, no-cache" {
 		t.Errorf("%d %v", a.Code, a.Header)
 	}
-	if a := s.do(http.MethodGet, "/v1/players/p", "", "If-None-Match", tag); a.Code != http.StatusNotModified || a.Body != "" || a.Header.Get("ETag") != tag ||
+	if a := s.do(http.MethodGet, "/v1/players/p", "", "If-None-Match", tag); a.Code != http.StatusNotModified ||
+		a.Body != "" || a.Header.Get("ETag") != tag ||
 		a.Header.Get("Content-Type") != "" {
 		t.Errorf("%d %v %s", a.Code, a.Header, a.Body)
 	}
-	if a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "If-Match", `"2"`); a.Code != http.StatusPreconditionFailed || a.Status.Code != 9 {
+	if a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "If-Match",
+		`"2"`); a.Code != http.StatusPreconditionFailed || a.Status.Code != 9 {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	// A request for several instances has no single version, even if the first instance has that version.
 	o.set("a", 2)
-	if a := s.do(http.MethodPost, "/v1/characters:trade", `{}`, "If-Match", `"2"`); a.Code != http.StatusBadRequest || !strings.Contains(a.Status.Message, "About") {
+	if a := s.do(http.MethodPost, "/v1/characters:trade", `{}`, "If-Match", `"2"`); a.Code != http.StatusBadRequest ||
+		!strings.Contains(a.Status.Message, "About") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	// The same key with a different condition is a different request.

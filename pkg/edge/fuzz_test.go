@@ -20,21 +20,25 @@ import (
 // unchanged; any other must fail with a client error.
 func FuzzHTTPBody(f *testing.F) {
 	for _, body := range []string{
-		``, ` `, `{}`, `[]`, `null`, `"x"`, `{"id":"1","currency":{"gold":5},"items":[{"id":"i"}]}`, `{"currency":{"gold":"9223372036854775807"}}`,
-		`{"currency":{"gold":9223372036854775808}}`, `{"currency":{"gold":1e3,"faction_0":"-1","faction0":2}}`, `{"items":[null]}`, `{"active":"yes"}`,
-		`{"fullname":"\ud800"}`, `{"fullname":"\u0000"}`, "{\"fullname\":\"\xff\"}", `{"fullname":"a"}{}`, `{"a":` + strings.Repeat("[", 20000),
+		``, ` `, `{}`, `[]`, `null`, `"x"`, `{"id":"1","currency":{"gold":5},"items":[{"id":"i"}]}`,
+		`{"currency":{"gold":"9223372036854775807"}}`,
+		`{"currency":{"gold":9223372036854775808}}`, `{"currency":{"gold":1e3,"faction_0":"-1","faction0":2}}`,
+		`{"items":[null]}`, `{"active":"yes"}`,
+		`{"fullname":"\ud800"}`, `{"fullname":"\u0000"}`, "{\"fullname\":\"\xff\"}", `{"fullname":"a"}{}`,
+		`{"a":` + strings.Repeat("[", 20000),
 		`{"unknown":1}`, `{"id":"1","id":"2"}`, `{"currency":{"gold":NaN}}`, "\ufeff{}",
 	} {
 		f.Add([]byte(body))
 	}
 	received := make(chan *rpgv1.CreateCharacterRequest, 1) // one request at a time
-	s := start(f, edge.Config{MaxRequestBytes: 64 << 10}, &fake{character: func(_ context.Context, in *rpgv1.CreateCharacterRequest) (*rpgv1.Character, error) {
-		received <- proto.CloneOf(in)
-		if in.GetCharacter() == nil {
-			return &rpgv1.Character{}, nil
-		}
-		return in.GetCharacter(), nil
-	}})
+	s := start(f, edge.Config{MaxRequestBytes: 64 << 10},
+		&fake{character: func(_ context.Context, in *rpgv1.CreateCharacterRequest) (*rpgv1.Character, error) {
+			received <- proto.CloneOf(in)
+			if in.GetCharacter() == nil {
+				return &rpgv1.Character{}, nil
+			}
+			return in.GetCharacter(), nil
+		}})
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, err := s.try(http.MethodPost, "/v1/characters", bytes.NewReader(body))
 		if err != nil {

@@ -50,7 +50,8 @@ func TestResponsesAreNotCached(t *testing.T) {
 	s := startServices(t, edge.Config{}, o.service(t))
 	o.set("p", 3)
 	for _, c := range [][4]string{
-		{"GET", "/v1/players/p", "", "private, no-cache"}, {"PATCH", "/v1/players/p", `{"username":"x"}`, "private, no-cache"}, {"GET", "/v1/players/p/x", "", "no-store"},
+		{"GET", "/v1/players/p", "", "private, no-cache"},
+		{"PATCH", "/v1/players/p", `{"username":"x"}`, "private, no-cache"}, {"GET", "/v1/players/p/x", "", "no-store"},
 		{"POST", "/v1/players", `{"x":1}`, "no-store"}, {"GET", "/openapi.json", "", "no-store"}, {"GET", "/readyz", "", "no-store"},
 	} {
 		a := s.do(c[0], c[1], c[2])
@@ -149,38 +150,48 @@ func TestBadRequests(t *testing.T) {
 		grpc               codes.Code
 		text               string
 	}{
-		"unknown field":              {"POST", "/v1/players", `{"usrname":"x"}`, [2]string{}, 400, 3, `unknown field "usrname" (did you mean "username"?); the fields of rpg.v1.Player are id, username, active, limits_id`},
-		"deep unknown field":         {"POST", "/v1/characters", `{"currency":{"glod":1}}`, [2]string{}, 400, 3, `unknown field "currency.glod" (did you mean "gold"?); the fields of rpg.v1.Currency are gold, faction_0`},
-		"unknown in list":            {"POST", "/v1/characters", `{"items":[{"id":"1"},{"name":"x"}]}`, [2]string{}, 400, 3, `unknown field "items.name"; the fields of rpg.v1.Item are id, description`},
-		"wrong type":                 {"POST", "/v1/players", `{"active":"yes"}`, [2]string{}, 400, 3, "active"},
-		"overflow":                   {"POST", "/v1/characters", `{"currency":{"gold":"9223372036854775808"}}`, [2]string{}, 400, 3, "gold"},
-		"twice":                      {"POST", "/v1/players", `{"username":"a","username":"b"}`, [2]string{}, 400, 3, "duplicate field"},
-		"syntax":                     {"POST", "/v1/players", `{"username":`, [2]string{}, 400, 3, "not valid JSON"},
-		"trailing":                   {"POST", "/v1/players", `{"username":"a"} {"username":"b"}`, [2]string{}, 400, 3, "not valid JSON"},
-		"a list":                     {"POST", "/v1/players", `[]`, [2]string{}, 400, 3, "unexpected token ["},
-		"null":                       {"POST", "/v1/characters/c:fund", `null`, [2]string{}, 400, 3, "null"},
-		"UTF-8 in body":              {"POST", "/v1/players", "{\"username\":\"a\xff\"}", [2]string{}, 400, 3, "not valid UTF-8 (at byte 14)"},
-		"lone surrogate":             {"POST", "/v1/players", `{"username":"\ud800"}`, [2]string{}, 400, 3, `\ud800 is an unpaired surrogate, not a valid character (at byte 14)`},
-		"slash at the end":           {"POST", "/v1/players/", "{}", [2]string{}, 404, 5, `nothing is served at "/v1/players/"; try /v1/players without the trailing slash`},
-		"slash at the end of a verb": {"POST", "/v1/characters/c:fund/", "{}", [2]string{}, 404, 5, `try /v1/characters/c:fund without the trailing slash`},
-		"path and body":              {"POST", "/v1/characters/c1:fund", `{"id":"c2"}`, [2]string{}, 400, 3, `id is "c1" in the path and "c2" in the body`},
-		"path and body, escaped":     {"POST", "/v1/characters/c1:fund", `{"\u0069d":"c2"}`, [2]string{}, 400, 3, `id is "c1" in the path and "c2" in the body`},
-		"path and a field of it":     {"PATCH", "/v1/players/p1", `{"id":"p2","active":true}`, [2]string{}, 400, 3, `player.id is "p1" in the path and "p2" in the body`},
-		"path, and a body for it":    {"POST", "/v1/player/delete/p1", `{"id":"p2"}`, [2]string{}, 400, 3, `POST /v1/player/delete/p1 takes no body`},
-		"UTF-8 in path":              {"GET", "/v1/players/%ff", "", [2]string{}, 400, 3, "path is not valid UTF-8"},
-		"UTF-8 in query":             {"POST", "/v1/players?x=%ff", "{}", [2]string{}, 400, 3, `"x" is not valid UTF-8`},
-		"bad query":                  {"POST", "/v1/players?x=%zz", "{}", [2]string{}, 400, 3, "query is malformed"},
-		"no such path":               {"GET", "/v1/playrs/1", "", [2]string{}, 404, 5, "nothing is served at"},
-		"root":                       {"GET", "/", "", [2]string{}, 404, 5, "/openapi.json"},
-		"wrong method":               {"PUT", "/v1/players/1", "{}", [2]string{}, 405, 12, "allowed methods: DELETE, GET, HEAD, PATCH"},
-		"POST health":                {"POST", "/healthz", "", [2]string{}, 405, 12, "allowed methods: GET, HEAD"},
-		"not implemented":            {"POST", "/v1/characters:trade", "{}", [2]string{}, 501, 12, "Trade"},
-		"compressed":                 {"POST", "/v1/players", "x", [2]string{"Content-Encoding", "gzip"}, 400, 3, "gzip"},
-		"bad timeout":                {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "5"}, 400, 3, "grpc-timeout"},
-		"negative timeout":           {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "-5S"}, 400, 3, "grpc-timeout"},
-		"zero timeout":               {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "0S"}, 400, 3, "grpc-timeout"},
-		"a day and an hour":          {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "25H"}, 400, 3, "longer than the maximum of 24h0m0s"},
-		"method override":            {"POST", "/v1/players/1", "", [2]string{"X-HTTP-Method-Override", "DELETE"}, 405, 12, "POST is not served"},
+		"unknown field": {"POST", "/v1/players", `{"usrname":"x"}`, [2]string{}, 400, 3,
+			`unknown field "usrname" (did you mean "username"?); the fields of rpg.v1.Player are id, username, active, limits_id`},
+		"deep unknown field": {"POST", "/v1/characters", `{"currency":{"glod":1}}`, [2]string{}, 400, 3,
+			`unknown field "currency.glod" (did you mean "gold"?); the fields of rpg.v1.Currency are gold, faction_0`},
+		"unknown in list": {"POST", "/v1/characters", `{"items":[{"id":"1"},{"name":"x"}]}`, [2]string{}, 400, 3,
+			`unknown field "items.name"; the fields of rpg.v1.Item are id, description`},
+		"wrong type":    {"POST", "/v1/players", `{"active":"yes"}`, [2]string{}, 400, 3, "active"},
+		"overflow":      {"POST", "/v1/characters", `{"currency":{"gold":"9223372036854775808"}}`, [2]string{}, 400, 3, "gold"},
+		"twice":         {"POST", "/v1/players", `{"username":"a","username":"b"}`, [2]string{}, 400, 3, "duplicate field"},
+		"syntax":        {"POST", "/v1/players", `{"username":`, [2]string{}, 400, 3, "not valid JSON"},
+		"trailing":      {"POST", "/v1/players", `{"username":"a"} {"username":"b"}`, [2]string{}, 400, 3, "not valid JSON"},
+		"a list":        {"POST", "/v1/players", `[]`, [2]string{}, 400, 3, "unexpected token ["},
+		"null":          {"POST", "/v1/characters/c:fund", `null`, [2]string{}, 400, 3, "null"},
+		"UTF-8 in body": {"POST", "/v1/players", "{\"username\":\"a\xff\"}", [2]string{}, 400, 3, "not valid UTF-8 (at byte 14)"},
+		"lone surrogate": {"POST", "/v1/players", `{"username":"\ud800"}`, [2]string{}, 400, 3,
+			`\ud800 is an unpaired surrogate, not a valid character (at byte 14)`},
+		"slash at the end": {"POST", "/v1/players/", "{}", [2]string{}, 404, 5,
+			`nothing is served at "/v1/players/"; try /v1/players without the trailing slash`},
+		"slash at the end of a verb": {"POST", "/v1/characters/c:fund/", "{}", [2]string{}, 404, 5,
+			`try /v1/characters/c:fund without the trailing slash`},
+		"path and body": {"POST", "/v1/characters/c1:fund", `{"id":"c2"}`, [2]string{}, 400, 3,
+			`id is "c1" in the path and "c2" in the body`},
+		"path and body, escaped": {"POST", "/v1/characters/c1:fund", `{"\u0069d":"c2"}`, [2]string{}, 400, 3,
+			`id is "c1" in the path and "c2" in the body`},
+		"path and a field of it": {"PATCH", "/v1/players/p1", `{"id":"p2","active":true}`, [2]string{}, 400, 3,
+			`player.id is "p1" in the path and "p2" in the body`},
+		"path, and a body for it": {"POST", "/v1/player/delete/p1", `{"id":"p2"}`, [2]string{}, 400, 3,
+			`POST /v1/player/delete/p1 takes no body`},
+		"UTF-8 in path":     {"GET", "/v1/players/%ff", "", [2]string{}, 400, 3, "path is not valid UTF-8"},
+		"UTF-8 in query":    {"POST", "/v1/players?x=%ff", "{}", [2]string{}, 400, 3, `"x" is not valid UTF-8`},
+		"bad query":         {"POST", "/v1/players?x=%zz", "{}", [2]string{}, 400, 3, "query is malformed"},
+		"no such path":      {"GET", "/v1/playrs/1", "", [2]string{}, 404, 5, "nothing is served at"},
+		"root":              {"GET", "/", "", [2]string{}, 404, 5, "/openapi.json"},
+		"wrong method":      {"PUT", "/v1/players/1", "{}", [2]string{}, 405, 12, "allowed methods: DELETE, GET, HEAD, PATCH"},
+		"POST health":       {"POST", "/healthz", "", [2]string{}, 405, 12, "allowed methods: GET, HEAD"},
+		"not implemented":   {"POST", "/v1/characters:trade", "{}", [2]string{}, 501, 12, "Trade"},
+		"compressed":        {"POST", "/v1/players", "x", [2]string{"Content-Encoding", "gzip"}, 400, 3, "gzip"},
+		"bad timeout":       {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "5"}, 400, 3, "grpc-timeout"},
+		"negative timeout":  {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "-5S"}, 400, 3, "grpc-timeout"},
+		"zero timeout":      {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "0S"}, 400, 3, "grpc-timeout"},
+		"a day and an hour": {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "25H"}, 400, 3, "longer than the maximum of 24h0m0s"},
+		"method override":   {"POST", "/v1/players/1", "", [2]string{"X-HTTP-Method-Override", "DELETE"}, 405, 12, "POST is not served"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := s.do(c.method, c.path, c.body, c.header[0], c.header[1])
@@ -216,7 +227,9 @@ func TestOpenAPI(t *testing.T) {
 	}
 
 	one := &fake{}
-	other := gateway.Service{Register: one.service(t).Register, OpenAPI: []byte(`{"paths":{"/other":{}},"components":{"schemas":{"X":{}}}}`)}
+	other := gateway.Service{
+		Register: one.service(t).Register, OpenAPI: []byte(`{"paths":{"/other":{}},"components":{"schemas":{"X":{}}}}`),
+	}
 	conflict := other
 	conflict.OpenAPI = []byte(`{"paths":{"/v1/players":{"get":{}}}}`)
 	broken := other
@@ -232,8 +245,9 @@ func TestOpenAPI(t *testing.T) {
 func TestPanicsAndNilResponsesAreInternalErrors(t *testing.T) {
 	var l logs
 	f := &fake{
-		read:   func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { panic("secret cause") },
-		create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) { return nil, nil }, //nolint:nilnil // the test needs a handler that returns nil, nil
+		read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { panic("secret cause") },
+		//nolint:nilnil // the test needs a handler that returns nil, nil
+		create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) { return nil, nil },
 	}
 	s := start(t, edge.Config{Logger: l.logger()}, f)
 	for range 2 { // the server survives

@@ -96,7 +96,8 @@ func TestStreamInterceptors(t *testing.T) {
 			err = st.RecvMsg(&wrapperspb.StringValue{})
 		}
 	}
-	if codeOf(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "no stream /lab.edge.v1.Lab/Watch") || calls.count("Watch") != 0 {
+	if codeOf(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "no stream /lab.edge.v1.Lab/Watch") ||
+		calls.count("Watch") != 0 {
 		t.Errorf("%v, %d calls", err, calls.count("Watch"))
 	}
 }

@@ -39,7 +39,9 @@ func TestHTTPVersions(t *testing.T) {
 			b := newBlocker()
 			s := start(t, edge.Config{TLS: c.tls, MaxRequestBytes: 4096}, &fake{read: b.read})
 			close(b.release)
-			transport := &http.Transport{Protocols: new(http.Protocols), TLSClientConfig: &tls.Config{RootCAs: a.Pool(), MinVersion: tls.VersionTLS12}}
+			transport := &http.Transport{
+				Protocols: new(http.Protocols), TLSClientConfig: &tls.Config{RootCAs: a.Pool(), MinVersion: tls.VersionTLS12},
+			}
 			c.speaks(transport.Protocols)
 			defer transport.CloseIdleConnections()
 			client := &http.Client{Transport: transport, Timeout: 20 * time.Second}
@@ -87,7 +89,11 @@ func TestHTTPVersions(t *testing.T) {
 // Connections close at their time limits without interrupting running requests.
 func TestKeepalive(t *testing.T) {
 	b := newBlocker()
-	s := start(t, edge.Config{Keepalive: edge.KeepaliveConfig{MaxAge: 50 * time.Millisecond, MaxAgeGrace: time.Minute, HTTPIdle: 50 * time.Millisecond}}, &fake{read: b.read})
+	s := start(t, edge.Config{
+		Keepalive: edge.KeepaliveConfig{
+			MaxAge: 50 * time.Millisecond, MaxAgeGrace: time.Minute, HTTPIdle: 50 * time.Millisecond,
+		},
+	}, &fake{read: b.read})
 	conn, err := grpc.NewClient(s.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

@@ -99,15 +99,18 @@ func (l *labCalls) service(t testing.TB) gateway.Service {
 		t.Fatal(err)
 	}
 	unary := func(name string) grpc.MethodDesc {
-		return grpc.MethodDesc{MethodName: name, Handler: func(srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor) (any, error) {
+		return grpc.MethodDesc{MethodName: name, Handler: func(
+			srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
+		) (any, error) {
 			in := &wrapperspb.StringValue{}
 			if err := decode(in); err != nil {
 				return nil, err
 			}
-			return interceptor(ctx, in, &grpc.UnaryServerInfo{Server: srv, FullMethod: "/lab.edge.v1.Lab/" + name}, func(context.Context, any) (any, error) {
-				l.called(name)
-				return in, nil
-			})
+			return interceptor(ctx, in, &grpc.UnaryServerInfo{Server: srv, FullMethod: "/lab.edge.v1.Lab/" + name},
+				func(context.Context, any) (any, error) {
+					l.called(name)
+					return in, nil
+				})
 		}}
 	}
 	streams := func(name string) grpc.StreamDesc {

@@ -279,14 +279,18 @@ func TestLastingStreams(t *testing.T) {
 				in   string
 				n    int
 				code codes.Code
-			}{{"0", 0, codes.OK}, {"3", 3, codes.OK}, {"2000", 2000, codes.OK}, {"x", 0, codes.InvalidArgument}, {"2 bad", 2, codes.DataLoss}, {"1 panic", 1, codes.Internal}} {
+			}{
+				{"0", 0, codes.OK}, {"3", 3, codes.OK}, {"2000", 2000, codes.OK}, {"x", 0, codes.InvalidArgument},
+				{"2 bad", 2, codes.DataLoss}, {"1 panic", 1, codes.Internal},
+			} {
 				w := watch(c.in)
 				for i := range c.n {
 					if got, err := w.next(); err != nil || got != fmt.Sprint(i) {
 						t.Fatalf("%q: %q %v, want %d", c.in, got, err, i)
 					}
 				}
-				if _, err := w.next(); c.code == codes.OK && err != io.EOF || c.code != codes.OK && status.Code(err) != c.code { //nolint:errorlint // the test requires this exact error, not a wrapped one
+				//nolint:errorlint // the test requires this exact error, not a wrapped one
+				if _, err := w.next(); c.code == codes.OK && err != io.EOF || c.code != codes.OK && status.Code(err) != c.code {
 					t.Errorf("%q ends with %v, want %v", c.in, err, c.code)
 				}
 			}
@@ -302,7 +306,8 @@ func TestLastingStreams(t *testing.T) {
 
 // Watches and requests have separate limits. Watches are limited per connection and per edge.
 func TestLastingLimits(t *testing.T) {
-	s := startServices(t, edge.Config{MaxInFlight: 1, MaxWatches: 3, MaxWatchesPerConnection: 2}, lastingService(t, counting), (&fake{}).service(t))
+	s := startServices(t, edge.Config{MaxInFlight: 1, MaxWatches: 3, MaxWatchesPerConnection: 2},
+		lastingService(t, counting), (&fake{}).service(t))
 	ws, conn := s.socket(frame.JSON), s.dial()
 	first := map[string]func(int) watcher{
 		"websocket": func(i int) watcher { return s.watchSocket(ws, fmt.Sprint(i), "1 on") },
@@ -338,7 +343,8 @@ func TestLastingLimits(t *testing.T) {
 		eventually(t, "watches end", func() bool { return s.Status().Watches == 0 })
 		if name == "websocket" {
 			for range 2 { // the final responses of the watches
-				if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.Canceled { //nolint:gosec // status codes are small and never negative
+				//nolint:gosec // status codes are small and never negative
+				if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.Canceled {
 					t.Errorf("%v", a)
 				}
 			}
@@ -372,7 +378,10 @@ func TestLastingDrain(t *testing.T) {
 func TestLastingSlowReader(t *testing.T) {
 	ended := make(chan error, 10)
 	text := strings.Repeat("y", 64<<10)
-	s := startServices(t, edge.Config{SlowReader: 200 * time.Millisecond, WebSocket: edge.WebSocketConfig{OutboxBytes: 256 << 10, WriteTimeout: 20 * time.Second}},
+	s := startServices(t, edge.Config{
+		SlowReader: 200 * time.Millisecond,
+		WebSocket:  edge.WebSocketConfig{OutboxBytes: 256 << 10, WriteTimeout: 20 * time.Second},
+	},
 		lastingService(t, func(_ string, out sending) error {
 			for {
 				if err := out.SendMsg(wrapperspb.String(text)); err != nil {
@@ -421,10 +430,12 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 			t.Errorf("%s: %d, want %d", path, res.StatusCode, want)
 		}
 	}
-	if a := s.do(http.MethodPost, "/v1/lasting/3:watch", "{}"); a.Code != http.StatusMethodNotAllowed || a.Header.Get("Allow") != "GET, HEAD" {
+	if a := s.do(http.MethodPost, "/v1/lasting/3:watch", "{}"); a.Code != http.StatusMethodNotAllowed ||
+		a.Header.Get("Allow") != "GET, HEAD" {
 		t.Errorf("POST: %v", a)
 	}
-	if a := s.do(http.MethodHead, "/v1/lasting/3:watch", ""); a.Code != http.StatusOK || a.Header.Get("Content-Type") != "application/x-ndjson" {
+	if a := s.do(http.MethodHead, "/v1/lasting/3:watch", ""); a.Code != http.StatusOK ||
+		a.Header.Get("Content-Type") != "application/x-ndjson" {
 		t.Errorf("HEAD: %v", a)
 	}
 	if a := s.do(http.MethodGet, "/v1/lasting/3:watch", "", "Grpc-Timeout", "x"); a.Code != http.StatusBadRequest {
@@ -439,7 +450,8 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 		"a body":     {Method: watchName, RequestId: "1", Body: []byte(`{"x":1}`)},
 	} {
 		ws.send(request(e))
-		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.InvalidArgument { //nolint:gosec // status codes are small and never negative
+		//nolint:gosec // status codes are small and never negative
+		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.InvalidArgument {
 			t.Errorf("%s: %v", what, a)
 		}
 	}
@@ -449,8 +461,11 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 		t.Errorf("on the shared stream: %v, %v", a, err)
 	}
 	// A watch with a timeout ends when it expires.
-	ws.send(request(&edgev1.Envelope{Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`)}))
-	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // status codes are small and never negative
+	ws.send(request(&edgev1.Envelope{
+		Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`),
+	}))
+	//nolint:gosec // status codes are small and never negative
+	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded {
 		t.Errorf("deadline: %v", a)
 	}
 }
@@ -491,7 +506,8 @@ func TestAccepted(t *testing.T) {
 	}})
 	for _, codec := range []frame.Codec{frame.JSON, frame.Proto} {
 		ws := s.socket(codec)
-		e := envelope(t, codec, "1", rpgv1.RpgService_CreatePlayer_FullMethodName, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p"}})
+		e := envelope(t, codec, "1", rpgv1.RpgService_CreatePlayer_FullMethodName,
+			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p"}})
 		e.Accepted = true
 		ws.send(request(e))
 		a := ws.receive().accepted
@@ -525,7 +541,8 @@ func TestLastingAuthenticated(t *testing.T) {
 	if _, err := s.watchHTTP("1").next(); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("http: %v", err)
 	}
-	if a := s.do(http.MethodGet, "/v1/lasting/1:watch", "", "x-api-key", keys[auth.Viewer]); a.Code != http.StatusOK || a.Body != "{\"result\":\"0\"}\n" {
+	if a := s.do(http.MethodGet, "/v1/lasting/1:watch", "", "x-api-key", keys[auth.Viewer]); a.Code != http.StatusOK ||
+		a.Body != "{\"result\":\"0\"}\n" {
 		t.Errorf("a viewer: %v", a)
 	}
 	ws := s.socket(frame.JSON, "x-api-key", keys[auth.Viewer])

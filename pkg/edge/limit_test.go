@@ -58,14 +58,17 @@ func TestSizeLimit(t *testing.T) {
 				t.Errorf("gRPC, limit %d, %d bytes: %v", limit, n, err)
 			}
 			body := `{"username":"` + strings.Repeat("x", n-len(`{"username":""}`)) + `"}`
-			for name, reader := range map[string]io.Reader{"length told": strings.NewReader(body), "chunked": io.MultiReader(strings.NewReader(body))} {
+			for name, reader := range map[string]io.Reader{
+				"length told": strings.NewReader(body), "chunked": io.MultiReader(strings.NewReader(body)),
+			} {
 				a, err := s.try(http.MethodPost, "/v1/players", reader)
 				if err != nil {
 					t.Errorf("HTTP, limit %d, %d bytes, %s: %v", limit, n, name, err)
 					continue
 				}
 				if fits := n <= limit; fits != (a.Code == 200) ||
-					!fits && (a.Code != 413 || a.Status.Code != int(codes.ResourceExhausted) || a.reason() != errreason.TooLarge || a.Header.Get("Retry-After") != "") {
+					!fits && (a.Code != 413 || a.Status.Code != int(codes.ResourceExhausted) ||
+						a.reason() != errreason.TooLarge || a.Header.Get("Retry-After") != "") {
 					t.Errorf("HTTP, limit %d, %d bytes, %s: %d %.200s", limit, n, name, a.Code, a.Body)
 				}
 			}
@@ -107,10 +110,12 @@ func TestInvalidUTF8OverGRPC(t *testing.T) {
 		t.Fatalf("valid bytes: %v", err)
 	}
 	err = call(bytes.ReplaceAll(valid, []byte("abc"), []byte("a\xffc")))
-	if codeOf(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "rpg.v1.Player.username") || !strings.Contains(err.Error(), "UTF-8") {
+	if codeOf(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "rpg.v1.Player.username") ||
+		!strings.Contains(err.Error(), "UTF-8") {
 		t.Errorf("invalid UTF-8: %v", err)
 	}
-	if err := call(valid[:len(valid)-1]); codeOf(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "rpg.v1.CreatePlayerRequest") {
+	if err := call(valid[:len(valid)-1]); codeOf(err) != codes.InvalidArgument ||
+		!strings.Contains(err.Error(), "rpg.v1.CreatePlayerRequest") {
 		t.Errorf("truncated: %v", err)
 	}
 }
@@ -161,7 +166,8 @@ func TestInFlightLimit(t *testing.T) {
 	<-b.entered
 	// Both protocols share the limit.
 	a := s.do(http.MethodGet, "/v1/players/3", "")
-	if a.Code != 429 || a.Status.Code != int(codes.ResourceExhausted) || a.Header.Get("Retry-After") != "1" || a.reason() != errreason.Overloaded {
+	if a.Code != 429 || a.Status.Code != int(codes.ResourceExhausted) || a.Header.Get("Retry-After") != "1" ||
+		a.reason() != errreason.Overloaded {
 		t.Errorf("HTTP: %d %v %s", a.Code, a.Header, a.Body)
 	}
 	_, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{})
@@ -253,8 +259,11 @@ func TestDeadlines(t *testing.T) {
 	defer cancel()
 	create(week)
 	within("gRPC, a week", 23*time.Hour, 24*time.Hour)
-	for header, most := range map[string]time.Duration{"": 20 * time.Second, "1H": time.Hour, "90M": 90 * time.Minute, "24H": 24 * time.Hour} {
-		if a := s.do(http.MethodPost, "/v1/players", "{}", "Grpc-Timeout", header, "Grpc-Metadata-Rkcy-Edge-Timeout", "1ms"); a.Code != 200 {
+	for header, most := range map[string]time.Duration{
+		"": 20 * time.Second, "1H": time.Hour, "90M": 90 * time.Minute, "24H": 24 * time.Hour,
+	} {
+		if a := s.do(http.MethodPost, "/v1/players", "{}", "Grpc-Timeout", header, "Grpc-Metadata-Rkcy-Edge-Timeout",
+			"1ms"); a.Code != 200 {
 			t.Fatalf("%d %s", a.Code, a.Body)
 		}
 		within("HTTP "+header, most-most/4, most)
@@ -327,7 +336,8 @@ func TestSlowBody(t *testing.T) {
 func TestSlowBodyWithLongTimeout(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	c := open(t, s.HTTPAddr())
-	if _, err := io.WriteString(c, "POST /v1/players HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: 24H\r\nContent-Length: 100\r\n\r\n{"); err != nil {
+	if _, err := io.WriteString(c,
+		"POST /v1/players HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: 24H\r\nContent-Length: 100\r\n\r\n{"); err != nil {
 		t.Fatal(err)
 	}
 	_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))

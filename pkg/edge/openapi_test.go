@@ -76,7 +76,8 @@ func TestOpenAPIOfTheEdge(t *testing.T) {
 	if get := doc.Paths["/v1/players/{id}"]["get"]; get.Responses["304"] == nil || get.Responses["202"] != nil {
 		t.Errorf("GET has %v", get.Responses)
 	}
-	if got := doc.Paths["/v1/players"]["post"].RequestBody.Content["application/json"].Example; got.(map[string]any)["username"] != "brock01" {
+	if got := doc.Paths["/v1/players"]["post"].RequestBody.Content["application/json"].Example; got.(map[string]any)["username"] !=
+		"brock01" {
 		t.Errorf("example %v", got)
 	}
 	for _, path := range []string{edge.SocketPath, "/healthz", "/readyz"} {
@@ -88,8 +89,10 @@ func TestOpenAPIOfTheEdge(t *testing.T) {
 		t.Error("nobody authenticates")
 	}
 
-	secured := documentOf(t, startServices(t, edge.Config{Authenticator: nobody{}, WebSocket: edge.WebSocketConfig{Disabled: true}}, service))
-	if len(secured.Security) != 2 || secured.Components.SecuritySchemes["bearer"] == nil || secured.Components.SecuritySchemes["key"] == nil ||
+	secured := documentOf(t,
+		startServices(t, edge.Config{Authenticator: nobody{}, WebSocket: edge.WebSocketConfig{Disabled: true}}, service))
+	if len(secured.Security) != 2 || secured.Components.SecuritySchemes["bearer"] == nil ||
+		secured.Components.SecuritySchemes["key"] == nil ||
 		secured.Paths["/v1/players/{id}"]["get"].Responses["401"] == nil || secured.Paths["/healthz"]["get"].Security == nil {
 		t.Error("security is not described")
 	}

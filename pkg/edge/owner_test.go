@@ -37,7 +37,10 @@ type owner struct {
 
 func newOwner(t testing.TB) *owner {
 	t.Helper()
-	o := &owner{t: t, versions: map[string]uint64{}, players: map[string]*rpgv1.Player{}, view: map[string]*rpgv1.CharacterSummary{}, done: map[string]*rkcyv1.Response{}}
+	o := &owner{
+		t: t, versions: map[string]uint64{}, players: map[string]*rpgv1.Player{},
+		view: map[string]*rpgv1.CharacterSummary{}, done: map[string]*rkcyv1.Response{},
+	}
 	var err error
 	o.Client, err = txnclient.New(txnclient.Config{Router: o, Sender: o})
 	if err != nil {
@@ -179,7 +182,8 @@ type owned struct {
 
 // ReadPlayer implements rpgv1.RpgServiceServer.
 func (s *owned) ReadPlayer(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.PlayerView, error) {
-	show := txn.NewStep(rpgv1.PlayerConcern, in.GetId(), "Show", rkcyv1.Access_ACCESS_READ, in, func() *rpgv1.PlayerView { return &rpgv1.PlayerView{} })
+	show := txn.NewStep(rpgv1.PlayerConcern, in.GetId(), "Show", rkcyv1.Access_ACCESS_READ, in,
+		func() *rpgv1.PlayerView { return &rpgv1.PlayerView{} })
 	return txn.Do(ctx, s.runner, show)
 }
 

@@ -25,17 +25,18 @@ func TestContractPrefer(t *testing.T) {
 		applied string
 		pending bool
 	}{
-		"nothing":               {update(ask{}), false, 0, "", "", false},
-		"async":                 {update(ask{prefer: "respond-async"}), true, 0, "", "respond-async", true},
-		"async, others":         {update(ask{prefer: `handling=strict, Respond-Async;x=1, foo="bar"`}), true, 0, "", "respond-async", true},
-		"async and no wait":     {update(ask{prefer: "respond-async, wait=0"}), true, 0, "", "respond-async, wait=0", true},
-		"async, ends in time":   {update(ask{prefer: "respond-async, wait=60"}), false, 0, "", "wait=60", false},
-		"async, does not":       {update(ask{prefer: "respond-async, wait=1"}), true, 0, "", "respond-async, wait=1", true},
-		"wait":                  {update(ask{prefer: "wait=60"}), false, 0, "", "wait=60", false},
-		"wait in quotes":        {update(ask{prefer: `wait="60", wait=1`}), false, 0, "", "wait=60", false},
-		"wait passes":           {update(ask{prefer: "wait=1"}), true, codes.DeadlineExceeded, "no response", "wait=1", false},
-		"a read":                {ask{method: readPlayer, player: "p", prefer: "respond-async"}, false, 0, "", "", false},
-		"refused":               {update(ask{prefer: "respond-async, wait=60", match: `"1"`}), false, codes.FailedPrecondition, "", "wait=60", false},
+		"nothing":             {update(ask{}), false, 0, "", "", false},
+		"async":               {update(ask{prefer: "respond-async"}), true, 0, "", "respond-async", true},
+		"async, others":       {update(ask{prefer: `handling=strict, Respond-Async;x=1, foo="bar"`}), true, 0, "", "respond-async", true},
+		"async and no wait":   {update(ask{prefer: "respond-async, wait=0"}), true, 0, "", "respond-async, wait=0", true},
+		"async, ends in time": {update(ask{prefer: "respond-async, wait=60"}), false, 0, "", "wait=60", false},
+		"async, does not":     {update(ask{prefer: "respond-async, wait=1"}), true, 0, "", "respond-async, wait=1", true},
+		"wait":                {update(ask{prefer: "wait=60"}), false, 0, "", "wait=60", false},
+		"wait in quotes":      {update(ask{prefer: `wait="60", wait=1`}), false, 0, "", "wait=60", false},
+		"wait passes":         {update(ask{prefer: "wait=1"}), true, codes.DeadlineExceeded, "no response", "wait=1", false},
+		"a read":              {ask{method: readPlayer, player: "p", prefer: "respond-async"}, false, 0, "", "", false},
+		"refused": {update(ask{prefer: "respond-async, wait=60", match: `"1"`}), false, codes.FailedPrecondition,
+			"", "wait=60", false},
 		"no number":             {update(ask{prefer: "wait=soon"}), false, codes.InvalidArgument, "whole number", "", false},
 		"no time":               {update(ask{prefer: "wait=0"}), false, codes.InvalidArgument, "positive whole number", "", false},
 		"negative":              {update(ask{prefer: "wait=-1"}), false, codes.InvalidArgument, "whole number", "", false},
@@ -55,7 +56,8 @@ func TestContractPrefer(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if got.code() != c.code || !strings.Contains(got.status.Message(), c.text) || got.applied != c.applied || got.pending != c.pending {
+				if got.code() != c.code || !strings.Contains(got.status.Message(), c.text) || got.applied != c.applied ||
+					got.pending != c.pending {
 					t.Errorf("%v, %q, pending %v; want %v", got.status, got.applied, got.pending, c)
 				}
 				_, err = txn.ParseID(got.txnID)

@@ -63,14 +63,16 @@ func TestClientAddress(t *testing.T) {
 			if c.forwarded != "" {
 				opened.Set("X-Forwarded-For", c.forwarded)
 			}
-			ws, _, err := websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // websocket.Dial closes the response body
+			//nolint:bodyclose // websocket.Dial closes the response body
+			ws, _, err := websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{
 				Subprotocols: []string{frame.SubprotocolJSON}, HTTPHeader: opened,
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer func() { _ = ws.CloseNow() }()
-			if err := ws.Write(t.Context(), websocket.MessageText, []byte(`{"requests":[{"request_id":"1","method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"p"}}]}`)); err != nil {
+			if err := ws.Write(t.Context(), websocket.MessageText, []byte(
+				`{"requests":[{"request_id":"1","method":"rpg.v1.RpgService/ReadPlayer","body":{"id":"p"}}]}`)); err != nil {
 				t.Fatal(err)
 			}
 			if _, text, err := ws.Read(t.Context()); err != nil || !strings.Contains(string(text), `"id":"`+c.want+`"`) {
@@ -83,14 +85,16 @@ func TestClientAddress(t *testing.T) {
 			}
 			for line := range strings.Lines(l.String()) {
 				if strings.Contains(line, "ReadPlayer") && strings.Contains(line, "peer=") && !strings.Contains(line, "peer="+c.want) &&
-					!strings.Contains(line, `peer="[`+c.want) && !strings.Contains(line, "peer=["+c.want) && !strings.Contains(line, "INVALID") && !strings.Contains(line, "InvalidArgument") {
+					!strings.Contains(line, `peer="[`+c.want) && !strings.Contains(line, "peer=["+c.want) &&
+					!strings.Contains(line, "INVALID") && !strings.Contains(line, "InvalidArgument") {
 					t.Errorf("the log says %s", line)
 				}
 			}
 		})
 	}
 	for _, bad := range []string{"", "proxy", "10.0.0.0/99", "10.0.0.1:80"} {
-		if _, err := edgeserver.New(edge.Config{TrustedProxies: []string{bad}}); err == nil || !strings.Contains(err.Error(), "TrustedProxies") {
+		if _, err := edgeserver.New(edge.Config{TrustedProxies: []string{bad}}); err == nil ||
+			!strings.Contains(err.Error(), "TrustedProxies") {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}

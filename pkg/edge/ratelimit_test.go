@@ -18,7 +18,8 @@ func TestRateLimitHeaders(t *testing.T) {
 	const policy = `"in-flight";q=2;qu="concurrent-requests"`
 	check := func(a answer, code int, left, after string) {
 		t.Helper()
-		if a.Code != code || a.Header.Get("RateLimit-Policy") != policy || a.Header.Get("RateLimit") != left || a.Header.Get("Retry-After") != after {
+		if a.Code != code || a.Header.Get("RateLimit-Policy") != policy || a.Header.Get("RateLimit") != left ||
+			a.Header.Get("Retry-After") != after {
 			t.Errorf("%d %v", a.Code, a.Header)
 		}
 	}

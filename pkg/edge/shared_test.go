@@ -116,7 +116,8 @@ func TestCallsOfFrameSucceedOrFailByThemselves(t *testing.T) {
 	for id, r := range stream.responses(frame.MaxItems) {
 		n, _ := strconv.Atoi(id)
 		p, err := playerOf(frame.Proto, r.GetBody())
-		if want := []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unimplemented}[n%4]; codeIn(r) != want || want == codes.OK && (err != nil || p.GetId() != id) {
+		if want := []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unimplemented}[n%4]; codeIn(r) != want ||
+			want == codes.OK && (err != nil || p.GetId() != id) {
 			t.Fatalf("got %v, want %v", r, want)
 		}
 	}

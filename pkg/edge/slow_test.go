@@ -64,7 +64,9 @@ func TestSlowReader(t *testing.T) {
 // A client that stops reading is disconnected after the write timeout, and its resources are
 // released.
 func TestStalledReaderIsDisconnected(t *testing.T) {
-	s := start(t, edge.Config{MaxInFlight: 1, WebSocket: edge.WebSocketConfig{WriteTimeout: 100 * time.Millisecond, OutboxBytes: 1 << 30}}, &fake{read: big})
+	s := start(t, edge.Config{
+		MaxInFlight: 1, WebSocket: edge.WebSocketConfig{WriteTimeout: 100 * time.Millisecond, OutboxBytes: 1 << 30},
+	}, &fake{read: big})
 	ws := s.socket(frame.Proto)
 	eventually(t, "the connection ends", func() bool {
 		data, err := ws.codec.Marshal(read(t, ws.codec, strconv.Itoa(int(time.Now().UnixNano())), "big"))
@@ -117,8 +119,10 @@ func TestOversizedFrameHeaderAllocatesNothing(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	for range 20 {
 		c := open(t, s.HTTPAddr())
-		if _, err := io.WriteString(c, "GET "+edge.SocketPath+" HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
-			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: "+frame.SubprotocolProto+"\r\n\r\n"); err != nil {
+		if _, err := io.WriteString(c,
+			"GET "+edge.SocketPath+" HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+				"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: "+
+				frame.SubprotocolProto+"\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
 		in := bufio.NewReader(c)
@@ -166,7 +170,8 @@ func TestSocketInFlight(t *testing.T) {
 	for i := range 3 {
 		ws.send(read(t, ws.codec, strconv.Itoa(i), "p"))
 	}
-	if a := ws.answer(); a.GetRequestId() != "2" || codes.Code(a.GetError().GetCode()) != codes.ResourceExhausted { //nolint:gosec // the value is too small to overflow
+	//nolint:gosec // the value is too small to overflow
+	if a := ws.answer(); a.GetRequestId() != "2" || codes.Code(a.GetError().GetCode()) != codes.ResourceExhausted {
 		t.Errorf("%v", a)
 	}
 	close(b.release)

@@ -42,7 +42,8 @@ func (r *running) open(codec frame.Codec, headers ...string) (*socket, *http.Res
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	ws, res, err := websocket.Dial(ctx, "ws://"+r.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // websocket.Dial closes the response body
+	//nolint:bodyclose // websocket.Dial closes the response body
+	ws, res, err := websocket.Dial(ctx, "ws://"+r.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{
 		HTTPClient: r.web, HTTPHeader: header, Subprotocols: []string{codec.String()},
 	})
 	if err != nil {
@@ -230,24 +231,32 @@ func TestBadFrames(t *testing.T) {
 		id   string
 		code codes.Code
 	}{
-		"no JSON":           {js, `{`, "", codes.InvalidArgument},
-		"no object":         {js, `[]`, "", codes.InvalidArgument},
-		"empty":             {js, ``, "", codes.InvalidArgument},
-		"nothing":           {js, `{}`, "", codes.InvalidArgument},
-		"unknown kind":      {js, `{"requsts":[{"request_id":"a"}]}`, "", codes.InvalidArgument},
-		"unknown field":     {js, `{"requests":[{"request_id":"b","method":"rpg.v1.RpgService/ReadPlayer","user":"root"}]}`, "b", codes.InvalidArgument},
-		"twice":             {js, `{"requests":[{"request_id":"c","body":{},"body":{}}]}`, "c", codes.InvalidArgument},
-		"trailing":          {js, `{"cancels":["d"]} {}`, "", codes.InvalidArgument},
-		"UTF-8":             {js, "{\"cancels\":[\"\xff\"]}", "", codes.InvalidArgument},
-		"no id":             {js, `{"requests":[{"method":"rpg.v1.RpgService/ReadPlayer"}]}`, "", codes.InvalidArgument},
-		"no method":         {js, `{"requests":[{"request_id":"e"}]}`, "e", codes.InvalidArgument},
-		"unknown method":    {js, `{"requests":[{"request_id":"f","method":"rpg.v1.RpgService/ReadPlayr"}]}`, "f", codes.Unimplemented},
-		"unknown in body":   {js, `{"requests":[{"request_id":"g","method":"/rpg.v1.RpgService/ReadPlayer","body":{"ide":1}}]}`, "g", codes.InvalidArgument},
-		"a body of base64":  {js, `{"requests":[{"request_id":"h","method":"/rpg.v1.RpgService/ReadPlayer","body":"e30="}]}`, "h", codes.InvalidArgument},
-		"cookie":            {js, `{"requests":[{"request_id":"i","method":"rpg.v1.RpgService/ReadPlayer","headers":{"cookie":"x"}}]}`, "i", codes.InvalidArgument},
-		"inner header":      {js, `{"requests":[{"request_id":"j","method":"rpg.v1.RpgService/ReadPlayer","headers":{"rkcy-edge-timeout":"1h"}}]}`, "j", codes.InvalidArgument},
-		"timeout":           {js, `{"requests":[{"request_id":"k","method":"rpg.v1.RpgService/ReadPlayer","timeout":"-1s"}]}`, "k", codes.InvalidArgument},
-		"key":               {js, `{"requests":[{"request_id":"l","method":"rpg.v1.RpgService/ReadPlayer","headers":{"Idempotency-Key":"x"}}]}`, "l", codes.InvalidArgument},
+		"no JSON":      {js, `{`, "", codes.InvalidArgument},
+		"no object":    {js, `[]`, "", codes.InvalidArgument},
+		"empty":        {js, ``, "", codes.InvalidArgument},
+		"nothing":      {js, `{}`, "", codes.InvalidArgument},
+		"unknown kind": {js, `{"requsts":[{"request_id":"a"}]}`, "", codes.InvalidArgument},
+		"unknown field": {js, `{"requests":[{"request_id":"b","method":"rpg.v1.RpgService/ReadPlayer","user":"root"}]}`,
+			"b", codes.InvalidArgument},
+		"twice":          {js, `{"requests":[{"request_id":"c","body":{},"body":{}}]}`, "c", codes.InvalidArgument},
+		"trailing":       {js, `{"cancels":["d"]} {}`, "", codes.InvalidArgument},
+		"UTF-8":          {js, "{\"cancels\":[\"\xff\"]}", "", codes.InvalidArgument},
+		"no id":          {js, `{"requests":[{"method":"rpg.v1.RpgService/ReadPlayer"}]}`, "", codes.InvalidArgument},
+		"no method":      {js, `{"requests":[{"request_id":"e"}]}`, "e", codes.InvalidArgument},
+		"unknown method": {js, `{"requests":[{"request_id":"f","method":"rpg.v1.RpgService/ReadPlayr"}]}`, "f", codes.Unimplemented},
+		"unknown in body": {js, `{"requests":[{"request_id":"g","method":"/rpg.v1.RpgService/ReadPlayer","body":{"ide":1}}]}`,
+			"g", codes.InvalidArgument},
+		"a body of base64": {js, `{"requests":[{"request_id":"h","method":"/rpg.v1.RpgService/ReadPlayer","body":"e30="}]}`,
+			"h", codes.InvalidArgument},
+		"cookie": {js, `{"requests":[{"request_id":"i","method":"rpg.v1.RpgService/ReadPlayer","headers":{"cookie":"x"}}]}`,
+			"i", codes.InvalidArgument},
+		"inner header": {js,
+			`{"requests":[{"request_id":"j","method":"rpg.v1.RpgService/ReadPlayer","headers":{"rkcy-edge-timeout":"1h"}}]}`,
+			"j", codes.InvalidArgument},
+		"timeout": {js, `{"requests":[{"request_id":"k","method":"rpg.v1.RpgService/ReadPlayer","timeout":"-1s"}]}`,
+			"k", codes.InvalidArgument},
+		"key": {js, `{"requests":[{"request_id":"l","method":"rpg.v1.RpgService/ReadPlayer","headers":{"Idempotency-Key":"x"}}]}`,
+			"l", codes.InvalidArgument},
 		"cancel of nothing": {js, `{"cancels":["m"]}`, "m", codes.NotFound},
 		"not a list":        {js, `{"requests":{"request_id":"n"}}`, "", codes.InvalidArgument},
 		"null":              {js, `{"requests":[null]}`, "", codes.InvalidArgument},
@@ -258,7 +267,8 @@ func TestBadFrames(t *testing.T) {
 	} {
 		c.ws.sendRaw([]byte(c.data))
 		a := c.ws.answer()
-		if codes.Code(a.GetError().GetCode()) != c.code || a.GetRequestId() != c.id || len(a.GetError().GetDetails()) == 0 { //nolint:gosec // the value is too small to overflow
+		//nolint:gosec // the value is too small to overflow
+		if codes.Code(a.GetError().GetCode()) != c.code || a.GetRequestId() != c.id || len(a.GetError().GetDetails()) == 0 {
 			t.Errorf("%s: %v", name, a)
 		}
 	}
@@ -299,8 +309,13 @@ func TestSocketIDInUse(t *testing.T) {
 }
 
 func TestInvalidUpgradeIsRejected(t *testing.T) {
-	s := start(t, edge.Config{AllowedOrigins: []string{"https://game.example"}, WebSocket: edge.WebSocketConfig{MaxConnections: 2}}, &fake{})
-	upgrade := []string{"Connection", "Upgrade", "Upgrade", "websocket", "Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA=="}
+	s := start(t, edge.Config{
+		AllowedOrigins: []string{"https://game.example"}, WebSocket: edge.WebSocketConfig{MaxConnections: 2},
+	}, &fake{})
+	upgrade := []string{
+		"Connection", "Upgrade", "Upgrade", "websocket", "Sec-WebSocket-Version", "13", "Sec-WebSocket-Key",
+		"AAAAAAAAAAAAAAAAAAAAAA==",
+	}
 	with := func(more ...string) []string { return append(append([]string{}, upgrade...), more...) }
 	for name, c := range map[string]struct {
 		method  string
@@ -312,9 +327,10 @@ func TestInvalidUpgradeIsRejected(t *testing.T) {
 		"no subprotocol":    {"GET", upgrade, 400},
 		"wrong subprotocol": {"GET", with("Sec-WebSocket-Protocol", "graphql-ws, rkcy.edge.v2.json"), 400},
 		"foreign origin":    {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin", "https://evil.example"), 403},
-		"a part of it":      {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin", "https://game.example.evil.example"), 403},
-		"other scheme":      {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin", "http://game.example"), 403},
-		"no origin at all":  {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin", "null"), 403},
+		"a part of it": {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin",
+			"https://game.example.evil.example"), 403},
+		"other scheme":     {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin", "http://game.example"), 403},
+		"no origin at all": {"GET", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON, "Origin", "null"), 403},
 	} {
 		if a := s.do(c.method, edge.SocketPath, "", c.headers...); a.Code != c.code {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
@@ -418,7 +434,8 @@ func TestSocketDrainTimeout(t *testing.T) {
 
 func TestSocketIdle(t *testing.T) {
 	b := newBlocker()
-	s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{IdleTimeout: time.Second, PingInterval: 5 * time.Millisecond}}, &fake{read: b.read})
+	s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{IdleTimeout: time.Second, PingInterval: 5 * time.Millisecond}},
+		&fake{read: b.read})
 	ws := s.socket(frame.JSON)
 	ws.send(read(t, ws.codec, "1", "p"))
 	<-b.entered
@@ -437,7 +454,9 @@ func TestSocketIdle(t *testing.T) {
 
 // A ping detects an unresponsive client.
 func TestSocketPing(t *testing.T) {
-	s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{PingInterval: 20 * time.Millisecond, WriteTimeout: 100 * time.Millisecond}}, &fake{})
+	s := start(t, edge.Config{
+		WebSocket: edge.WebSocketConfig{PingInterval: 20 * time.Millisecond, WriteTimeout: 100 * time.Millisecond},
+	}, &fake{})
 	ws := s.socket(frame.JSON) // does not read, so it does not answer pings
 	eventually(t, "the connection has ended", func() bool {
 		time.Sleep(300 * time.Millisecond) // a client that is sending is not pinged

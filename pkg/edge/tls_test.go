@@ -112,7 +112,8 @@ func TestTLS(t *testing.T) {
 	}
 	transport := &http.Transport{TLSClientConfig: known.Clone(), Protocols: old}
 	defer transport.CloseIdleConnections()
-	ws, _, err := websocket.Dial(t.Context(), "wss://"+s.HTTPAddr()+edge.SocketPath, //nolint:bodyclose // websocket.Dial closes the response body
+	//nolint:bodyclose // websocket.Dial closes the response body
+	ws, _, err := websocket.Dial(t.Context(), "wss://"+s.HTTPAddr()+edge.SocketPath,
 		&websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}, Subprotocols: []string{frame.SubprotocolJSON}})
 	if err != nil {
 		t.Fatalf("WebSocket: %v", err)
@@ -139,7 +140,8 @@ func TestTLS(t *testing.T) {
 			t.Errorf("%s speaks TLS 1.1", addr)
 		}
 	}
-	if _, _, err := get(t, newAuthority(t).client(""), s.HTTPAddr(), "/healthz", old); err == nil { //nolint:bodyclose // the request is expected to fail without a response
+	//nolint:bodyclose // the request is expected to fail without a response
+	if _, _, err := get(t, newAuthority(t).client(""), s.HTTPAddr(), "/healthz", old); err == nil {
 		t.Error("a client that does not know the authority connects")
 	}
 }
@@ -153,7 +155,8 @@ func TestTLSRenewed(t *testing.T) {
 	if err := devtls.Put(files.CertFile, "CERTIFICATE", []byte("broken")); err != nil {
 		t.Fatal(err)
 	}
-	if _, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil); err != nil || name != "one" { //nolint:bodyclose // get has already closed the body
+	//nolint:bodyclose // get has already closed the body
+	if _, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil); err != nil || name != "one" {
 		t.Errorf("with a broken file: %q %v", name, err)
 	}
 	next := ca.server("two")
@@ -166,7 +169,9 @@ func TestTLSRenewed(t *testing.T) {
 		_, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil) //nolint:bodyclose // get has already closed the body
 		return err == nil && name == "two"
 	})
-	conn, err := tls.Dial("tcp", s.GRPCAddr(), &tls.Config{RootCAs: known.RootCAs, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2"}})
+	conn, err := tls.Dial("tcp", s.GRPCAddr(), &tls.Config{
+		RootCAs: known.RootCAs, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,10 +205,13 @@ func TestClientCertificates(t *testing.T) {
 	if _, err := s.secure(t, known).CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{}); codeOf(err) != codes.PermissionDenied {
 		t.Errorf("gRPC, write: %v", err)
 	}
-	if res, _, err := get(t, known, s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusOK { //nolint:bodyclose // get has already closed the body
+	//nolint:bodyclose // get has already closed the body
+	if res, _, err := get(t, known, s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusOK {
 		t.Errorf("HTTP: %v %v", res, err)
 	}
-	if res, _, err := get(t, ca.client("stranger.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // get has already closed the body
+	//nolint:bodyclose // get has already closed the body
+	if res, _, err := get(t, ca.client("stranger.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil ||
+		res.StatusCode != http.StatusUnauthorized {
 		t.Errorf("certificate that is not in the key file: %v %v", res, err)
 	}
 	foreign := newAuthority(t).client("robot.example")

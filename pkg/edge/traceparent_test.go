@@ -24,13 +24,16 @@ func TestContractTrace(t *testing.T) {
 		s := startServices(t, cfg, o.service(t))
 		o.set("p", 3)
 		for _, w := range ways() {
-			for name, a := range map[string]ask{"success": {player: "p"}, "refused": {player: "p", match: `"9"`}, "bad": {player: "p", match: "9"}} {
+			for name, a := range map[string]ask{
+				"success": {player: "p"}, "refused": {player: "p", match: `"9"`}, "bad": {player: "p", match: "9"},
+			} {
 				a.method, a.trace = readPlayer, trace
 				got, err := w.ask(t.Context(), s, a)
 				if err != nil {
 					t.Fatal(err)
 				}
-				if (got.status == nil) != (name == "success") || !strings.HasPrefix(got.trace, "00-"+id+"-") || (got.trace == trace) == traced {
+				if (got.status == nil) != (name == "success") || !strings.HasPrefix(got.trace, "00-"+id+"-") ||
+					(got.trace == trace) == traced {
 					t.Errorf("%s, %s, traced %v: %q, %v", w.name, name, traced, got.trace, got.status)
 				}
 			}

@@ -82,7 +82,8 @@ func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) 
 			return err
 		}
 		change := Change[M]{
-			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(), TxnID: id, ID: changehandler.ID(c),
+			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(),
+			TxnID: id, ID: changehandler.ID(c),
 		}
 		change.Before, err = decode(c.GetBefore(), c.Before != nil)
 		if err != nil {

@@ -48,7 +48,8 @@ type Addresses struct {
 func LocalRun(app string) (at Addresses, ok bool) {
 	a, ok := cli.LocalRun(app)
 	return Addresses{
-		HTTP: a.HTTP, GRPC: a.GRPC, Kafka: a.Kafka, Postgres: a.Postgres, Portal: a.Portal, PortalGRPC: a.PortalGRPC, Metrics: a.Metrics, PID: a.PID,
+		HTTP: a.HTTP, GRPC: a.GRPC, Kafka: a.Kafka, Postgres: a.Postgres, Portal: a.Portal, PortalGRPC: a.PortalGRPC,
+		Metrics: a.Metrics, PID: a.PID,
 	}, ok
 }
 

@@ -58,9 +58,14 @@ func TestOptionalPanics(t *testing.T) {
 		h    any
 		want []string
 	}{
-		"signature":            {another{}, []string{"rkcyimpl_test.another", "method Greet is func(rkcyimpl_test.another, []uint8) string, where func(string) string is needed"}},
+		"signature": {another{}, []string{
+			"rkcyimpl_test.another",
+			"method Greet is func(rkcyimpl_test.another, []uint8) string, where func(string) string is needed",
+		}},
 		"pointer to signature": {&another{}, []string{"*rkcyimpl_test.another", "method Greet"}},
-		"pointer receiver":     {byPointer{}, []string{"rkcyimpl_test.byPointer", "method Greet has a pointer receiver; pass a *rkcyimpl_test.byPointer"}},
+		"pointer receiver": {byPointer{}, []string{
+			"rkcyimpl_test.byPointer", "method Greet has a pointer receiver; pass a *rkcyimpl_test.byPointer",
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer func() {

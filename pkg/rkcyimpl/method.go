@@ -32,7 +32,9 @@ func NewMethod[In, Out proto.Message](step func(In) (txn.TypedStep[Out], error),
 }
 
 // Run is the body of a generated method. It runs the transaction that step returns for the request.
-func Run[In, Out proto.Message](ctx context.Context, runner txn.Runner, step func(In) (txn.TypedStep[Out], error), request In) (none Out, _ error) {
+func Run[In, Out proto.Message](
+	ctx context.Context, runner txn.Runner, step func(In) (txn.TypedStep[Out], error), request In,
+) (none Out, _ error) {
 	s, err := step(request)
 	if err != nil {
 		return none, err

@@ -27,7 +27,9 @@ func (t asCaller) Call(s txn.Step) txn.RawFuture {
 
 // Lookup reads the instance that has a value in a unique field, given the name of the field's index Concern. valueOf is
 // concern.Unique.Value.
-func Lookup[M proto.Message](tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string) (none M, _ error) {
+func Lookup[M proto.Message](
+	tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string,
+) (none M, _ error) {
 	// The error is the same for an instance that the caller may not see, or whose field is private.
 	missing := func() error {
 		return txn.Errorf(errcode.NotFound, "no %s has the unique value %q", read("").Concern, value)

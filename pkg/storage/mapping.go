@@ -114,13 +114,15 @@ func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
 	keys := 0
 	for _, c := range columns {
 		if !validIdentifier.MatchString(c.Name) || seen[c.Name] {
-			errs = append(errs, fmt.Errorf("column %q is listed twice or reserved, or its name is invalid (it must have 1 to 63 characters, and no NUL)", c.Name))
+			errs = append(errs, fmt.Errorf("column %q is listed twice or reserved, "+
+				"or its name is invalid (it must have 1 to 63 characters, and no NUL)", c.Name))
 		}
 		seen[c.Name] = true
 		if c.Key {
 			keys++
 			if c.Type != "text" && !c.Text {
-				errs = append(errs, fmt.Errorf("key column %q has the type %s; change its type to text, or set the column's Text field", c.Name, c.Type))
+				errs = append(errs, fmt.Errorf(
+					"key column %q has the type %s; change its type to text, or set the column's Text field", c.Name, c.Type))
 			}
 		}
 	}

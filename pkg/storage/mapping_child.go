@@ -77,7 +77,8 @@ func (c ChildTable) check() (errs []error) {
 	case i < 0:
 		errs = append(errs, fmt.Errorf("the row key %q is not a column", c.RowKey))
 	case c.Columns[i].Key || !slices.Contains([]string{"integer", "bigint", "text"}, c.Columns[i].Type):
-		errs = append(errs, fmt.Errorf("the row key %q must differ from the key column and have the type integer, bigint or text", c.RowKey))
+		errs = append(errs,
+			fmt.Errorf("the row key %q must differ from the key column and have the type integer, bigint or text", c.RowKey))
 	}
 	return errs
 }

@@ -28,7 +28,8 @@ func TestValidateListsEveryProblem(t *testing.T) {
 	m.Children = append(m.Children, more[0])
 	err := m.Validate()
 	for _, want := range []string{
-		`mapping of thing`, `"thing_word": the row key "nowhere" is not a column`, `table "thing" is listed twice`, `Encode and Decode are required`,
+		`mapping of thing`, `"thing_word": the row key "nowhere" is not a column`, `table "thing" is listed twice`,
+		`Encode and Decode are required`,
 		`column "note" is listed twice`, `2 key columns`, `the name must have`, `the row key "thing_id" must differ from the key`,
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -45,12 +46,20 @@ func TestRowsRejectsInvalidChildRows(t *testing.T) {
 		encode func(proto.Message) ([][]any, error)
 		want   string
 	}{
-		"other key":  {0, func(proto.Message) ([][]any, error) { return [][]any{{"b", int32(1), "w"}}, nil }, `has the key "b"`},
-		"same place": {0, func(proto.Message) ([][]any, error) { return [][]any{{"a", int32(1), "w"}, {"a", int32(1), "v"}}, nil }, "two rows have the order 1"},
-		"same text":  {1, func(proto.Message) ([][]any, error) { return [][]any{{[]byte{}, "n", "a"}, {[]byte{}, "n", "a"}}, nil }, "two rows have the name n"},
-		"no place":   {0, func(proto.Message) ([][]any, error) { return [][]any{{"a", nil, "w"}}, nil }, "has no value for the row key order"},
-		"too short":  {0, func(proto.Message) ([][]any, error) { return [][]any{{"a"}}, nil }, "1 values for 3 columns"},
-		"two notes":  {2, func(proto.Message) ([][]any, error) { return [][]any{{"a", "x"}, {"a", "y"}}, nil }, "2 rows where one is allowed"},
+		"other key": {0, func(proto.Message) ([][]any, error) { return [][]any{{"b", int32(1), "w"}}, nil }, `has the key "b"`},
+		"same place": {0, func(proto.Message) ([][]any, error) {
+			return [][]any{{"a", int32(1), "w"}, {"a", int32(1), "v"}}, nil
+		},
+			"two rows have the order 1"},
+		"same text": {1, func(proto.Message) ([][]any, error) {
+			return [][]any{{[]byte{}, "n", "a"}, {[]byte{}, "n", "a"}}, nil
+		},
+			"two rows have the name n"},
+		"no place": {0, func(proto.Message) ([][]any, error) { return [][]any{{"a", nil, "w"}}, nil },
+			"has no value for the row key order"},
+		"too short": {0, func(proto.Message) ([][]any, error) { return [][]any{{"a"}}, nil }, "1 values for 3 columns"},
+		"two notes": {2, func(proto.Message) ([][]any, error) { return [][]any{{"a", "x"}, {"a", "y"}}, nil },
+			"2 rows where one is allowed"},
 	} {
 		m := k.ChildMapping("thing", "thing")
 		m.Children[c.table].Encode = c.encode
@@ -58,7 +67,8 @@ func TestRowsRejectsInvalidChildRows(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := k.ChildMapping("thing", "thing").Rows("b", k.Thing("a", nil)); err == nil || !strings.Contains(err.Error(), `has the key "a"`) {
+	if _, err := k.ChildMapping("thing", "thing").Rows("b", k.Thing("a", nil)); err == nil ||
+		!strings.Contains(err.Error(), `has the key "a"`) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -49,7 +49,8 @@ func TestErrorChain(t *testing.T) {
 	}
 	// A handler may return a nil *Error by mistake, intending success.
 	var none *txn.Error
-	if err := txn.AsError(none); txn.CodeOf(none) != errcode.Internal || err == nil || !strings.Contains(err.Error(), "return a literal nil") {
+	if err := txn.AsError(none); txn.CodeOf(none) != errcode.Internal || err == nil ||
+		!strings.Contains(err.Error(), "return a literal nil") {
 		t.Errorf("a nil *Error is %v", err)
 	}
 }

@@ -38,7 +38,9 @@ func (quiet) Helper() {}
 
 // newBank returns an in-memory runner in which alice has 10 and bob has 0.
 func newBank(functions ...txn.Function) *concerntest.Runner {
-	r := concerntest.NewRunner(quiet{}, concerntest.Config{Concerns: []concern.Definition{account.NewAccount(handlers{})}, Functions: functions})
+	r := concerntest.NewRunner(quiet{}, concerntest.Config{
+		Concerns: []concern.Definition{account.NewAccount(handlers{})}, Functions: functions,
+	})
 	r.Put(&account.Account{Id: "alice", Balance: 10}, &account.Account{Id: "bob"})
 	return r
 }

@@ -31,7 +31,8 @@ func NewFunction[I, R proto.Message](name string, run func(Tx, I) (R, error)) Fu
 		Name:      name,
 		NewInput:  func() proto.Message { return newMessage[I]() },
 		NewResult: func() proto.Message { return newMessage[R]() },
-		Run:       func(tx Tx, in proto.Message) (proto.Message, error) { return run(tx, in.(I)) }, //nolint:forcetypeassert // NewInput returns an I
+		//nolint:forcetypeassert // NewInput returns an I
+		Run: func(tx Tx, in proto.Message) (proto.Message, error) { return run(tx, in.(I)) },
 	}
 }
 

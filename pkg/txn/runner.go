@@ -57,7 +57,8 @@ func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (conte
 	case key == "":
 		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is empty")
 	case len(key) > txnlimit.MaxIdempotencyKeyBytes:
-		return nil, Errorf(errcode.InvalidArgument, "the idempotency key has %d bytes; at most %d are allowed", len(key), txnlimit.MaxIdempotencyKeyBytes)
+		return nil, Errorf(errcode.InvalidArgument, "the idempotency key has %d bytes; at most %d are allowed",
+			len(key), txnlimit.MaxIdempotencyKeyBytes)
 	case !utf8.ValidString(key):
 		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is not valid UTF-8")
 	}

@@ -32,7 +32,8 @@ func TestRPG(t *testing.T) {
 	w := start(t, platformtest.Config{Application: platform.Application{
 		Name: "rpg",
 		Concerns: []platform.Concern{
-			rpgv1.NewPlayer(rpglogic.Player{}), rpgv1.NewCharacter(rpglogic.Character{}).WithMapping(store.CharacterMapping()), rpgv1.NewOffer(rpglogic.Offer{}),
+			rpgv1.NewPlayer(rpglogic.Player{}), rpgv1.NewCharacter(rpglogic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewOffer(rpglogic.Offer{}),
 		},
 		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(rpglogic.ValidateLimits)},
 		Services:       rpgedge.Services(),
@@ -70,7 +71,10 @@ func TestRPG(t *testing.T) {
 			{path: rpgv1.RpgService_CreatePlayer_FullMethodName, others: codes.PermissionDenied, request: func() proto.Message {
 				return &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: newKey(), Owner: "alice"}}
 			}},
-			{path: rpgv1.RpgService_ReadPlayer_FullMethodName, shows: secret, others: codes.NotFound, request: fixed(&rpgv1.ReadPlayerRequest{Id: anna})},
+			{
+				path: rpgv1.RpgService_ReadPlayer_FullMethodName, shows: secret, others: codes.NotFound,
+				request: fixed(&rpgv1.ReadPlayerRequest{Id: anna}),
+			},
 			{
 				path: rpgv1.RpgService_UpdatePlayer_FullMethodName, shows: secret, others: codes.NotFound,
 				request: fixed(&rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: anna, Active: true}, UpdateMask: active}),
@@ -82,10 +86,16 @@ func TestRPG(t *testing.T) {
 				return &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{PlayerId: player("alice"), Fullname: "Brock"}}
 			}},
 			{path: rpgv1.RpgService_ReadCharacter_FullMethodName, shows: secret, request: fixed(&rpgv1.ReadCharacterRequest{Id: brock})},
-			{path: rpgv1.RpgService_UpdateCharacter_FullMethodName, shows: secret, others: codes.PermissionDenied, request: fixed(activate)},
-			{path: rpgv1.RpgService_DeleteCharacter_FullMethodName, shows: secret, others: codes.PermissionDenied, request: func() proto.Message {
-				return &rpgv1.DeleteCharacterRequest{Id: character("alice")}
-			}},
+			{
+				path: rpgv1.RpgService_UpdateCharacter_FullMethodName, shows: secret, others: codes.PermissionDenied,
+				request: fixed(activate),
+			},
+			{
+				path: rpgv1.RpgService_DeleteCharacter_FullMethodName, shows: secret, others: codes.PermissionDenied,
+				request: func() proto.Message {
+					return &rpgv1.DeleteCharacterRequest{Id: character("alice")}
+				},
+			},
 			{
 				path: rpgv1.RpgService_CreateOffer_FullMethodName, shows: secret, others: codes.PermissionDenied,
 				request: func() proto.Message { // one recipient would reach the limit on open offers
@@ -93,7 +103,9 @@ func TestRPG(t *testing.T) {
 				},
 			},
 			{path: rpgv1.RpgService_AcceptOffer_FullMethodName, shows: secret, others: codes.NotFound, request: func() proto.Message {
-				return &rpgv1.AcceptOfferRequest{Id: run(w, rpgv1.RpgServiceCreateOffer(&rpgv1.TradeRequest{Lhs: gold(thora), Rhs: gold(brock)})).GetId()}
+				return &rpgv1.AcceptOfferRequest{
+					Id: run(w, rpgv1.RpgServiceCreateOffer(&rpgv1.TradeRequest{Lhs: gold(thora), Rhs: gold(brock)})).GetId(),
+				}
 			}},
 			{path: rpgv1.RpgService_CancelOffer_FullMethodName, shows: secret, others: codes.NotFound, request: func() proto.Message {
 				return &rpgv1.CancelOfferRequest{Id: offer()}
@@ -109,7 +121,8 @@ func TestShop(t *testing.T) {
 	w := start(t, platformtest.Config{Application: platform.Application{
 		Name: "shop",
 		Concerns: []platform.Concern{
-			shopv1.NewProduct(shoplogic.Product{}), shopv1.NewCart(shoplogic.Cart{}), shopv1.NewOrder(shoplogic.Order{Payments: partners}), shopv1.NewReport(nil),
+			shopv1.NewProduct(shoplogic.Product{}), shopv1.NewCart(shoplogic.Cart{}),
+			shopv1.NewOrder(shoplogic.Order{Payments: partners}), shopv1.NewReport(nil),
 		},
 		Functions:  shopedge.Functions(),
 		Services:   []platform.Service{shopv1.NewShopService(shopedge.Shop{Payments: partners, PaymentTimeout: time.Hour})},
@@ -138,7 +151,10 @@ func TestShop(t *testing.T) {
 			{path: shopv1.ShopService_Checkout_FullMethodName, shows: secret, others: codes.NotFound, request: func() proto.Message {
 				return &shopv1.CheckoutRequest{CartId: cart(), Email: "alice@example.com", Card: "visa"}
 			}},
-			{path: shopv1.ShopService_ReadOrder_FullMethodName, shows: secret, others: codes.NotFound, request: fixed(&shopv1.ReadOrderRequest{Id: order})},
+			{
+				path: shopv1.ShopService_ReadOrder_FullMethodName, shows: secret, others: codes.NotFound,
+				request: fixed(&shopv1.ReadOrderRequest{Id: order}),
+			},
 		},
 	))
 }

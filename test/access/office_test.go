@@ -66,7 +66,9 @@ func (office) Gather(tx txn.Tx, in *officev1.Ref) (*officev1.Dossier, error) {
 		return nil, err
 	}
 	packed, err := anypb.New(ledger)
-	return &officev1.Dossier{Note: note, Profiles: []*officev1.Profile{profile}, Boards: map[string]*officev1.Board{"b": board}, Ledger: packed}, err
+	return &officev1.Dossier{
+		Note: note, Profiles: []*officev1.Profile{profile}, Boards: map[string]*officev1.Board{"b": board}, Ledger: packed,
+	}, err
 }
 
 func (office) Negotiate(tx txn.Tx, in *officev1.Ref) (*officev1.Profile, error) {
@@ -107,8 +109,10 @@ func newProfile(id string) *officev1.Profile {
 
 func TestOffice(t *testing.T) {
 	app := platform.Application{
-		Name:           "office",
-		Concerns:       []platform.Concern{officev1.NewNote(nil), officev1.NewProfile(profiles{}), officev1.NewBoard(nil), officev1.NewLedger(nil)},
+		Name: "office",
+		Concerns: []platform.Concern{
+			officev1.NewNote(nil), officev1.NewProfile(profiles{}), officev1.NewBoard(nil), officev1.NewLedger(nil),
+		},
 		ConfigConcerns: []concern.ConfigDefinition{officev1.NewSettingConfig(nil)},
 		Services:       []platform.Service{officev1.NewOffice(office{})},
 	}
@@ -118,7 +122,9 @@ func TestOffice(t *testing.T) {
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}
 	// The user of the other tenant has the owner's name.
-	w := start(t, platformtest.Config{Application: app, Configs: map[string][]proto.Message{"setting": {&officev1.Setting{Id: "key1", Value: staffMarker}}}}, "alice")
+	w := start(t, platformtest.Config{
+		Application: app, Configs: map[string][]proto.Message{"setting": {&officev1.Setting{Id: "key1", Value: staffMarker}}},
+	}, "alice")
 
 	w.administer = true
 
@@ -166,15 +172,30 @@ func officeProbes(t *testing.T, w *world) []probe {
 		w.transactionProbes(t, officev1.Office_UpdateNote_FullMethodName, touch(note())),
 		[]probe{
 			{path: officev1.Office_CreateNote_FullMethodName, request: fixed(&officev1.Note{})},
-			{path: officev1.Office_CreateNote_FullMethodName, request: fixed(&officev1.Note{Owner: "alice", Tenant: "acme"}), others: codes.PermissionDenied},
+			{
+				path:    officev1.Office_CreateNote_FullMethodName,
+				request: fixed(&officev1.Note{Owner: "alice", Tenant: "acme"}), others: codes.PermissionDenied,
+			},
 			{path: officev1.Office_ReadNote_FullMethodName, request: ref, shows: own, others: codes.NotFound},
 			{path: officev1.Office_UpdateNote_FullMethodName, request: fixed(touch(note())), shows: own, others: codes.NotFound},
-			{path: officev1.Office_DeleteNote_FullMethodName, request: func() proto.Message { return &officev1.Ref{Id: note()} }, shows: own, others: codes.NotFound},
-			{path: officev1.Office_ReadSalary_FullMethodName, request: ref, shows: own, others: codes.PermissionDenied, outsider: codes.NotFound},
+			{
+				path:    officev1.Office_DeleteNote_FullMethodName,
+				request: func() proto.Message { return &officev1.Ref{Id: note()} }, shows: own, others: codes.NotFound,
+			},
+			{
+				path: officev1.Office_ReadSalary_FullMethodName, request: ref, shows: own,
+				others: codes.PermissionDenied, outsider: codes.NotFound,
+			},
 			{path: officev1.Office_ShowProfile_FullMethodName, request: ref, shows: shared},
 			{path: officev1.Office_Gather_FullMethodName, request: ref, shows: all},
-			{path: officev1.Office_Negotiate_FullMethodName, request: ref, shows: own, owner: codes.FailedPrecondition, others: codes.FailedPrecondition},
-			{path: officev1.Office_Remind_FullMethodName, request: fixed(&officev1.Ref{Id: "key0"}), owner: codes.NotFound, others: codes.NotFound},
+			{
+				path: officev1.Office_Negotiate_FullMethodName, request: ref, shows: own,
+				owner: codes.FailedPrecondition, others: codes.FailedPrecondition,
+			},
+			{
+				path: officev1.Office_Remind_FullMethodName, request: fixed(&officev1.Ref{Id: "key0"}),
+				owner: codes.NotFound, others: codes.NotFound,
+			},
 			{path: officev1.Office_IsPaid_FullMethodName, request: ref},
 			{path: officev1.Office_Follow_FullMethodName, request: ref, shows: all},
 		},
@@ -213,10 +234,13 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 		}
 	}
 	for _, who := range []caller{w.other, w.outsider} {
-		for _, headers := range [][]string{nil, {"if-match", `"1"`}, {"if-match", `"9"`}, {"if-match", "*"}, {"if-none-match", "*"}, {"if-none-match", `"1"`}} {
+		for _, headers := range [][]string{
+			nil, {"if-match", `"1"`}, {"if-match", `"9"`}, {"if-match", "*"}, {"if-none-match", "*"}, {"if-none-match", `"1"`},
+		} {
 			compare(who, officev1.Office_ReadNote_FullMethodName, "key1", ref, headers...)
 			compare(who, officev1.Office_DeleteNote_FullMethodName, "key1", ref, headers...)
-			compare(who, officev1.Office_UpdateNote_FullMethodName, "key1", func(key string) proto.Message { return touch(key) }, headers...)
+			compare(who, officev1.Office_UpdateNote_FullMethodName,
+				"key1", func(key string) proto.Message { return touch(key) }, headers...)
 			compare(who, officev1.Office_ReadSalary_FullMethodName, "key2", ref, headers...)
 			if headers != nil && headers[0] == "if-match" { // this function would reveal the instance, but the precondition must not
 				compare(who, officev1.Office_ShowProfile_FullMethodName, "key2", ref, headers...)
@@ -229,7 +253,9 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 				})
 			}
 			compare(who, edgev1.ReadService_List_FullMethodName, key, func(key string) proto.Message {
-				return &edgev1.ListRequest{Concern: of, Filter: "id = " + key, PageSize: 1, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE}
+				return &edgev1.ListRequest{
+					Concern: of, Filter: "id = " + key, PageSize: 1, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+				}
 			})
 			compare(who, edgev1.PushService_Subscribe_FullMethodName, key, func(key string) proto.Message {
 				return &edgev1.SubscribeRequest{Concern: of, Key: key, Content: edgev1.SubscribeRequest_VERSION}
@@ -251,11 +277,14 @@ func listsHideFields(t *testing.T, w *world) {
 		}
 	}
 	const live = edgev1.PushService_SubscribeList_FullMethodName
-	if _, st := w.grpc(t, w.other, live, &edgev1.SubscribeListRequest{Concern: officev1.ProfileConcern, Filter: `tenant = "acme" AND salary = "x"`}); st.Err() == nil {
+	if _, st := w.grpc(t, w.other, live, &edgev1.SubscribeListRequest{
+		Concern: officev1.ProfileConcern, Filter: `tenant = "acme" AND salary = "x"`,
+	}); st.Err() == nil {
 		t.Error("a live list can be filtered by another user's private field")
 	}
 	own := &edgev1.ListRequest{
-		Concern: officev1.ProfileConcern, Filter: `owner = "alice" AND salary = "OWNER*"`, OrderBy: "salary", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+		Concern: officev1.ProfileConcern, Filter: `owner = "alice" AND salary = "OWNER*"`, OrderBy: "salary",
+		Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
 	}
 	if c, st := w.grpc(t, w.owner, edgev1.ReadService_List_FullMethodName, own); !c.has(ownerMarker) {
 		t.Errorf("the owner's list lacks the profile: %v", st.Err())
@@ -325,12 +354,14 @@ func runningTransactionIsPrivate(t *testing.T, w *world) {
 		t.Fatalf("%v, %v", c.header, st.Err())
 	}
 	id := c.header.Get("rkcy-txn-id")[0]
-	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.owner.token), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.owner.token),
+		3*time.Minute)
 	defer cancel()
 	transactions := adminv1.NewTransactionServiceClient(w.Conn())
 	for ; ; time.Sleep(100 * time.Millisecond) {
 		got, err := transactions.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id})
-		if want := (&adminv1.TransactionStatus{Id: id, State: got.GetState()}); err != nil || !proto.Equal(got, want) || want.GetState() == adminv1.TransactionStatus_STATE_ABORTED {
+		if want := (&adminv1.TransactionStatus{Id: id, State: got.GetState()}); err != nil || !proto.Equal(got, want) ||
+			want.GetState() == adminv1.TransactionStatus_STATE_ABORTED {
 			t.Fatalf("%v, %v; want only the ID and the state of an unfinished transaction", got, err)
 		}
 		if got.GetState() == adminv1.TransactionStatus_STATE_SLEEPING {
@@ -342,14 +373,16 @@ func runningTransactionIsPrivate(t *testing.T, w *world) {
 			as := metadata.NewOutgoingContext(ctx, metadata.Pairs("authorization", "Bearer "+who.token))
 			for _, id := range []string{id, txn.NewID().String()} {
 				got, err := transactions.GetTransaction(as, &adminv1.GetTransactionRequest{Id: id})
-				if want := (&adminv1.TransactionStatus{Id: id, State: adminv1.TransactionStatus_STATE_UNKNOWN}); err != nil || !proto.Equal(got, want) {
+				if want := (&adminv1.TransactionStatus{Id: id, State: adminv1.TransactionStatus_STATE_UNKNOWN}); err != nil ||
+					!proto.Equal(got, want) {
 					t.Errorf("as %s: %v, %v; want %v", who.label, got, err, want)
 				}
 			}
 		}
 	}
 	hidden()
-	if _, err := transactions.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id}); status.Code(err) != codes.PermissionDenied {
+	if _, err := transactions.CancelTransaction(ctx,
+		&adminv1.CancelTransactionRequest{Id: id}); status.Code(err) != codes.PermissionDenied {
 		t.Fatalf("the submitter's cancellation: %v, want PERMISSION_DENIED", err)
 	}
 	asAdmin := metadata.NewOutgoingContext(ctx, metadata.Pairs("authorization", "Bearer "+w.callers[len(w.callers)-1].token))
@@ -374,7 +407,8 @@ func trustedTransactionCannotBeCanceled(t *testing.T, w *world) {
 		t.Fatal(err)
 	}
 	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) { // a transaction in transit may not be found yet
-		_, st := w.grpc(t, w.owner, adminv1.TransactionService_CancelTransaction_FullMethodName, &adminv1.CancelTransactionRequest{Id: fee.String()})
+		_, st := w.grpc(t, w.owner, adminv1.TransactionService_CancelTransaction_FullMethodName,
+			&adminv1.CancelTransactionRequest{Id: fee.String()})
 		if st.Code() == codes.PermissionDenied {
 			return
 		} else if st.Code() != codes.NotFound {
@@ -388,7 +422,10 @@ func trustedTransactionCannotBeCanceled(t *testing.T, w *world) {
 func readHasNoStatus(t *testing.T, w *world) {
 	t.Helper()
 	c, st := retry(func() (*call, *status.Status) {
-		c := &call{method: method(edgev1.ReadService_Read_FullMethodName), request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: []string{"key1"}}, accepted: true}
+		c := &call{
+			method:  method(edgev1.ReadService_Read_FullMethodName),
+			request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: []string{"key1"}}, accepted: true,
+		}
 		return c, w.send(t, protocol{name: "WebSocket", send: sendSocket}, w.other, c)
 	})
 	id := incidental.FindString(c.received.String())

@@ -264,7 +264,8 @@ func sendShared(ctx context.Context, w *world, c *call) error {
 		return err
 	}
 	decoy := &edgev1.Envelope{
-		RequestId: "decoy", Method: edgev1.ReadService_Read_FullMethodName, Headers: map[string]string{"authorization": "Bearer " + w.owner.token},
+		RequestId: "decoy", Method: edgev1.ReadService_Read_FullMethodName,
+		Headers: map[string]string{"authorization": "Bearer " + w.owner.token},
 	}
 	e := &edgev1.Envelope{RequestId: "1", Method: c.path()}
 	if c.token != "" {

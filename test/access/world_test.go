@@ -112,7 +112,8 @@ func optionsOf(m protoreflect.MethodDescriptor) *edgev1.MethodOptions {
 // methods returns the methods that the edge serves, other than the clock and gRPC's health check and reflection.
 func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 	t.Helper()
-	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.callers[len(w.callers)-1].token))
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(),
+		"authorization", "Bearer "+w.callers[len(w.callers)-1].token))
 	defer cancel()
 	stream, err := reflectionv1.NewServerReflectionClient(w.Conn()).ServerReflectionInfo(ctx)
 	if err == nil {
@@ -134,7 +135,8 @@ func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for methods, i := d.(protoreflect.ServiceDescriptor).Methods(), 0; i < methods.Len() && !strings.HasPrefix(s.GetName(), "grpc."); i++ {
+		for methods, i := d.(protoreflect.ServiceDescriptor).Methods(), 0; i < methods.Len() &&
+			!strings.HasPrefix(s.GetName(), "grpc."); i++ {
 			all = append(all, methods.Get(i))
 		}
 	}
@@ -222,10 +224,16 @@ func readProbes(instances ...stored) (all []probe) {
 			}
 			all = append(all, p)
 		}
-		for _, level := range []edgev1.Consistency{edgev1.Consistency_CONSISTENCY_LINEARIZABLE, edgev1.Consistency_CONSISTENCY_SESSION, edgev1.Consistency_CONSISTENCY_EVENTUAL} {
-			add(edgev1.ReadService_Read_FullMethodName, &edgev1.ReadRequest{Concern: s.concern, Keys: []string{s.key}, Consistency: level}, nil)
+		for _, level := range []edgev1.Consistency{
+			edgev1.Consistency_CONSISTENCY_LINEARIZABLE, edgev1.Consistency_CONSISTENCY_SESSION,
+			edgev1.Consistency_CONSISTENCY_EVENTUAL,
+		} {
+			add(edgev1.ReadService_Read_FullMethodName,
+				&edgev1.ReadRequest{Concern: s.concern, Keys: []string{s.key}, Consistency: level}, nil)
 		}
-		add(edgev1.ReadService_List_FullMethodName, &edgev1.ListRequest{Concern: s.concern, PageSize: 1000, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE}, nil)
+		add(edgev1.ReadService_List_FullMethodName, &edgev1.ListRequest{
+			Concern: s.concern, PageSize: 1000, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+		}, nil)
 		add(edgev1.PushService_Subscribe_FullMethodName, &edgev1.SubscribeRequest{Concern: s.concern, Key: s.key}, first)
 		if s.filter != "" {
 			add(edgev1.PushService_SubscribeList_FullMethodName, &edgev1.SubscribeListRequest{Concern: s.concern, Filter: s.filter}, first)
@@ -244,8 +252,14 @@ func (w *world) transactionProbes(t *testing.T, path string, request proto.Messa
 	}
 	id, shows := c.header.Get("rkcy-txn-id")[0], []string{ownerMarker}
 	return []probe{
-		{path: adminv1.TransactionService_GetTransaction_FullMethodName, request: fixed(&adminv1.GetTransactionRequest{Id: id}), shows: shows},
-		{path: adminv1.TransactionService_WaitTransaction_FullMethodName, request: fixed(&adminv1.WaitTransactionRequest{Id: id}), shows: shows},
+		{
+			path:    adminv1.TransactionService_GetTransaction_FullMethodName,
+			request: fixed(&adminv1.GetTransactionRequest{Id: id}), shows: shows,
+		},
+		{
+			path:    adminv1.TransactionService_WaitTransaction_FullMethodName,
+			request: fixed(&adminv1.WaitTransactionRequest{Id: id}), shows: shows,
+		},
 	}
 }
 
@@ -266,7 +280,12 @@ func (w *world) callAll(t *testing.T, key string, probes []probe) {
 				if optionsOf(m).GetEndUsers() {
 					t.Fatal("the method is open to end users; add a probe that tries to get at another user's data through it")
 				}
-				own = []probe{{request: fixed(filled(m.Input(), key, 2)), owner: codes.PermissionDenied, others: codes.PermissionDenied, enough: first}}
+				own = []probe{
+					{
+						request: fixed(filled(m.Input(), key, 2)), owner: codes.PermissionDenied,
+						others: codes.PermissionDenied, enough: first,
+					},
+				}
 			}
 			for _, p := range own {
 				w.try(t, m, p)

@@ -111,7 +111,11 @@ func (c nodeConfig) platform() platformfile.Config {
 	}
 	edge := &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")}
 	if c.JWKS != "" {
-		edge.Auth = &platformv1.Auth{Issuers: []*platformv1.Issuer{{Url: new(tokenIssuer), Jwks: new(c.JWKS), Audience: new(platformName), RoleClaim: new("role")}}}
+		edge.Auth = &platformv1.Auth{
+			Issuers: []*platformv1.Issuer{
+				{Url: new(tokenIssuer), Jwks: new(c.JWKS), Audience: new(platformName), RoleClaim: new("role")},
+			},
+		}
 		edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), Rate: new(int32(1_000_000))}} // checked, but never reached
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{
@@ -119,8 +123,11 @@ func (c nodeConfig) platform() platformfile.Config {
 		Name:             new(platformName), Environment: new(cmp.Or(c.Environment, platformv1.Default_File_Environment)),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(c.Bootstrap), Extra: c.Settings},
 		Concerns: concerns,
-		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new(targetName), Dsn: new(c.DSN)}}, History: new(cmp.Or(c.History, platformv1.Default_Storage_History))},
-		Edge:     edge,
+		Storage: &platformv1.Storage{
+			Targets: []*platformv1.Target{{Name: new(targetName), Dsn: new(c.DSN)}},
+			History: new(cmp.Or(c.History, platformv1.Default_Storage_History)),
+		},
+		Edge: edge,
 		Processor: &platformv1.Processor{
 			Workers:    new(cmp.Or(int32(c.Workers), platformv1.Default_Processor_Workers)),
 			CacheBytes: new(strconv.FormatInt(cmp.Or(c.CacheBytes, defaults.CacheBytes), 10)),

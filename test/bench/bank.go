@@ -22,7 +22,8 @@ import (
 //go:embed proto/bank/v1/bank.rkcy.sql
 var bankTables string
 
-const walletTable = "CREATE TABLE wallet (realm integer, number integer, balance bigint NOT NULL, payments bigint NOT NULL, PRIMARY KEY (realm, number));"
+const walletTable = "CREATE TABLE wallet (realm integer, number integer, balance bigint NOT NULL, " +
+	"payments bigint NOT NULL, PRIMARY KEY (realm, number));"
 
 // bankApplication returns the application for the transfer workloads.
 func bankApplication(block time.Duration) node.Application {
@@ -45,7 +46,8 @@ func (bank) Transfer(tx txn.Tx, in *bankv1.TransferRequest) (*bankv1.Account, er
 
 func (bank) Pay(tx txn.Tx, in *bankv1.PayRequest) (*bankv1.Wallet, error) {
 	wallets := bankv1.Wallets(tx)
-	wallets.Add(bankv1.WalletKey{Realm: in.GetRealm(), Number: in.GetFrom()}, &bankv1.Amount{Value: -in.GetAmount(), Hashes: in.GetHashes()})
+	wallets.Add(bankv1.WalletKey{Realm: in.GetRealm(), Number: in.GetFrom()},
+		&bankv1.Amount{Value: -in.GetAmount(), Hashes: in.GetHashes()})
 	return wallets.Add(bankv1.WalletKey{Realm: in.GetToRealm(), Number: in.GetTo()}, &bankv1.Amount{Value: in.GetAmount()}).Get()
 }
 
@@ -106,7 +108,9 @@ func hashesIn(d time.Duration) int32 {
 func transfer(pick picker, n int) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		from, to := pick(rnd, n)
-		_, err := bankv1.NewBankClient(conn).Transfer(ctx, &bankv1.TransferRequest{From: strconv.Itoa(from), To: strconv.Itoa(to), Amount: 1 + rnd.Int64N(5)})
+		_, err := bankv1.NewBankClient(conn).Transfer(ctx, &bankv1.TransferRequest{
+			From: strconv.Itoa(from), To: strconv.Itoa(to), Amount: 1 + rnd.Int64N(5),
+		})
 		return err
 	}
 }

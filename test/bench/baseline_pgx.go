@@ -48,7 +48,10 @@ func newBaseline(ctx context.Context, dsn string, conns, characters int) (*basel
 		[]string{"id", "player_id", "fullname", "active", "gold", "faction_0", "faction_1", "faction_2"},
 		pgx.CopyFromSlice(characters, func(i int) ([]any, error) {
 			c := newCharacter(i, "bench")
-			return []any{c.GetId(), c.GetPlayerId(), c.GetFullname(), true, c.GetCurrency().GetGold(), c.GetCurrency().GetFaction_0(), int64(0), int64(0)}, nil
+			return []any{
+				c.GetId(), c.GetPlayerId(), c.GetFullname(), true, c.GetCurrency().GetGold(),
+				c.GetCurrency().GetFaction_0(), int64(0), int64(0),
+			}, nil
 		}))
 	if err != nil {
 		pool.Close()
@@ -214,7 +217,8 @@ func (b *baseline) readMany(characters, keys int) operation {
 		if err != nil {
 			return err
 		}
-		got, err := pgx.ForEachRow(rows, []any{&id, &player, &fullname, &active, &money[0], &money[1], &money[2], &money[3]}, func() error { return nil })
+		got, err := pgx.ForEachRow(rows, []any{&id, &player, &fullname, &active, &money[0], &money[1], &money[2], &money[3]},
+			func() error { return nil })
 		if err == nil && got.RowsAffected() != int64(len(distinct)) {
 			err = fmt.Errorf("the query returned %d characters, want %d", got.RowsAffected(), len(distinct))
 		}

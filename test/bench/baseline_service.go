@@ -166,7 +166,10 @@ func (s *pgxService) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.
 		return nil, err
 	}
 	character := func(id string, row []string) *rpgv1.Character {
-		return &rpgv1.Character{Id: id, PlayerId: row[0], Fullname: row[1], Active: true, Currency: &rpgv1.Currency{Gold: bigint(row[2]), Faction_0: bigint(row[3])}}
+		return &rpgv1.Character{
+			Id: id, PlayerId: row[0], Fullname: row[1], Active: true,
+			Currency: &rpgv1.Currency{Gold: bigint(row[2]), Faction_0: bigint(row[3])},
+		}
 	}
 	return &rpgv1.TradeResponse{Lhs: character(lhs.GetCharacterId(), row), Rhs: character(rhs.GetCharacterId(), row[4:])}, nil
 }

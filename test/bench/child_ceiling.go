@@ -105,7 +105,8 @@ func runCeiling(ctx context.Context, cfg ceilingConfig) error {
 	topic := "ceiling-" + uuid.NewString()
 	producer := must(kafka.NewProducer(&kafka.ConfigMap{"bootstrap.servers": cfg.Bootstrap, "enable.idempotence": true, "linger.ms": 0,
 		"socket.nagle.disable": true, "go.delivery.report.fields": "none"}))
-	must(must(kafka.NewAdminClientFromProducer(producer)).CreateTopics(ctx, []kafka.TopicSpecification{{Topic: topic, NumPartitions: 1, ReplicationFactor: 1}}))
+	must(must(kafka.NewAdminClientFromProducer(producer)).CreateTopics(ctx,
+		[]kafka.TopicSpecification{{Topic: topic, NumPartitions: 1, ReplicationFactor: 1}}))
 	db := must(pgx.Connect(ctx, cfg.DSN))
 	must(db.Exec(ctx, `create table ceiling_character (id text primary key, gold bigint, faction bigint);
 		create index on ceiling_character (gold desc);
@@ -125,46 +126,52 @@ func runCeiling(ctx context.Context, cfg ceilingConfig) error {
 		must(0, proto.Unmarshal(request, &c.trade))
 		return c
 	}
-	server := grpc.NewServer(grpc.ForceServerCodec(rawCodec{}), grpc.NumStreamWorkers(600), grpc.InitialWindowSize(1<<20), grpc.InitialConnWindowSize(1<<20))
+	server := grpc.NewServer(grpc.ForceServerCodec(rawCodec{}), grpc.NumStreamWorkers(600),
+		grpc.InitialWindowSize(1<<20), grpc.InitialConnWindowSize(1<<20))
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: "rpg.v1.RpgService",
-		Methods: []grpc.MethodDesc{{MethodName: "Trade", Handler: func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+		Methods: []grpc.MethodDesc{{MethodName: "Trade", Handler: func(
+			_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor,
+		) (any, error) {
 			var request []byte
 			if err := decode(&request); err != nil {
 				return nil, err
 			}
 			done := make(chan *ceilingCall, 1)
-			inbox.add(submit([]byte(metadata.ValueFromIncomingContext(ctx, "idempotency-key")[0]), request, func(c *ceilingCall) { done <- c }))
+			inbox.add(submit([]byte(metadata.ValueFromIncomingContext(ctx, "idempotency-key")[0]), request,
+				func(c *ceilingCall) { done <- c }))
 			return (<-done).response, nil
 		}}},
-		Streams: []grpc.StreamDesc{{StreamName: "Calls", ServerStreams: true, ClientStreams: true, Handler: func(_ any, s grpc.ServerStream) error {
-			finished := newMailbox[*ceilingCall]()
-			go func() {
+		Streams: []grpc.StreamDesc{{
+			StreamName: "Calls", ServerStreams: true, ClientStreams: true, Handler: func(_ any, s grpc.ServerStream) error {
+				finished := newMailbox[*ceilingCall]()
+				go func() {
+					for {
+						var frame []byte
+						for _, c := range finished.drain() {
+							frame = putField(putField(frame, c.key), c.response)
+						}
+						if s.SendMsg(frame) != nil {
+							return
+						}
+					}
+				}()
+				done := func(c *ceilingCall) { finished.add(c) }
 				for {
-					var frame []byte
-					for _, c := range finished.drain() {
-						frame = putField(putField(frame, c.key), c.response)
+					var frame, key, request []byte
+					if err := s.RecvMsg(&frame); err != nil {
+						return err
 					}
-					if s.SendMsg(frame) != nil {
-						return
+					var calls []*ceilingCall
+					for len(frame) > 0 {
+						key, frame = takeField(frame)
+						request, frame = takeField(frame)
+						calls = append(calls, submit(key, request, done))
 					}
+					inbox.add(calls...)
 				}
-			}()
-			done := func(c *ceilingCall) { finished.add(c) }
-			for {
-				var frame, key, request []byte
-				if err := s.RecvMsg(&frame); err != nil {
-					return err
-				}
-				var calls []*ceilingCall
-				for len(frame) > 0 {
-					key, frame = takeField(frame)
-					request, frame = takeField(frame)
-					calls = append(calls, submit(key, request, done))
-				}
-				inbox.add(calls...)
-			}
-		}}},
+			},
+		}},
 	}, nil)
 	l, done := must(new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")), make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
@@ -195,7 +202,9 @@ func ceilingExecute(cache map[string][]byte, inbox *mailbox[*ceilingCall], outbo
 			must(0, proto.Unmarshal(cache[r.CharacterId], rhs))
 			fromLhs := must(handler.DebitFunds(env, lhs, &rpgv1.Funds{Currency: l.Currency}))
 			fromRhs := must(handler.DebitFunds(env, rhs, &rpgv1.Funds{Currency: r.Currency}))
-			out := &rpgv1.TradeResponse{Lhs: must(handler.CreditFunds(env, lhs, fromRhs)), Rhs: must(handler.CreditFunds(env, rhs, fromLhs))}
+			out := &rpgv1.TradeResponse{
+				Lhs: must(handler.CreditFunds(env, lhs, fromRhs)), Rhs: must(handler.CreditFunds(env, rhs, fromLhs)),
+			}
 			for _, character := range []*rpgv1.Character{lhs, rhs} {
 				value := must(proto.Marshal(character))
 				cache[character.Id], b.changes[character.Id] = value, value

@@ -46,7 +46,8 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	defer target.Close()
 	timed := &timedTarget{Target: target}
 	w, err := writer.New(writer.Config{
-		Stream: stream, Published: func() *rkcyv1.PlatformConfig { return version.GetConfig() }, Target: timed, TargetName: targetName, Logger: logger,
+		Stream: stream, Published: func() *rkcyv1.PlatformConfig { return version.GetConfig() }, Target: timed,
+		TargetName: targetName, Logger: logger,
 	})
 	if err != nil {
 		return err
@@ -64,7 +65,8 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 			return errors.Join(err, errors.New("the storage worker exited before it had applied all changes"))
 		}
 	}
-	err = serveChild(os.Stdin, os.Stdout, storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status(concernName).Batches}, childHooks{})
+	err = serveChild(os.Stdin, os.Stdout,
+		storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status(concernName).Batches}, childHooks{})
 	stop()
 	return errors.Join(err, <-done)
 }

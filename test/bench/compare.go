@@ -14,8 +14,10 @@ import (
 // recorded run. It returns an error if any ratio has regressed by more than the tolerance.
 func compare(args []string, out io.Writer) error {
 	f := flag.NewFlagSet("bench compare", flag.ContinueOnError)
-	tolerance := f.Float64("tolerance", 0.15, "fail if a performance ratio is worse than in the recorded run by more than this fraction (0.15 means 15%)")
-	before := f.String("recorded", "", "JSON result file of the earlier benchmark run to compare against (default: the latest file in docs/bench)")
+	tolerance := f.Float64("tolerance", 0.15,
+		"fail if a performance ratio is worse than in the recorded run by more than this fraction (0.15 means 15%)")
+	before := f.String("recorded", "",
+		"JSON result file of the earlier benchmark run to compare against (default: the latest file in docs/bench)")
 	after := f.String("run", "", "JSON result file of the benchmark run to check for regressions (default: the latest file in build/bench)")
 	if err := f.Parse(args); err != nil {
 		return err
@@ -65,7 +67,8 @@ func compareResults(recorded, run *result, tolerance float64, out io.Writer) err
 			worse++
 			verdict = "WORSE"
 		}
-		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%+.0f %%\t%s\n", old.Broker, old.Name, number(old.Value), number(now.Value), 100*gain, verdict)
+		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%+.0f %%\t%s\n",
+			old.Broker, old.Name, number(old.Value), number(now.Value), 100*gain, verdict)
 	}
 	if err := w.Flush(); err != nil {
 		return err

@@ -296,7 +296,8 @@ func (d *deployment) audit(ctx context.Context) error {
 			return false, err
 		}
 		if off := total - int64(d.data.rows)*startGold; off != 0 || got > want {
-			return false, fmt.Errorf("%s: the database has %d transfers for %d acknowledged ones, and its total is off by %+d", d.system, got, want, off)
+			return false, fmt.Errorf("%s: the database has %d transfers for %d acknowledged ones, and its total is off by %+d",
+				d.system, got, want, off)
 		}
 		return got == want, nil
 	})
@@ -304,7 +305,8 @@ func (d *deployment) audit(ctx context.Context) error {
 
 // written returns the size of the brokers' files, and PostgreSQL's position in its write-ahead log.
 func (d *deployment) written(ctx context.Context) (log, wal int64, err error) {
-	_ = filepath.WalkDir(filepath.Join(d.dir, d.at.kind), func(path string, e fs.DirEntry, err error) error { // segments can vanish during the walk
+	// Segments can vanish during the walk.
+	_ = filepath.WalkDir(filepath.Join(d.dir, d.at.kind), func(path string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() && !strings.HasSuffix(path, "index") { // Kafka preallocates its indexes
 			if info, err := e.Info(); err == nil {
 				log += info.Size()

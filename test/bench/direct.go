@@ -109,11 +109,17 @@ func (r *result) judgeDirect(broker string, add func(ratio)) {
 		one, batched := r.find(broker, sysGRPC, wlDirect, n), r.find(broker, sysGRPC, wlDirectBatch, n)
 		pgx, pgxBatched := r.find(brokerNone, sysStatement, wlRead, n), r.find(brokerNone, sysStatement, wlDirectBatch, n)
 		if one != nil && n == 1 {
-			add(ratio{Broker: broker, Name: "direct read, 1 in flight: p50 / 0.3 ms", Value: ms(one.P50) / 0.3, Target: 1, Less: true, Absolute: true})
+			add(ratio{
+				Broker: broker, Name: "direct read, 1 in flight: p50 / 0.3 ms", Value: ms(one.P50) / 0.3, Target: 1,
+				Less: true, Absolute: true,
+			})
 		}
 		rate := func(name string, ours, theirs *cell, against string, target float64) {
 			if ours != nil && theirs != nil {
-				add(ratio{Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", name, n, against), Value: ours.Rate / theirs.Rate, Target: target})
+				add(ratio{
+					Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", name, n, against),
+					Value: ours.Rate / theirs.Rate, Target: target,
+				})
 			}
 		}
 		rate("direct read", one, pgx, sysStatement, choose(n == 1, 0.0, 1.0))

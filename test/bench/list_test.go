@@ -45,7 +45,9 @@ func BenchmarkList(b *testing.B) {
 	}
 	b.Run("list", func(b *testing.B) {
 		for b.Loop() {
-			page, err := target.List(b.Context(), pg.ListRequest{Concern: rpgv1.PlayerConcern, Filter: "limits_id = l7", OrderBy: "username desc"})
+			page, err := target.List(b.Context(), pg.ListRequest{
+				Concern: rpgv1.PlayerConcern, Filter: "limits_id = l7", OrderBy: "username desc",
+			})
 			if err != nil || len(page.Instances) != 50 {
 				b.Fatal(err)
 			}

@@ -33,7 +33,9 @@ var errNothingDone = errors.New("no operation completed during the measurement")
 // calls during the warm-up period, and then measures for the duration d. The optional callback
 // "between" is called at the start and at the end of the measurement, while the goroutines keep
 // running. The first error stops the load and is returned.
-func load(ctx context.Context, inFlight int, seed uint64, warm, d time.Duration, between func(last bool) error, op operation) (measured, error) {
+func load(
+	ctx context.Context, inFlight int, seed uint64, warm, d time.Duration, between func(last bool) error, op operation,
+) (measured, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup

@@ -111,11 +111,12 @@ func TestOptionsReportEveryError(t *testing.T) {
 func TestOpenLoadCountsTimeFromWhenCallsAreDue(t *testing.T) {
 	release := make(chan struct{})
 	open := sync.OnceFunc(func() { time.AfterFunc(300*time.Millisecond, func() { close(release) }) })
-	m, err := openLoad(t.Context(), 100*maxOutstanding, maxOutstanding, 1, 30*time.Millisecond, func(context.Context, int, *rand.Rand) error {
-		open()
-		<-release
-		return nil
-	})
+	m, err := openLoad(t.Context(), 100*maxOutstanding, maxOutstanding, 1, 30*time.Millisecond,
+		func(context.Context, int, *rand.Rand) error {
+			open()
+			<-release
+			return nil
+		})
 	if err != nil || m.Ops < 2*maxOutstanding || m.P50 < 100*time.Millisecond {
 		t.Errorf("got %+v, %v; want a median near 300 ms", m, err)
 	}

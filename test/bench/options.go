@@ -124,7 +124,8 @@ func defaultWorkloads() []string {
 }
 
 func knownWorkloads() []string {
-	return append(defaultWorkloads(), wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules, wlBytes, wlMemory,
+	return append(defaultWorkloads(), wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances,
+		wlRules, wlBytes, wlMemory,
 		wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlTakeover, wlProcesses, wlTunnel, wlPush, wlLive)
 }
 
@@ -140,35 +141,51 @@ func parseOptions(args []string) (options, error) {
 	var workloads, brokers, inFlight, settings, instances, partitionCounts, steps string
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.BoolVar(&o.Quick, "quick", false, "run a smoke test, with shorter measurements and less data")
-	f.StringVar(&workloads, "workloads", strings.Join(defaultWorkloads(), ","), "comma-separated workloads to run, out of "+strings.Join(knownWorkloads(), ", "))
-	f.StringVar(&brokers, "brokers", brokerKafka, "which broker to run the benchmark against: kafka (Apache Kafka), embedded (the development broker) or both")
-	f.StringVar(&inFlight, "in-flight", "1,64,512", "comma-separated numbers of concurrent callers to compare; each caller sends one request at a time")
+	f.StringVar(&workloads, "workloads", strings.Join(defaultWorkloads(), ","),
+		"comma-separated workloads to run, out of "+strings.Join(knownWorkloads(), ", "))
+	f.StringVar(&brokers, "brokers", brokerKafka,
+		"which broker to run the benchmark against: kafka (Apache Kafka), embedded (the development broker) or both")
+	f.StringVar(&inFlight, "in-flight", "1,64,512",
+		"comma-separated numbers of concurrent callers to compare; each caller sends one request at a time")
 	f.DurationVar(&o.Duration, "duration", 0, "duration of each measurement (default 4s, or 1s with -quick)")
 	f.DurationVar(&o.Warm, "warm", 0, "how long to run the workload before each measurement starts (default 1s, or 0.5s with -quick)")
-	f.DurationVar(&o.BrokerWarm, "broker-warm", 0, "how long to put load on Apache Kafka before the first measurement, to warm up its JVM (default 1m, or 8s with -quick)")
+	f.DurationVar(&o.BrokerWarm, "broker-warm", 0,
+		"how long to put load on Apache Kafka before the first measurement, to warm up its JVM (default 1m, or 8s with -quick)")
 	f.IntVar(&o.Rounds, "rounds", 0, "how many times the two sides of a ratio are measured in turn (default 3, or 1 with -quick)")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.IntVar(&o.Characters, "characters", 1000, "number of game characters to create")
 	f.IntVar(&o.Partitions, "partitions", 4, "number of partitions per topic")
 	f.IntVar(&o.Workers, "workers", 1, "number of workers in each processor")
 	f.BoolVar(&o.LogOnly, "log-only", false, "submit transactions through Kafka instead of sending them directly to the processor")
-	f.IntVar(&o.Conns, "pgx-connections", 32, "maximum number of database connections for the baseline measurements, which use PostgreSQL directly through pgx")
+	f.IntVar(&o.Conns, "pgx-connections", 32,
+		"maximum number of database connections for the baseline measurements, which use PostgreSQL directly through pgx")
 	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "size of the processor's cache in bytes")
-	f.IntVar(&o.Changes, "changes", 0, "total number of changes that the \"storage\" workload writes to the database; each instance gets two (default 400000, or 60000 with -quick)")
-	f.IntVar(&o.Takeover, "takeover", 0, "number of instances in the \"failover\" and \"takeover\" workloads (default 1000000, or 100000 with -quick)")
-	f.IntVar(&o.KeyedRequests, "keyed-requests", 0, "number of requests with idempotency keys that the \"key-volume\" workload sends (default 2000000, or 50000 with -quick)")
-	f.BoolVar(&o.OpaqueKeys, "opaque-keys", false, "use random UUIDs (version 4) as idempotency keys instead of time-ordered UUIDs (version 7)")
-	f.StringVar(&instances, "instances", "", "comma-separated database sizes to compare, as numbers of instances; each size is measured with a 1 MiB processor cache (default \"1000,100000,1000000,5000000\", or \"1000,20000\" with -quick)")
+	f.IntVar(&o.Changes, "changes", 0, "total number of changes that the \"storage\" workload writes to the database; "+
+		"each instance gets two (default 400000, or 60000 with -quick)")
+	f.IntVar(&o.Takeover, "takeover", 0,
+		"number of instances in the \"failover\" and \"takeover\" workloads (default 1000000, or 100000 with -quick)")
+	f.IntVar(&o.KeyedRequests, "keyed-requests", 0,
+		"number of requests with idempotency keys that the \"key-volume\" workload sends (default 2000000, or 50000 with -quick)")
+	f.BoolVar(&o.OpaqueKeys, "opaque-keys", false,
+		"use random UUIDs (version 4) as idempotency keys instead of time-ordered UUIDs (version 7)")
+	f.StringVar(&instances, "instances", "", "comma-separated database sizes to compare, as numbers of instances; each size "+
+		"is measured with a 1 MiB processor cache (default \"1000,100000,1000000,5000000\", or \"1000,20000\" with -quick)")
 	f.StringVar(&partitionCounts, "partition-counts", "4,64", "comma-separated partition counts to compare")
 	f.StringVar(&steps, "steps", "1,2,4,8,16", "comma-separated numbers of steps per transaction to compare")
-	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
+	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, "+
+		"which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
 	f.DurationVar(&o.Hold, "hold", 0, "duration of the \"hold\" workload (default 5m, or 5s with -quick)")
-	f.StringVar(&o.paths.plot, "plot", "", "SVG file in which to plot the response times during a database failure (default: database.svg next to the result file)")
-	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform process and the load generator; they do not apply to the ceiling")
+	f.StringVar(&o.paths.plot, "plot", "",
+		"SVG file in which to plot the response times during a database failure (default: database.svg next to the result file)")
+	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform "+
+		"process and the load generator; they do not apply to the ceiling")
 	f.StringVar(&o.paths.out, "out", "build/bench", "directory in which to write the results")
-	f.StringVar(&o.paths.dataDir, "data-dir", "", "directory in which the brokers and databases keep their data (default: a temporary directory)")
-	f.StringVar(&o.paths.cpuProfile, "cpuprofile", "", "write CPU profiles of the platform process and the load generator to this directory")
-	f.StringVar(&o.paths.memProfile, "memprofile", "", "write allocation profiles of the platform process to this directory, before and after each measurement; compare them with \"go tool pprof -base\"")
+	f.StringVar(&o.paths.dataDir, "data-dir", "",
+		"directory in which the brokers and databases keep their data (default: a temporary directory)")
+	f.StringVar(&o.paths.cpuProfile, "cpuprofile", "",
+		"write CPU profiles of the platform process and the load generator to this directory")
+	f.StringVar(&o.paths.memProfile, "memprofile", "", "write allocation profiles of the platform process to this "+
+		"directory, before and after each measurement; compare them with \"go tool pprof -base\"")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -224,7 +241,10 @@ func parseOptions(args []string) (options, error) {
 	for _, list := range []struct {
 		flag, text string
 		into       *[]int
-	}{{"in-flight", inFlight, &o.InFlight}, {"instances", instances, &o.Instances}, {"partition-counts", partitionCounts, &o.PartitionCounts}, {"steps", steps, &o.Steps}} {
+	}{
+		{"in-flight", inFlight, &o.InFlight}, {"instances", instances, &o.Instances},
+		{"partition-counts", partitionCounts, &o.PartitionCounts}, {"steps", steps, &o.Steps},
+	} {
 		for text := range strings.SplitSeq(list.text, ",") {
 			n, err := strconv.Atoi(text)
 			if err != nil || n < 1 {

@@ -60,7 +60,8 @@ func databasePlot(ours, theirs []timed, bounds []time.Duration) []byte {
 	put := func(format string, args ...any) { _, _ = fmt.Fprintf(&b, format+"\n", args...) }
 	put(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="13">`, plotWidth, plotHeight)
 	put(`<rect width="%d" height="%d" fill="white"/>`, plotWidth, plotHeight)
-	put(`<text x="%d" y="20" font-size="15">Response time of a trade (ms) while the database fails; %d callers each</text>`, plotLeft, failingInFlight)
+	put(`<text x="%d" y="20" font-size="15">Response time of a trade (ms) while the database fails; %d callers each</text>`,
+		plotLeft, failingInFlight)
 	shades := []string{"#ffffff", "#fdf3d8", "#f9dcd5", "#ffffff"}
 	from := time.Duration(0)
 	for i, to := range bounds {
@@ -68,7 +69,8 @@ func databasePlot(ours, theirs []timed, bounds []time.Duration) []byte {
 		if i == 1 {
 			name += fmt.Sprintf(", %v per statement", slowDelay)
 		}
-		put(`<rect x="%.1f" y="%d" width="%.1f" height="%d" fill="%s"/>`, x(from.Seconds()), plotTop, x(to.Seconds())-x(from.Seconds()), plotHeight-plotTop-plotBottom, shades[i])
+		put(`<rect x="%.1f" y="%d" width="%.1f" height="%d" fill="%s"/>`,
+			x(from.Seconds()), plotTop, x(to.Seconds())-x(from.Seconds()), plotHeight-plotTop-plotBottom, shades[i])
 		put(`<text x="%.1f" y="%d" fill="#555">%s</text>`, x(from.Seconds())+6, plotTop-6, name)
 		from = to
 	}

@@ -62,7 +62,10 @@ func (r *result) judge() {
 			ours := r.find(broker, sysRocketcycle, workload, inFlight)
 			theirs := r.find(brokerNone, against, workload, inFlight)
 			if ours != nil && theirs != nil {
-				add(ratio{Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", name, inFlight, against), Value: ours.Rate / theirs.Rate, Target: target})
+				add(ratio{
+					Broker: broker, Name: fmt.Sprintf("%s, %d in flight: rate / %s", name, inFlight, against),
+					Value: ours.Rate / theirs.Rate, Target: target,
+				})
 			}
 		}
 		rate("trade", wlTrade, 512, sysSerializable, 0)
@@ -114,7 +117,10 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 func (r *result) judgeSaga(broker string, add func(ratio)) {
 	ours := r.find(broker, sysRocketcycle, wlSaga, hotInFlight)
 	if theirs := r.find(brokerNone, sysTuned, wlHot, hotInFlight); ours != nil && theirs != nil {
-		add(ratio{Broker: broker, Name: fmt.Sprintf("trade as a saga on 10 hot, %d in flight: rate / %s", hotInFlight, sysTuned), Value: ours.Rate / theirs.Rate, Target: 1})
+		add(ratio{
+			Broker: broker, Name: fmt.Sprintf("trade as a saga on 10 hot, %d in flight: rate / %s", hotInFlight, sysTuned),
+			Value: ours.Rate / theirs.Rate, Target: 1,
+		})
 	}
 }
 
@@ -123,7 +129,8 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 	if cells := r.sizes(broker, wlInstances); len(cells) > 1 {
 		for _, c := range cells[1:] {
 			add(ratio{
-				Broker: broker, Name: fmt.Sprintf("fund, %d instances: rate / that of %d", c.Size, cells[0].Size), Value: c.Rate / cells[0].Rate, Target: 0.9,
+				Broker: broker, Name: fmt.Sprintf("fund, %d instances: rate / that of %d", c.Size, cells[0].Size),
+				Value: c.Rate / cells[0].Rate, Target: 0.9,
 				Note: fmt.Sprintf("%.2f %% misses", 100*c.Node.LoadedPer),
 			})
 		}
@@ -131,7 +138,8 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 	if cells := r.sizes(broker, wlPartitions); len(cells) > 1 {
 		for _, c := range cells[1:] {
 			add(ratio{
-				Broker: broker, Name: fmt.Sprintf("trade, %d partitions: CPU / that of %d", c.Size, cells[0].Size), Value: c.cpu() / cells[0].cpu(), Target: 1.5, Less: true,
+				Broker: broker, Name: fmt.Sprintf("trade, %d partitions: CPU / that of %d", c.Size, cells[0].Size),
+				Value: c.cpu() / cells[0].cpu(), Target: 1.5, Less: true,
 				Note: fmt.Sprintf("rate %.2f", c.Rate/cells[0].Rate),
 			})
 		}
@@ -143,17 +151,23 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 		per := (1/middle.Rate - 1/first.Rate) / float64(middle.Size-first.Size)
 		expected := 1/first.Rate + per*float64(last.Size-first.Size)
 		add(ratio{
-			Broker: broker, Name: fmt.Sprintf("%d steps: time / a line through %d and %d", last.Size, first.Size, middle.Size), Value: 1 / last.Rate / expected, Target: 1.1, Less: true,
+			Broker: broker, Name: fmt.Sprintf("%d steps: time / a line through %d and %d", last.Size, first.Size, middle.Size),
+			Value: 1 / last.Rate / expected, Target: 1.1, Less: true,
 		})
 	}
 	phase := func(name string) *phaseCell {
-		i := slices.IndexFunc(r.Database, func(c phaseCell) bool { return c.Broker == broker && c.System == sysRocketcycle && c.Phase == name })
+		i := slices.IndexFunc(r.Database, func(c phaseCell) bool {
+			return c.Broker == broker && c.System == sysRocketcycle && c.Phase == name
+		})
 		if i < 0 {
 			return nil
 		}
 		return &r.Database[i]
 	}
-	failed := ratio{Broker: broker, Name: "trades that failed while the database did, and 1", Value: 1, Target: 1, Less: true, Absolute: true}
+	failed := ratio{
+		Broker: broker, Name: "trades that failed while the database did, and 1", Value: 1, Target: 1,
+		Less: true, Absolute: true,
+	}
 	names := phases()
 	for _, name := range names {
 		if c := phase(name); c != nil {
@@ -165,7 +179,10 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 	}
 	for _, name := range names[1:] {
 		if healthy, c := phase(names[0]), phase(name); healthy != nil && c != nil && healthy.P50 > 0 {
-			add(ratio{Broker: broker, Name: "trade, database " + name + ": p50 / healthy", Value: float64(c.P50) / float64(healthy.P50), Less: true})
+			add(ratio{
+				Broker: broker, Name: "trade, database " + name + ": p50 / healthy",
+				Value: float64(c.P50) / float64(healthy.P50), Less: true,
+			})
 		}
 	}
 }
@@ -188,7 +205,10 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 	}
 	for _, l := range r.Live {
 		if l.Broker == broker && !l.Shared {
-			add(ratio{Broker: broker, Name: "live list: p50 from request to event in ms", Value: ms(l.Latency.P50), Target: 100, Less: true, Absolute: true})
+			add(ratio{
+				Broker: broker, Name: "live list: p50 from request to event in ms", Value: ms(l.Latency.P50),
+				Target: 100, Less: true, Absolute: true,
+			})
 		}
 	}
 	for _, t := range r.Takeovers {

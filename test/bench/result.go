@@ -41,7 +41,10 @@ type result struct {
 }
 
 func newResult(o options) *result {
-	return &result{Time: time.Now().UTC().Truncate(time.Second), Go: runtime.Version(), System: runtime.GOOS + "/" + runtime.GOARCH, CPUs: runtime.NumCPU(), Options: o}
+	return &result{
+		Time: time.Now().UTC().Truncate(time.Second), Go: runtime.Version(), System: runtime.GOOS + "/" + runtime.GOARCH,
+		CPUs: runtime.NumCPU(), Options: o,
+	}
 }
 
 // Values of cell.System: the platform, and the baselines with which it is compared.
@@ -209,12 +212,16 @@ func (c cell) cpu() float64 {
 func (r *result) print(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	row := func(format string, args ...any) { _, _ = fmt.Fprintf(w, format+"\t\n", args...) }
-	row("workload\tbroker\tsystem\tin flight\tper second\tp50 ms\tp99 ms\trecords/commit\tKiB/op\tobjects/op\tCPU µs/op: load\tPostgreSQL\tbroker\tnode\tRSS MiB\tattempts\tmisses %%\tlag\tdrain s\tload average\tworker µs/op\tlog B/op\tWAL B/op")
+	row("workload\tbroker\tsystem\tin flight\tper second\tp50 ms\tp99 ms\trecords/commit\tKiB/op\tobjects/op\tCPU µs/op: " +
+		"load\tPostgreSQL\tbroker\tnode\tRSS MiB\tattempts\tmisses %%\tlag\tdrain s\tload average\tworker µs/op\tlog B/op\tWAL B/op")
 	for _, c := range r.Cells {
 		text := fmt.Sprintf("%s\t%s\t%s\t%d\t%.0f\t%.2f\t%.2f", c.name(), c.Broker, c.System, c.InFlight, c.Rate, ms(c.P50), ms(c.P99))
 		switch n := c.Node; {
 		case n != nil:
-			row("%s\t%.1f\t%.1f\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%.3f\t%.2f\t%d\t%.2f\t%.1f\t%.0f\t%.0f\t%.0f", text, n.RecordsPer, n.AllocPer/1024, n.ObjectsPer, c.LoadCPUPer, c.DatabaseCPUPer, c.BrokerCPUPer, n.CPUPer, n.RSS>>20, n.Attempts, 100*n.LoadedPer, n.StorageLag, n.DrainSeconds, c.LoadAverage, n.BusyPer, c.LogBytesPer, c.WALBytesPer)
+			row("%s\t%.1f\t%.1f\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%.3f\t%.2f\t%d\t%.2f\t%.1f\t%.0f\t%.0f\t%.0f",
+				text, n.RecordsPer, n.AllocPer/1024, n.ObjectsPer, c.LoadCPUPer, c.DatabaseCPUPer, c.BrokerCPUPer,
+				n.CPUPer, n.RSS>>20, n.Attempts, 100*n.LoadedPer, n.StorageLag, n.DrainSeconds, c.LoadAverage,
+				n.BusyPer, c.LogBytesPer, c.WALBytesPer)
 		case c.Retries > 0:
 			row("%s\t\t\t\t%.0f\t%.0f\t\t\t\t%.3f\t\t\t\t%.1f", text, c.LoadCPUPer, c.DatabaseCPUPer, 1+c.Retries, c.LoadAverage)
 		default:
@@ -225,7 +232,8 @@ func (r *result) print(out io.Writer) error {
 		return err
 	}
 	for _, s := range r.Storage {
-		_, _ = fmt.Fprintf(out, "storage worker alone, %s: %d changes, %d rows in %.2f s: %.0f rows/s, %d database transactions, %.0f µs CPU per row, RSS %d MiB\n",
+		_, _ = fmt.Fprintf(out, "storage worker alone, %s: %d changes, %d rows in %.2f s: %.0f rows/s, "+
+			"%d database transactions, %.0f µs CPU per row, RSS %d MiB\n",
 			s.Broker, s.Changes, s.Rows, s.Seconds, s.RowRate, s.Batches, s.CPUPer, s.RSS>>20)
 	}
 	for _, l := range r.Lags {
@@ -238,9 +246,11 @@ func (r *result) print(out io.Writer) error {
 		l.print(out)
 	}
 	for _, t := range r.Takeovers {
-		_, _ = fmt.Fprintf(out, "takeover, %s: %d unpersisted instances restored in %.2f s (%.2f s with the rebalances of the start), CPU %.2f s, RSS %d MiB with a cache of %d MiB; "+
+		_, _ = fmt.Fprintf(out, "takeover, %s: %d unpersisted instances restored in %.2f s (%.2f s with the "+
+			"rebalances of the start), CPU %.2f s, RSS %d MiB with a cache of %d MiB; "+
 			"other partitions: %d reads, p50 %.1f ms, p99 %.1f ms, at most %.0f ms\n",
-			t.Broker, t.Instances, t.Seconds, t.SinceFirst, t.CPUSeconds, t.RSS>>20, t.CacheBytes>>20, t.Others.Ops, ms(t.Others.P50), ms(t.Others.P99), ms(t.Others.Max))
+			t.Broker, t.Instances, t.Seconds, t.SinceFirst, t.CPUSeconds, t.RSS>>20, t.CacheBytes>>20, t.Others.Ops,
+			ms(t.Others.P50), ms(t.Others.P99), ms(t.Others.Max))
 	}
 	for _, p := range r.Database {
 		_, _ = fmt.Fprintf(out, "database %s, %s, %s: %d trades, p50 %.1f ms, p99 %.1f ms, %d failed\n",

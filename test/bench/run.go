@@ -36,7 +36,9 @@ type runner struct {
 }
 
 // measure runs a load and records the CPU time that it used.
-func (r *runner) measure(ctx context.Context, kind, system, workload string, inFlight int, between func(last bool) error, op operation) (cell, error) {
+func (r *runner) measure(
+	ctx context.Context, kind, system, workload string, inFlight int, between func(last bool) error, op operation,
+) (cell, error) {
 	spent := func() (own, broker, database time.Duration) {
 		if r.at != nil {
 			for _, pid := range r.at.pids {
@@ -86,7 +88,10 @@ func (r *runner) profileLoad(name string) (stop func(), err error) {
 }
 
 func run(ctx context.Context, o options) (err error) {
-	r := &runner{o: o, dir: o.paths.dataDir, result: newResult(o), logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	r := &runner{
+		o: o, dir: o.paths.dataDir, result: newResult(o),
+		logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	}
 	r.result.Load[0] = loadAverage()
 	if r.dir == "" {
 		r.dir, err = os.MkdirTemp("", "rkcy-bench-")
@@ -173,7 +178,8 @@ func syncTime(dir string) (_ time.Duration, err error) {
 // progress adds a cell to the result and prints it to standard error.
 func (r *runner) progress(c cell) {
 	r.result.Cells = append(r.result.Cells, c)
-	_, _ = fmt.Fprintf(os.Stderr, "%-10s %-17s %-34s %4d in flight  %8.0f/s  p50 %7.2f ms\n", c.Broker, c.System, c.name(), c.InFlight, c.Rate, ms(c.P50))
+	_, _ = fmt.Fprintf(os.Stderr, "%-10s %-17s %-34s %4d in flight  %8.0f/s  p50 %7.2f ms\n",
+		c.Broker, c.System, c.name(), c.InFlight, c.Rate, ms(c.P50))
 }
 
 func (r *runner) database(ctx context.Context, name string) (string, error) {
@@ -220,7 +226,8 @@ func (r *runner) baselines(ctx context.Context) error {
 			workload, system string
 			op               operation
 		}{
-			{wlTrade, sysSerializable, b.tradeSerializable(n)}, {wlTrade, sysRowLocked, b.tradeRowLocked(n)}, {wlTrade, sysTuned, b.tradeTuned(n)},
+			{wlTrade, sysSerializable, b.tradeSerializable(n)}, {wlTrade, sysRowLocked, b.tradeRowLocked(n)},
+			{wlTrade, sysTuned, b.tradeTuned(n)},
 			{wlFund, sysSerializable, b.fundTransaction(n)}, {wlFund, sysStatement, b.fundStatement(n)}, {wlRead, sysStatement, b.read(n)},
 		} {
 			if r.o.has(one.workload) {
@@ -293,7 +300,10 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	for _, part := range parts {
 		// If the run compares several kinds of broker, the workloads in this list run only on the first kind in
 		// options.Brokers.
-		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlLag, wlProcesses, wlTunnel, wlPush, wlLive}, part.workloads[0])
+		once := slices.Contains([]string{
+			wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlLag,
+			wlProcesses, wlTunnel, wlPush, wlLive,
+		}, part.workloads[0])
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
 		}
@@ -319,7 +329,9 @@ func (r *runner) nodeConfig(ctx context.Context, environment, kind, bootstrap st
 	return r.nodeConfigOf(ctx, environment, kind, bootstrap, r.o.Partitions, roles)
 }
 
-func (r *runner) nodeConfigOf(ctx context.Context, environment, kind, bootstrap string, partitions int, roles node.Roles) (nodeConfig, error) {
+func (r *runner) nodeConfigOf(
+	ctx context.Context, environment, kind, bootstrap string, partitions int, roles node.Roles,
+) (nodeConfig, error) {
 	dsn, err := r.database(ctx, environment+"-"+kind)
 	cfg := nodeConfig{
 		Bootstrap: bootstrap, DSN: dsn, Environment: environment, Partitions: partitions, Workers: r.o.Workers,
@@ -607,7 +619,8 @@ func newStorageLag(cfg nodeConfig) (*storageLag, error) {
 	}
 	l := &storageLag{admin: admin, group: names.TargetGroup(targetName)}
 	for i := range cfg.Partitions {
-		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)}) //nolint:gosec // the value is too small to overflow
+		//nolint:gosec // the value is too small to overflow
+		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)})
 	}
 	return l, nil
 }

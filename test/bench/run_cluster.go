@@ -90,7 +90,8 @@ const (
 func pay(hashes int32) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		from, to := pair(rnd, walletsPerRealm)
-		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1, Hashes: hashes} //nolint:gosec // the values are small
+		//nolint:gosec // the values are small
+		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1, Hashes: hashes}
 		in.ToRealm = in.GetRealm()
 		if rnd.Float64() < remoteShare {
 			in.ToRealm = (in.GetRealm() + 1) % realms
@@ -104,8 +105,9 @@ func pay(hashes int32) call {
 func wallets() dataset {
 	return dataset{
 		app: appBank, rows: realms * walletsPerRealm,
-		insert: fmt.Sprintf("INSERT INTO wallet SELECT i %% %[1]d, i / %[1]d, 1000000000, 0 FROM generate_series(0, $1::bigint - 1) AS i", realms),
-		audit:  "SELECT (sum(payments) / 2)::bigint, sum(balance)::bigint FROM wallet",
+		insert: fmt.Sprintf("INSERT INTO wallet SELECT i %% %[1]d, i / %[1]d, 1000000000, 0 FROM generate_series(0, "+
+			"$1::bigint - 1) AS i", realms),
+		audit: "SELECT (sum(payments) / 2)::bigint, sum(balance)::bigint FROM wallet",
 	}
 }
 
@@ -169,6 +171,8 @@ func (r deployer) colocation(ctx context.Context) (err error) {
 		rate = append(rate, slow[1].Rate/slow[0].Rate)
 	}
 	r.record(ratio{Name: "partition key, 10% remote, 2 active: CPU / 1 process", Target: 1.3, Less: true}, cpu...)
-	r.record(ratio{Name: fmt.Sprintf("partition key, 10%% remote, handler of %v, 2 active: rate / 1 process", slowHandler), Target: 1.5}, rate...)
+	r.record(ratio{
+		Name: fmt.Sprintf("partition key, 10%% remote, handler of %v, 2 active: rate / 1 process", slowHandler), Target: 1.5,
+	}, rate...)
 	return nil
 }

@@ -54,7 +54,10 @@ func (r deployer) failover(ctx context.Context) (err error) {
 			stopped = append(stopped, gap.Seconds())
 		}
 	}
-	r.record(ratio{Name: fmt.Sprintf("kill -9, %d instances: longest wait beyond the session timeout, in s", n), Target: 0.5, Less: true, Absolute: true}, killed...)
+	r.record(ratio{
+		Name: fmt.Sprintf("kill -9, %d instances: longest wait beyond the session timeout, in s", n), Target: 0.5,
+		Less: true, Absolute: true,
+	}, killed...)
 	r.record(ratio{Name: "kill -9: rate in the next second / before", Target: 0.5}, recovered...)
 	r.record(ratio{Name: "planned stop: longest wait in s", Target: 0.5, Less: true, Absolute: true}, stopped...)
 	return nil
@@ -74,7 +77,8 @@ func (d *deployment) interrupt(ctx context.Context, c call, end func(*child) err
 	var samples [hotInFlight][]timed
 	var at time.Duration
 	began, op := time.Now(), d.operation(c)
-	_, err = load(ctx, hotInFlight, uint64(d.acknowledged.Load()), 3*time.Second, 3*failoverSession, func(last bool) error { //nolint:gosec // the count is not negative
+	//nolint:gosec // the count is not negative
+	_, err = load(ctx, hotInFlight, uint64(d.acknowledged.Load()), 3*time.Second, 3*failoverSession, func(last bool) error {
 		if last {
 			return nil
 		}
@@ -165,7 +169,8 @@ func (r deployer) misses(ctx context.Context) (err error) {
 			})
 			both.Go(func() error {
 				defer close(stop)
-				c, err := d.measure(running, d.at.kind, sysGRPC, choose(i == 0, "slow database", "slow database, misses"), hotInFlight, nil, d.operation(cached))
+				c, err := d.measure(running, d.at.kind, sysGRPC, choose(i == 0, "slow database", "slow database, misses"),
+					hotInFlight, nil, d.operation(cached))
 				rates[i] = c.Rate
 				d.progress(c)
 				return err
@@ -178,6 +183,8 @@ func (r deployer) misses(ctx context.Context) (err error) {
 		}
 		ratios = append(ratios, rates[1]/rates[0])
 	}
-	r.record(ratio{Name: fmt.Sprintf("cached transfers, database latency %v: rate with misses / without", missLatency), Target: 0.9}, ratios...)
+	r.record(ratio{
+		Name: fmt.Sprintf("cached transfers, database latency %v: rate with misses / without", missLatency), Target: 0.9,
+	}, ratios...)
 	return nil
 }

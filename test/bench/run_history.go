@@ -36,7 +36,8 @@ func (r *result) judgeHistory(broker string, add func(ratio)) {
 	}
 	if r.median(broker, historyWorkload(false), cell.cpu) > 0 {
 		add(ratio{
-			Broker: broker, Name: "trade, with history: rate / without", Value: compare(func(c cell) float64 { return c.Rate }), Target: 0.95,
+			Broker: broker, Name: "trade, with history: rate / without",
+			Value: compare(func(c cell) float64 { return c.Rate }), Target: 0.95,
 			Note: fmt.Sprintf("CPU %.2f", compare(cell.cpu)),
 		})
 	}

@@ -31,7 +31,8 @@ func (r deployer) idle(ctx context.Context) (err error) {
 		return err
 	}
 	threads, connections := threadsAndConnections(node.cmd.Process.Pid, r.at.bootstrap)
-	r.record(ratio{Name: "idle node: % of a core", Less: true, Absolute: true}, 100*float64(after.CPU-before.CPU)/float64(time.Since(began)))
+	r.record(ratio{Name: "idle node: % of a core", Less: true, Absolute: true},
+		100*float64(after.CPU-before.CPU)/float64(time.Since(began)))
 	r.record(ratio{Name: "idle node: broker connections", Less: true}, float64(connections))
 	r.record(ratio{Name: "idle node: threads", Less: true, Absolute: true}, float64(threads))
 	return d.profile(node.child, wlIdle, true)

@@ -116,8 +116,10 @@ func (r *runner) keyVolume(ctx context.Context, kind, bootstrap string) error {
 		const quarter = volumeSteps / 4 // the first quarter is the warm-up
 		early, late := slices.Max(rss[quarter:2*quarter]), slices.Max(rss[3*quarter:])
 		r.result.KeyVolume = append(r.result.KeyVolume, ratio{
-			Broker: kind, Name: "keyed requests: memory in the last quarter / second quarter", Value: float64(late) / float64(early), Target: 1.1, Less: true, Absolute: true,
-			Note: fmt.Sprintf("%d requests, none rejected, %d MiB; the first response was replayed in %.1f ms", r.o.KeyedRequests, late>>20, ms(time.Since(began))),
+			Broker: kind, Name: "keyed requests: memory in the last quarter / second quarter",
+			Value: float64(late) / float64(early), Target: 1.1, Less: true, Absolute: true,
+			Note: fmt.Sprintf("%d requests, none rejected, %d MiB; the first response was replayed in %.1f ms",
+				r.o.KeyedRequests, late>>20, ms(time.Since(began))),
 		})
 		return nil
 	})
@@ -150,7 +152,8 @@ func (g *gameRun) sendKeyed(ctx context.Context) (rss []uint64, err error) {
 		}
 		sent, rss = sent+count, append(rss, u.RSSBytes)
 		_, _ = fmt.Fprintf(os.Stderr, "%-10s %-17s %9d of %d  %8.0f/s  node %4d MiB  %d lookups\n",
-			g.kind, wlKeyVolume, sent, g.o.KeyedRequests, float64(count)/time.Since(began).Seconds(), u.RSSBytes>>20, u.Processor.Stats.KeyLookups)
+			g.kind, wlKeyVolume, sent, g.o.KeyedRequests, float64(count)/time.Since(began).Seconds(), u.RSSBytes>>20,
+			u.Processor.Stats.KeyLookups)
 	}
 	return rss, nil
 }
@@ -163,7 +166,8 @@ func (r *result) judgeKeys(broker string, add func(ratio)) {
 	}
 	if r.median(broker, keysWorkload(false), cell.cpu) > 0 {
 		add(ratio{
-			Broker: broker, Name: "trade, with idempotency key: rate / without", Value: compare(func(c cell) float64 { return c.Rate }), Target: 0.85,
+			Broker: broker, Name: "trade, with idempotency key: rate / without",
+			Value: compare(func(c cell) float64 { return c.Rate }), Target: 0.85,
 			Note: fmt.Sprintf("CPU %.2f", compare(cell.cpu)),
 		})
 	}

@@ -153,7 +153,8 @@ func (g *gameRun) probeLag(ctx context.Context, conn *pgx.Conn) (lags []time.Dur
 		for w := range writes {
 			for stored < w.balance {
 				sleep(ctx, probePoll)
-				if err := conn.QueryRow(ctx, `SELECT (currency ->> 'gold')::bigint FROM character WHERE id = $1`, id).Scan(&stored); err != nil {
+				if err := conn.QueryRow(ctx, `SELECT (currency ->> 'gold')::bigint FROM character WHERE id = $1`,
+					id).Scan(&stored); err != nil {
 					return fmt.Errorf("wait for a write to reach the database: %w", err)
 				}
 			}

@@ -44,7 +44,8 @@ func (r deployer) memory(ctx context.Context) (err error) {
 		return err
 	}
 	r.record(ratio{
-		Name:   fmt.Sprintf("memory, %d instances in a cache of %d MiB: peak RSS / (1.3 × cache + 200 MiB)", u.Processor.Instances, limit>>20),
+		Name: fmt.Sprintf("memory, %d instances in a cache of %d MiB: peak RSS / (1.3 × cache + 200 MiB)",
+			u.Processor.Instances, limit>>20),
 		Target: 1, Less: true,
 	}, float64(u.PeakRSSBytes)/(1.3*float64(limit)+200<<20))
 	return nil

@@ -71,9 +71,11 @@ func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][
 		var shares [][]int
 		for _, m := range groups[group].Members {
 			var own []int
-			owned := topology.SlotPartitions(m.Partitions, topic, int32(cfg.Partitions)) //nolint:gosec // the value is too small to overflow
+			//nolint:gosec // the value is too small to overflow
+			owned := topology.SlotPartitions(m.Partitions, topic, int32(cfg.Partitions))
 			for i := range r.o.Characters {
-				at := record.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions)) //nolint:gosec // the value is too small to overflow
+				//nolint:gosec // the value is too small to overflow
+				at := record.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions))
 				if slices.Contains(owned, record.TopicPartition{Topic: topic, Partition: at}) {
 					own = append(own, i)
 				}

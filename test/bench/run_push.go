@@ -51,9 +51,11 @@ type pushCell struct {
 
 func (p pushCell) print(out io.Writer) {
 	_, _ = fmt.Fprintf(out, "push, %s: %d idle WebSockets in %d MiB of an edge (%d MiB without them, target below %d MiB: %s); "+
-		"%d subscribers to one instance get %.0f messages/s, its changes go from %.0f to %.0f per second, %.1f %% slower (target at most %d %%: %s)\n",
+		"%d subscribers to one instance get %.0f messages/s, its changes go from %.0f to %.0f per second, "+
+		"%.1f %% slower (target at most %d %%: %s)\n",
 		p.Broker, p.Sockets, p.RSS>>20, p.RSSBefore>>20, socketsTarget>>20, choose(p.RSS < socketsTarget, "met", "missed"),
-		p.Subscribers, p.Messages, p.alone(), p.Subscribed.Rate, p.Slowdown, slowdownTarget, choose(p.Slowdown <= slowdownTarget, "met", "missed"))
+		p.Subscribers, p.Messages, p.alone(), p.Subscribed.Rate, p.Slowdown, slowdownTarget,
+		choose(p.Slowdown <= slowdownTarget, "met", "missed"))
 }
 
 // alone returns the mean write throughput, per second, of the measurements that were taken without subscribers.
@@ -66,7 +68,9 @@ func (p pushCell) alone() (rate float64) {
 
 // withSeparateEdge is like with, but also starts an edge in its own process, so that its memory and CPU time can be
 // measured. It passes that process and its HTTP address to fn.
-func (r *runner) withSeparateEdge(ctx context.Context, name, kind, bootstrap string, fn func(g *gameRun, at *child, addr string) error) error {
+func (r *runner) withSeparateEdge(
+	ctx context.Context, name, kind, bootstrap string, fn func(g *gameRun, at *child, addr string) error,
+) error {
 	cfg, err := r.nodeConfig(ctx, name, kind, bootstrap, node.Roles{Processor: true, Storage: true})
 	if err != nil {
 		return err
@@ -171,7 +175,9 @@ type sockets struct {
 func openSockets(ctx context.Context, addr string, n int) (*sockets, error) {
 	s := &sockets{}
 	for range n {
-		ws, _, err := websocket.Dial(ctx, "ws://"+addr+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolProto}}) //nolint:bodyclose // websocket.Dial closes the response body
+		//nolint:bodyclose // websocket.Dial closes the response body
+		ws, _, err := websocket.Dial(ctx, "ws://"+addr+edge.SocketPath,
+			&websocket.DialOptions{Subprotocols: []string{frame.SubprotocolProto}})
 		if err != nil {
 			return s, err
 		}

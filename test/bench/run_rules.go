@@ -25,7 +25,8 @@ const tokenIssuer = "bench"
 // insertOwned inserts $1 characters, and a player for each. User i, whose subject is characterID(i), owns the character and
 // the player with that id.
 const insertOwned = `WITH users AS (SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0') AS id FROM generate_series(0, $1::bigint - 1) AS i),
-players AS (INSERT INTO player (id, username, active, limits_id, owner, rkcy_version, rkcy_time) SELECT id, id, true, '', '` + tokenIssuer + `|' || id, 1, now() FROM users)
+players AS (INSERT INTO player (id, username, active, limits_id, owner, rkcy_version, rkcy_time) SELECT id, id, true, '', '` +
+	tokenIssuer + `|' || id, 1, now() FROM users)
 INSERT INTO character (id, player_id, fullname, active, currency, owner, rkcy_version, rkcy_time)
 SELECT id, id, 'Character', true, '{"gold":"1000000000"}', '` + tokenIssuer + `|' || id, 1, now() FROM users`
 
@@ -40,7 +41,8 @@ func (r deployer) rules(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	d, err := r.deploy(ctx, wlRules, dataset{app: appRPG, rows: n, insert: insertOwned}, func(c *nodeConfig) { c.Preload, c.JWKS = true, jwks })
+	d, err := r.deploy(ctx, wlRules, dataset{app: appRPG, rows: n, insert: insertOwned},
+		func(c *nodeConfig) { c.Preload, c.JWKS = true, jwks })
 	if err != nil {
 		return err
 	}
@@ -102,14 +104,16 @@ func issueTokens(jwks string, n int) (map[bool][]string, error) {
 			tokens[staff] = append(tokens[staff], "Bearer "+signed)
 		}
 	}
-	set := fmt.Appendf(nil, `{"keys": [{"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": %q, "x": %q}]}`, platformName, base64.RawURLEncoding.EncodeToString(public))
+	set := fmt.Appendf(nil, `{"keys": [{"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": %q, "x": %q}]}`,
+		platformName, base64.RawURLEncoding.EncodeToString(public))
 	return tokens, os.WriteFile(jwks, set, 0o600)
 }
 
 // updateOwnPlayer is the cheapest write whose ownership is checked: a function with one command on one instance.
 func updateOwnPlayer(ctx context.Context, conn grpc.ClientConnInterface, user int, _ bool, rnd *rand.Rand) error {
 	_, err := rpgv1.NewRpgServiceClient(conn).UpdatePlayer(ctx, &rpgv1.UpdatePlayerRequest{
-		Player: &rpgv1.Player{Id: characterID(user), Active: rnd.IntN(2) == 0}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},
+		Player:     &rpgv1.Player{Id: characterID(user), Active: rnd.IntN(2) == 0},
+		UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},
 	})
 	return err
 }

@@ -128,7 +128,8 @@ func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 			return g.sized(ctx, wlInstances, n, scaleInFlight, func(ctx context.Context, _ int, rnd *rand.Rand) error {
 				i := rnd.IntN(hotInstances)
 				if n > hotInstances && rnd.Float64() < coldShare {
-					i = hotInstances + rand.New(rand.NewPCG(r.o.Seed, cold.Add(1))).IntN(n-hotInstances) //nolint:gosec // a fixed seed makes the run reproducible
+					//nolint:gosec // a fixed seed makes the run reproducible
+					i = hotInstances + rand.New(rand.NewPCG(r.o.Seed, cold.Add(1))).IntN(n-hotInstances)
 				}
 				_, err := g.client.fund(ctx, &rpgv1.FundCharacterRequest{Id: characterID(i), Currency: &rpgv1.Currency{Faction_2: 1}})
 				return err

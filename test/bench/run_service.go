@@ -28,8 +28,9 @@ func characters(n int) dataset {
 func accounts(n int) dataset {
 	return dataset{
 		app: appBank, rows: n,
-		insert: "INSERT INTO account (id, balance, rkcy_version, rkcy_time) SELECT i, 1000000000, 1, now() FROM generate_series(0, $1::bigint - 1) AS i",
-		audit:  "SELECT (sum(rkcy_version - 1) / 2)::bigint, sum(balance)::bigint FROM account",
+		insert: "INSERT INTO account (id, balance, rkcy_version, rkcy_time) SELECT i, 1000000000, 1, now() " +
+			"FROM generate_series(0, $1::bigint - 1) AS i",
+		audit: "SELECT (sum(rkcy_version - 1) / 2)::bigint, sum(balance)::bigint FROM account",
 	}
 }
 
@@ -120,7 +121,8 @@ func (r deployer) service(ctx context.Context) error {
 	for _, inFlight := range r.o.InFlight {
 		workloads = append(workloads, comparison{uniformTrade, inFlight, trade(pair, n), choose(inFlight == scaleInFlight, 4.0, 0)})
 	}
-	return r.againstService(ctx, wlService, characters(n), append(workloads, comparison{skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 10}))
+	return r.againstService(ctx, wlService, characters(n),
+		append(workloads, comparison{skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 10}))
 }
 
 // published compares the workloads that SpacetimeDB and TigerBeetle publish results for with the handwritten service.

@@ -79,9 +79,11 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 				return err
 			}
 			raw, err := proto.Marshal(&rkcyv1.Change{
-				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:], //nolint:gosec // the value is too small to overflow
-				Origin:    choose(version == 0, rkcyv1.Origin_ORIGIN_CREATED, rkcyv1.Origin_ORIGIN_UNSPECIFIED),
-				CutNumber: cutNumber, Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // a small number, distinct so that no change looks like a duplicate
+				//nolint:gosec // the value is too small to overflow
+				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:],
+				Origin: choose(version == 0, rkcyv1.Origin_ORIGIN_CREATED, rkcyv1.Origin_ORIGIN_UNSPECIFIED),
+				//nolint:gosec // a small number, distinct so that no change looks like a duplicate
+				CutNumber: cutNumber, Attempt: 1, Visit: uint32(i*count + version),
 			})
 			if err != nil {
 				return err
@@ -111,7 +113,8 @@ func (r *runner) storage(ctx context.Context, kind, bootstrap string) (err error
 		return err
 	}
 	var ready storageReady
-	c, err := startChild("storage", storageConfig{Node: cfg, Changes: uint64(rows * perInstance)}, &ready) //nolint:gosec // the value is never negative
+	//nolint:gosec // the value is never negative
+	c, err := startChild("storage", storageConfig{Node: cfg, Changes: uint64(rows * perInstance)}, &ready)
 	if err != nil {
 		return err
 	}

@@ -69,7 +69,8 @@ func (r deployer) hold(ctx context.Context) (err error) {
 			}
 			rate := float64(now.acknowledged-first.acknowledged) / now.at.Sub(first.at).Seconds()
 			rates, memory, lags = append(rates, rate), append(memory, float64(u.RSSBytes>>20)), append(lags, lag.Seconds())
-			_, _ = fmt.Fprintf(os.Stderr, "%-10s hold: %.0f trades/s, RSS %d MiB, lag at most %.1f s\n", r.at.kind, rate, u.RSSBytes>>20, lag.Seconds())
+			_, _ = fmt.Fprintf(os.Stderr, "%-10s hold: %.0f trades/s, RSS %d MiB, lag at most %.1f s\n",
+				r.at.kind, rate, u.RSSBytes>>20, lag.Seconds())
 		}
 		return nil
 	})
@@ -79,8 +80,11 @@ func (r deployer) hold(ctx context.Context) (err error) {
 	const last, middle = holdWindows - 1, holdWindows/2 - 1
 	name := fmt.Sprintf("trade for %v: ", r.o.Hold)
 	r.record(ratio{Name: name + "rate at the end / highest", Target: 0.8, Note: fmt.Sprintf("%.0f", rates)}, rates[last]/slices.Max(rates))
-	r.record(ratio{Name: name + "RSS at the end / halfway", Target: 1.1, Less: true, Note: fmt.Sprintf("%.0f MiB", memory)}, memory[last]/memory[middle])
-	r.record(ratio{Name: name + "longest lag of the database in s", Target: 2, Less: true, Absolute: true, Note: fmt.Sprintf("%.1f", lags)}, slices.Max(lags))
+	r.record(ratio{Name: name + "RSS at the end / halfway", Target: 1.1, Less: true, Note: fmt.Sprintf("%.0f MiB", memory)},
+		memory[last]/memory[middle])
+	r.record(ratio{
+		Name: name + "longest lag of the database in s", Target: 2, Less: true, Absolute: true, Note: fmt.Sprintf("%.1f", lags),
+	}, slices.Max(lags))
 	return d.audit(ctx)
 }
 
@@ -110,18 +114,19 @@ func (r deployer) overload(ctx context.Context) (err error) {
 		var mu sync.Mutex
 		var rejected []time.Duration
 		before := d.acknowledged.Load()
-		m, err := d.openLoad(ctx, wlOverload, int(2*peak.Rate), overloadOutstanding, func(ctx context.Context, caller int, rnd *rand.Rand) error {
-			began := time.Now()
-			err := op(ctx, caller, rnd)
-			if status.Code(err) != codes.ResourceExhausted {
-				return err
-			}
-			took := time.Since(began)
-			mu.Lock()
-			defer mu.Unlock()
-			rejected = append(rejected, took)
-			return nil
-		})
+		m, err := d.openLoad(ctx, wlOverload, int(2*peak.Rate), overloadOutstanding,
+			func(ctx context.Context, caller int, rnd *rand.Rand) error {
+				began := time.Now()
+				err := op(ctx, caller, rnd)
+				if status.Code(err) != codes.ResourceExhausted {
+					return err
+				}
+				took := time.Since(began)
+				mu.Lock()
+				defer mu.Unlock()
+				rejected = append(rejected, took)
+				return nil
+			})
 		if err != nil {
 			return err
 		}

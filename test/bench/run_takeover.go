@@ -64,10 +64,11 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 		return fmt.Errorf("the processor restored %d instances, want at least %d", u.Processor.Instances, r.o.Takeover)
 	}
 	r.result.Takeovers = append(r.result.Takeovers, takeoverCell{
-		Broker: kind, Instances: r.o.Takeover, Seconds: ready.Settled.Seconds(), SinceFirst: ready.SinceFirst.Seconds(), Restores: ready.Restores,
-		RSS: u.PeakRSSBytes, CPUSeconds: u.CPU.Seconds(), CacheBytes: cfg.CacheBytes, Others: served,
+		Broker: kind, Instances: r.o.Takeover, Seconds: ready.Settled.Seconds(), SinceFirst: ready.SinceFirst.Seconds(),
+		Restores: ready.Restores, RSS: u.PeakRSSBytes, CPUSeconds: u.CPU.Seconds(), CacheBytes: cfg.CacheBytes, Others: served,
 	})
-	_, _ = fmt.Fprintf(os.Stderr, "%-10s takeover of %d instances  %.2f s, CPU %.2f s; other partitions: %d reads, p99 %.1f ms, at most %.0f ms\n",
+	_, _ = fmt.Fprintf(os.Stderr,
+		"%-10s takeover of %d instances  %.2f s, CPU %.2f s; other partitions: %d reads, p99 %.1f ms, at most %.0f ms\n",
 		kind, r.o.Takeover, ready.Settled.Seconds(), u.CPU.Seconds(), served.Ops, ms(served.P99), ms(served.Max))
 	return nil
 }
@@ -104,7 +105,9 @@ func startOthers(ctx context.Context, c *client) *others {
 	}()
 	go func() {
 		<-o.stop
-		t := time.AfterFunc(10*time.Second, func() { cancel(errors.New("player reads were still running 10s after they were told to stop")) })
+		t := time.AfterFunc(10*time.Second, func() {
+			cancel(errors.New("player reads were still running 10s after they were told to stop"))
+		})
 		<-o.done
 		t.Stop()
 		cancel(nil)
@@ -128,7 +131,8 @@ func writeCheckpoints(ctx context.Context, cfg nodeConfig) error {
 	}
 	defer producer.Close()
 	to := engine.Topics{State: p.Names().StateTopic(concernName)}
-	empty := engine.NewMover(engine.Move{To: to, Partitions: int32(cfg.Partitions)}, nil) //nolint:gosec // the value is too small to overflow
+	//nolint:gosec // the value is too small to overflow
+	empty := engine.NewMover(engine.Move{To: to, Partitions: int32(cfg.Partitions)}, nil)
 	_, err = producer.Deliver(ctx, empty.Checkpoints(nil)).Wait(ctx)
 	return err
 }

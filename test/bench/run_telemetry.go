@@ -118,8 +118,8 @@ func (r *result) judgeTelemetry(broker string, add func(ratio)) {
 	}
 	for i, v := range others {
 		add(ratio{
-			Broker: broker, Name: fmt.Sprintf("trade, telemetry %s: CPU / %s", v.name, off.name), Value: cost(v, cell.cpu) / cost(off, cell.cpu),
-			Target: choose(i == 0, 1.05, 0), Less: true,
+			Broker: broker, Name: fmt.Sprintf("trade, telemetry %s: CPU / %s", v.name, off.name),
+			Value: cost(v, cell.cpu) / cost(off, cell.cpu), Target: choose(i == 0, 1.05, 0), Less: true,
 			Note: fmt.Sprintf("of the node %.2f, rate %.2f", cost(v, nodeCPU)/cost(off, nodeCPU), cost(v, rate)/cost(off, rate)),
 		})
 	}

@@ -32,7 +32,10 @@ const (
 )
 
 func tpccApplication() node.Application {
-	return node.Application{Name: appTPCC, Concerns: logic.Concerns(), Services: []node.Service{tpccv1.NewTpcc(logic.Service{})}, Migrations: db.Migrations()}
+	return node.Application{
+		Name: appTPCC, Concerns: logic.Concerns(), Services: []node.Service{tpccv1.NewTpcc(logic.Service{})},
+		Migrations: db.Migrations(),
+	}
 }
 
 // tpcc compares the TPC-C example with go-tpc on PostgreSQL. Both start from copies of one database that go-tpc has loaded.
@@ -92,7 +95,9 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 		cpu, collector = append(cpu, ours.Node.CPUPer/1000), append(collector, 100*ours.Node.GCShare)
 		bytes, objects = append(bytes, ours.Node.AllocPer/1024), append(objects, ours.Node.ObjectsPer)
 	}
-	r.record(ratio{Name: fmt.Sprintf("TPC-C, %d warehouses, %d in flight: new orders / go-tpc", warehouses, tpccTerminals), Target: 2.5}, ratios...)
+	r.record(ratio{
+		Name: fmt.Sprintf("TPC-C, %d warehouses, %d in flight: new orders / go-tpc", warehouses, tpccTerminals), Target: 2.5,
+	}, ratios...)
 	r.record(ratio{Name: "TPC-C: the node's CPU time per new order in ms", Less: true, Absolute: true}, cpu...)
 	r.record(ratio{Name: "TPC-C: KiB allocated per new order", Target: 150, Less: true}, bytes...)
 	r.record(ratio{Name: "TPC-C: objects allocated per new order", Less: true}, objects...)
@@ -128,7 +133,10 @@ func (d *deployment) orders(ctx context.Context, duration time.Duration) (cell, 
 			err = errors.Join(err, fmt.Errorf("%d rows violate the TPC-C condition %q", c.GetViolations(), c.GetName()))
 		}
 	}
-	return cell{Broker: d.at.kind, System: sysGRPC, Workload: workload, InFlight: tpccTerminals, measured: m, Node: newNodeCell(at[0], at[1], m)}, err
+	return cell{
+		Broker: d.at.kind, System: sysGRPC, Workload: workload, InFlight: tpccTerminals, measured: m,
+		Node: newNodeCell(at[0], at[1], m),
+	}, err
 }
 
 // goTPC runs "go-tpc tpcc" on a database, and returns its output.
@@ -138,8 +146,11 @@ func (r deployer) goTPC(ctx context.Context, dsn string, args ...string) (string
 		return "", err
 	}
 	password, _ := u.User.Password()
-	cmd := exec.CommandContext(ctx, filepath.Join(r.dir, "go-tpc"), "tpcc", "--driver", "postgres", "--conn-params", "sslmode=disable", //nolint:gosec // the benchmark has installed the program
-		"--host", u.Hostname(), "--port", u.Port(), "--user", u.User.Username(), "--password", password, "--db", strings.TrimPrefix(u.Path, "/"))
+	//nolint:gosec // the benchmark has installed the program
+	cmd := exec.CommandContext(ctx, filepath.Join(r.dir, "go-tpc"), "tpcc", "--driver", "postgres",
+		"--conn-params", "sslmode=disable",
+		"--host", u.Hostname(), "--port", u.Port(), "--user", u.User.Username(), "--password", password,
+		"--db", strings.TrimPrefix(u.Path, "/"))
 	cmd.Args = append(cmd.Args, args...)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -148,7 +159,8 @@ func (r deployer) goTPC(ctx context.Context, dsn string, args ...string) (string
 	return string(out), nil
 }
 
-var newOrderSummary = regexp.MustCompile(`\[Summary\] NEW_ORDER - Takes\(s\): ([\d.]+), Count: (\d+),.* 50th\(ms\): ([\d.]+),.* 99th\(ms\): ([\d.]+),`)
+var newOrderSummary = regexp.MustCompile(
+	`\[Summary\] NEW_ORDER - Takes\(s\): ([\d.]+), Count: (\d+),.* 50th\(ms\): ([\d.]+),.* 99th\(ms\): ([\d.]+),`)
 
 // parseNewOrders extracts the results of NewOrder from the output of go-tpc.
 func parseNewOrders(output string) (measured, error) {
@@ -160,5 +172,8 @@ func parseNewOrders(output string) (measured, error) {
 	}
 	_, err := fmt.Sscan(strings.Join(match[1:], " "), &seconds, &count, &p50, &p99)
 	const ms = float64(time.Millisecond)
-	return measured{Ops: count, Seconds: seconds, Rate: float64(count) / seconds, P50: time.Duration(p50 * ms), P99: time.Duration(p99 * ms)}, err
+	return measured{
+		Ops: count, Seconds: seconds, Rate: float64(count) / seconds, P50: time.Duration(p50 * ms),
+		P99: time.Duration(p99 * ms),
+	}, err
 }

@@ -32,7 +32,9 @@ func (r *runner) tunnel(ctx context.Context, kind, bootstrap string) error {
 		for _, keys := range []int{1, directKeys} {
 			for _, inFlight := range []int{1, directInFlight} {
 				var took [2]float64
-				for i, one := range []struct{ workload, addr string }{{wlTunnel + " local", g.ready.GRPC}, {wlTunnel + " remote", apart.GRPC}} {
+				for i, one := range []struct{ workload, addr string }{
+					{wlTunnel + " local", g.ready.GRPC}, {wlTunnel + " remote", apart.GRPC},
+				} {
 					conn, err := dial(one.addr)
 					if err != nil {
 						return err
@@ -48,7 +50,8 @@ func (r *runner) tunnel(ctx context.Context, kind, bootstrap string) error {
 						return err
 					}
 				}
-				_, _ = fmt.Fprintf(os.Stderr, "%-10s direct reads, %d a call, %d in flight: p50 %.2f ms at the owner, %.2f ms at another edge\n",
+				_, _ = fmt.Fprintf(os.Stderr,
+					"%-10s direct reads, %d a call, %d in flight: p50 %.2f ms at the owner, %.2f ms at another edge\n",
 					kind, keys, inFlight, took[0], took[1])
 			}
 		}

@@ -20,7 +20,10 @@ import (
 func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpostgres.Server, error) {
 	return devpostgres.Start(ctx, devpostgres.Config{
 		DataDir: filepath.Join(dir, "postgres"), Logger: logger,
-		Settings: map[string]string{"fsync": "on", "full_page_writes": "on", "synchronous_commit": "on", "shared_buffers": "256MB", "max_connections": "300"},
+		Settings: map[string]string{
+			"fsync": "on", "full_page_writes": "on", "synchronous_commit": "on", "shared_buffers": "256MB",
+			"max_connections": "300",
+		},
 		Progress: func(text string) { _, _ = fmt.Fprintln(os.Stderr, text) },
 	})
 }
@@ -46,7 +49,9 @@ type broker struct {
 }
 
 func startKafka(ctx context.Context, brokers int, dir string, logger *slog.Logger) (*broker, error) {
-	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger})
+	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{
+		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,8 @@ import (
 func TestBrowser(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
-		_, _ = w.Write([]byte(`<!doctype html><link rel=icon href=data:,><p id=p>no</p><script>document.getElementById("p").textContent = "y" + "es"</script>`))
+		_, _ = w.Write([]byte(`<!doctype html><link rel=icon href=data:,><p ` +
+			`id=p>no</p><script>document.getElementById("p").textContent = "y" + "es"</script>`))
 	}))
 	defer s.Close()
 	ctx := browser.New(t)

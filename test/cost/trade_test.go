@@ -67,8 +67,10 @@ func TestMain(m *testing.M) {
 
 func application() node.Application {
 	return node.Application{
-		Name:           "rpg",
-		Concerns:       []node.Concern{rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping())},
+		Name: "rpg",
+		Concerns: []node.Concern{
+			rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+		},
 		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),
 	}
@@ -201,7 +203,8 @@ func TestStreamedTradeStaysWithinLimits(t *testing.T) {
 			lhs := rand.N(characters) //nolint:gosec // the pairs need not be secret
 			_, err := game.Trade(ctx, &rpgv1.TradeRequest{
 				Lhs: &rpgv1.TradeSide{CharacterId: id(lhs), Currency: &rpgv1.Currency{Gold: 5}},
-				Rhs: &rpgv1.TradeSide{CharacterId: id(lhs + 1 + rand.N(characters-1)), Currency: &rpgv1.Currency{Faction_0: 3}}, //nolint:gosec // likewise
+				//nolint:gosec // likewise
+				Rhs: &rpgv1.TradeSide{CharacterId: id(lhs + 1 + rand.N(characters-1)), Currency: &rpgv1.Currency{Faction_0: 3}},
 			})
 			return err
 		})

@@ -10,7 +10,8 @@ import (
 // the build fails as soon as the engine depends on the Kafka client.
 func TestConcerntestBuildsWithoutCgo(t *testing.T) {
 	touch(t)
-	cmd := exec.CommandContext(t.Context(), "go", "build", module+"pkg/concern/concerntest", module+"pkg/storage/column", module+"internal/engine/...")
+	cmd := exec.CommandContext(t.Context(), "go", "build", module+"pkg/concern/concerntest", module+"pkg/storage/column",
+		module+"internal/engine/...")
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

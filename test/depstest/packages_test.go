@@ -54,7 +54,8 @@ func within(name string, parents ...string) bool {
 func touch(t *testing.T) {
 	t.Helper()
 	if err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() && path != root && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules" || path == filepath.Join(root, "build")) {
+		if err == nil && entry.IsDir() && path != root &&
+			(strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules" || path == filepath.Join(root, "build")) {
 			return filepath.SkipDir
 		}
 		return err

@@ -23,7 +23,8 @@ func typeSizes(t *testing.T, p pkg) (methods, fields map[string]int) {
 	t.Helper()
 	methods, fields = map[string]int{}, map[string]int{}
 	for _, name := range slices.Concat(p.GoFiles, p.CgoFiles) {
-		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, p.name(), name), nil, parser.ParseComments|parser.SkipObjectResolution)
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, p.name(), name), nil,
+			parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -109,7 +109,8 @@ func TestNegativeControl(t *testing.T) {
 		tbl := &table{name: fmt.Sprint("control", i)}
 		tbl.add(integer, true, true)
 		tbl.add(integer, false, true)
-		tr := w.create(&schema{[]*table{tbl}, []string{tbl.create(), strings.ReplaceAll(c.ddl, "@", tbl.name)}}, rand.New(rand.NewPCG(1, 0)))
+		tr := w.create(&schema{[]*table{tbl}, []string{tbl.create(), strings.ReplaceAll(c.ddl, "@", tbl.name)}},
+			rand.New(rand.NewPCG(1, 0)))
 		tr.messages[0].Options = &rkcyv1.ConcernOptions{Accept: []string{"overlooked"}}
 		if c.ddl == "" {
 			tr.messages[0].Options.Check = []*rkcyv1.Check{{Name: "invented", Expression: "c1 > 0"}}
@@ -216,7 +217,9 @@ func (w *world) run(trials []*trial) []*trial {
 		migration += pg.Schema(m)
 	}
 	app.Migrations = fstest.MapFS{"00001_indexes.sql": {Data: []byte(migration)}}
-	p := platformtest.Start(w.t, platformtest.Config{DSN: w.dsn, Application: app, Partitions: 1, SessionTimeout: time.Minute, Timeout: patience})
+	p := platformtest.Start(w.t, platformtest.Config{
+		DSN: w.dsn, Application: app, Partitions: 1, SessionTimeout: time.Minute, Timeout: patience,
+	})
 	var all sync.WaitGroup
 	for _, tr := range trials {
 		all.Go(func() {
@@ -258,11 +261,15 @@ func (w *world) definitions(messages []importer.Message) (out []concern.Definiti
 			ValidateDelete: func(_ concern.Context, m proto.Message) error { return column.CheckDelete(m) },
 		}
 		for k, u := range messages[i].Options.GetUnique() {
-			d.Unique = append(d.Unique, concern.Unique{Field: strings.Join(u.GetColumn(), ", "), Index: u.GetName(), Value: column.Unique(d.New(), k)})
+			d.Unique = append(d.Unique, concern.Unique{
+				Field: strings.Join(u.GetColumn(), ", "), Index: u.GetName(), Value: column.Unique(d.New(), k),
+			})
 		}
 		for k, r := range messages[i].Options.GetReference() {
 			parent := slices.IndexFunc(messages, func(m importer.Message) bool { return m.Name == r.GetConcern() })
-			d.References = append(d.References, concern.Reference{Concern: mapped[parent].Mapping.Concern, Key: column.Reference(d.New(), k)})
+			d.References = append(d.References, concern.Reference{
+				Concern: mapped[parent].Mapping.Concern, Key: column.Reference(d.New(), k),
+			})
 		}
 		out = append(out, d)
 	}
@@ -287,7 +294,9 @@ func (w *world) apply(p *platformtest.Platform, tr *trial, ops []operation) erro
 	}
 	switch code := txn.CodeOf(byPlatform); {
 	case byPlatform == nil:
-	case !slices.Contains([]errcode.Code{errcode.InvalidArgument, errcode.NotFound, errcode.AlreadyExists, errcode.FailedPrecondition}, code):
+	case !slices.Contains([]errcode.Code{
+		errcode.InvalidArgument, errcode.NotFound, errcode.AlreadyExists, errcode.FailedPrecondition,
+	}, code):
 		return fmt.Errorf("%s: %w", statements, byPlatform)
 	case slices.ContainsFunc(ops, func(op operation) bool { return op.oddKey }), strings.Contains(byPlatform.Error(), "ValidateDelete"):
 		return nil
@@ -319,7 +328,8 @@ func (w *world) compare(table, concern string) error {
 	const rowsOf = `SELECT concat(string_agg((r - 'number')::text, E'\n' ORDER BY (r - 'number')::text), E'\n', count(DISTINCT r -> 'number'), ' numbers')
 FROM (SELECT to_jsonb(t) FROM %s.%s AS t) AS s(r)`
 	var have, want, rejected string
-	err := w.db.QueryRow(w.t.Context(), fmt.Sprintf("SELECT ("+rowsOf+"), ("+rowsOf+"), concat((SELECT min(reason) FROM rkcy_rejected WHERE concern = $1))", live, table, twin, table), concern).
+	err := w.db.QueryRow(w.t.Context(), fmt.Sprintf("SELECT ("+rowsOf+"), ("+rowsOf+
+		"), concat((SELECT min(reason) FROM rkcy_rejected WHERE concern = $1))", live, table, twin, table), concern).
 		Scan(&have, &want, &rejected)
 	switch {
 	case err != nil:

@@ -31,7 +31,9 @@ func TestExtremeValues(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			w := newWorld(t)
 			app, target := m.application(t, w)
-			p := platformtest.Start(t, platformtest.Config{DSN: w.dsn, Application: app, Partitions: 1, SessionTimeout: time.Minute, Timeout: patience})
+			p := platformtest.Start(t, platformtest.Config{
+				DSN: w.dsn, Application: app, Partitions: 1, SessionTimeout: time.Minute, Timeout: patience,
+			})
 			if err := pg.CheckIndexes(t.Context(), target); err != nil {
 				t.Error(err)
 			}
@@ -142,7 +144,9 @@ func (s *sender) sweep(l leaf) {
 // sendRequests sends the extreme values of a request that reach the platform's own tables.
 func (s *sender) sendRequests() {
 	keyed := 0
-	for _, key := range slices.Concat(extremeTexts, []string{noise(256), "ffffffff-ffff-7fff-bfff-ffffffffffff", "00000000-0000-7000-8000-000000000000"}) {
+	for _, key := range slices.Concat(extremeTexts, []string{
+		noise(256), "ffffffff-ffff-7fff-bfff-ffffffffffff", "00000000-0000-7000-8000-000000000000",
+	}) {
 		ctx, err := txn.WithIdempotency(s.t.Context(), key, []byte(key))
 		if err == nil && s.send(ctx, "idempotency key", func(protoreflect.Message) {}) {
 			keyed++
@@ -171,7 +175,8 @@ func (s *sender) send(ctx context.Context, what string, change func(protoreflect
 	change(after.ProtoReflect())
 	steps := []txn.TypedStep[proto.Message]{s.step(txn.CommandCreate, after, after)}
 	if _, err := proto.Marshal(after); err == nil && n%4 == 3 && s.def.KeyOf(after) == s.def.KeyOf(before) && !proto.Equal(after, before) {
-		steps = append(steps[:0], s.step(txn.CommandCreate, before, before), s.step(txn.CommandUpdate, after, rkcyimpl.UpdatePayload(after, txn.AllFields)))
+		steps = append(steps[:0], s.step(txn.CommandCreate, before, before),
+			s.step(txn.CommandUpdate, after, rkcyimpl.UpdatePayload(after, txn.AllFields)))
 	}
 	for _, step := range steps {
 		_, err := s.p.Run(ctx, step.Step)
@@ -194,7 +199,9 @@ func (s *sender) step(command string, instance, payload proto.Message) txn.Typed
 
 // checkRefusal requires an error that blames the request.
 func (s *sender) checkRefusal(what string, err error) {
-	codes := []errcode.Code{errcode.InvalidArgument, errcode.AlreadyExists, errcode.NotFound, errcode.FailedPrecondition, errcode.ResourceExhausted}
+	codes := []errcode.Code{
+		errcode.InvalidArgument, errcode.AlreadyExists, errcode.NotFound, errcode.FailedPrecondition, errcode.ResourceExhausted,
+	}
 	if !slices.Contains(codes, txn.CodeOf(err)) {
 		s.t.Errorf("%s, %s: %v: %.300s", s.def.Name, what, txn.CodeOf(err), err.Error())
 	}

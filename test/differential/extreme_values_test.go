@@ -29,26 +29,30 @@ func noise(n int) string {
 var (
 	// extremeTexts goes to every string field.
 	extremeTexts = []string{
-		"", " ", "\x00", "a\x00b", "\xff", "\xed\xa0\x80", "\U0010FFFF\uFFFE", "\\N", "\\.\r\n\t", `'"\`, `\u0000`, "a/b%2F", `{"@wire":"AA=="}`,
-		strings.Repeat("\U0001F600", 128), noise(513), noise(2800), noise(9000),
+		"", " ", "\x00", "a\x00b", "\xff", "\xed\xa0\x80", "\U0010FFFF\uFFFE", "\\N", "\\.\r\n\t", `'"\`, `\u0000`,
+		"a/b%2F", `{"@wire":"AA=="}`, strings.Repeat("\U0001F600", 128), noise(513), noise(2800), noise(9000),
 	}
 	// extremeForms goes to the fields whose columns parse their text.
 	extremeForms = []string{
 		"0", "-0", "+1", "007", "32767", "32768", "-2147483648", "2147483648", "9223372036854775807", "-9223372036854775809",
-		"NaN", "Infinity", "-Infinity", ".5", "5.", "0.9999", "0.99995", "99999999.99", "99999999.995", "9999999999.99", "1e10", "1e131071", "1e131072",
-		"1e-16383", "1e-16384", "0e131072", "1e2147483648", "1_000", "0x10",
-		"infinity", "-infinity", "0000-12-31", "0001-01-01", "9999-12-31", "2026-02-29", "0001-01-01T00:00:00Z", "0001-01-01T00:00:00+23:59",
+		"NaN", "Infinity", "-Infinity", ".5", "5.", "0.9999", "0.99995", "99999999.99", "99999999.995", "9999999999.99",
+		"1e10", "1e131071", "1e131072", "1e-16383", "1e-16384", "0e131072", "1e2147483648", "1_000", "0x10",
+		"infinity", "-infinity", "0000-12-31", "0001-01-01", "9999-12-31", "2026-02-29", "0001-01-01T00:00:00Z",
+		"0001-01-01T00:00:00+23:59",
 		"9999-12-31T23:59:59.999999999Z", "2016-12-31T23:59:60Z", "FFFFFFFF-FFFF-FFFF-FFFF-FFFFFFFFFFFF",
 		"{}", "{NULL}", `{"",""}`, `{{a}}`, `{a\,b}`, "{" + noise(21) + "}", "[1:1]={a}",
-		"null", `"\u0000"`, `"\ud800"`, `"\ud83d\ude00"`, `{"a":1e999999,"a":1}`, "[-0.0,1E+400]", "[" + strings.Repeat("1e131071,", 5000) + "1]",
+		"null", `"\u0000"`, `"\ud800"`, `"\ud83d\ude00"`, `{"a":1e999999,"a":1}`, "[-0.0,1E+400]",
+		"[" + strings.Repeat("1e131071,", 5000) + "1]",
 		strings.Repeat("[", 256) + strings.Repeat("]", 256), strings.Repeat("[", 9000) + strings.Repeat("]", 9000),
 	}
 	// extremeIntegers includes the limits of a Timestamp's seconds.
 	extremeIntegers = []int64{
-		0, -1, math.MaxInt16 + 1, 999_999_999, math.MaxInt32, math.MinInt32, -62135596800, -62135596801, 253402300799, 253402300800, math.MaxInt64, math.MinInt64,
+		0, -1, math.MaxInt16 + 1, 999_999_999, math.MaxInt32, math.MinInt32, -62135596800, -62135596801, 253402300799,
+		253402300800, math.MaxInt64, math.MinInt64,
 	}
 	extremeFloats = []float64{
-		math.Copysign(0, -1), math.NaN(), math.Inf(1), math.Inf(-1), math.MaxFloat64, math.SmallestNonzeroFloat64, math.MaxFloat32, math.SmallestNonzeroFloat32,
+		math.Copysign(0, -1), math.NaN(), math.Inf(1), math.Inf(-1), math.MaxFloat64, math.SmallestNonzeroFloat64,
+		math.MaxFloat32, math.SmallestNonzeroFloat32,
 	}
 )
 
@@ -83,7 +87,9 @@ func leavesOfField(fd protoreflect.FieldDescriptor, depth int) (all []leaf) {
 		item = fd.MapValue()
 		set = func(m message, v value) { m.Mutable(fd).Map().Set(fd.MapKey().Default().MapKey(), v) }
 		open = func(m message) message { return m.Mutable(fd).Map().Mutable(fd.MapKey().Default().MapKey()).Message() }
-		all = append(all, leaf{name + " key", fd.MapKey(), func(m message, v value) { m.Mutable(fd).Map().Set(v.MapKey(), m.Mutable(fd).Map().NewValue()) }})
+		all = append(all, leaf{name + " key", fd.MapKey(), func(m message, v value) {
+			m.Mutable(fd).Map().Set(v.MapKey(), m.Mutable(fd).Map().NewValue())
+		}})
 	case fd.IsList():
 		set = func(m message, v value) { m.Mutable(fd).List().Append(v) }
 		open = func(m message) message { return m.Mutable(fd).List().AppendMutable().Message() }
@@ -193,7 +199,9 @@ func ordinary(m protoreflect.Message, n int) {
 		default:
 			parts := make([]string, len(columns))
 			for k, c := range columns {
-				samples := slices.Concat(c.GetLabels(), []string{"0", fmt.Sprintf("00000000-0000-4000-8000-%012d", n), "{}", "2026-01-01T00:00:00Z"})
+				samples := slices.Concat(c.GetLabels(), []string{
+					"0", fmt.Sprintf("00000000-0000-4000-8000-%012d", n), "{}", "2026-01-01T00:00:00Z",
+				})
 				if options.GetKey() {
 					samples = slices.Insert(samples, 0, number)
 				}

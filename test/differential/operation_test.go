@@ -52,7 +52,8 @@ func randomTransaction(r *rand.Rand, s *schema) (ops []operation) {
 		if i > 0 && r.IntN(5) > 0 {
 			continue
 		}
-		op := randomOperation(r, t, pick(r, txn.CommandCreate, txn.CommandCreate, txn.CommandCreate, txn.CommandUpdate, txn.CommandUpdate, txn.CommandUpdate, txn.CommandDelete))
+		op := randomOperation(r, t, pick(r, txn.CommandCreate, txn.CommandCreate, txn.CommandCreate, txn.CommandUpdate,
+			txn.CommandUpdate, txn.CommandUpdate, txn.CommandDelete))
 		if op.command == txn.CommandCreate && r.IntN(6) == 0 {
 			ops = append(ops, operation{t, txn.CommandDelete, op.values, op.oddKey})
 		}
@@ -104,7 +105,10 @@ func (op operation) step(d concern.Definition) txn.Step {
 			}
 		}
 	}
-	step := txn.Step{Concern: d.Name, Key: txn.JoinKey(key...), Command: op.command, Access: rkcyv1.Access_ACCESS_WRITE, Payload: m.Interface()}
+	step := txn.Step{
+		Concern: d.Name, Key: txn.JoinKey(key...), Command: op.command, Access: rkcyv1.Access_ACCESS_WRITE,
+		Payload: m.Interface(),
+	}
 	m.Set(m.Descriptor().Fields().Get(0), protoreflect.ValueOfString(step.Key))
 	switch op.command {
 	case txn.CommandUpdate:

@@ -118,7 +118,10 @@ func definition(name string) concern.Definition {
 				}
 				return &instance{}, err
 			}),
-			{Name: commandCall, NewPayload: newMessage, NewResult: newMessage, External: &concern.External{Timeout: patience, Call: callPartner}},
+			{
+				Name: commandCall, NewPayload: newMessage, NewResult: newMessage,
+				External: &concern.External{Timeout: patience, Call: callPartner},
+			},
 			command(commandMove, false, func(at, in *instance) (*instance, error) {
 				_, have, err := entries(at)
 				var amount int64
@@ -308,7 +311,8 @@ func application(r release) node.Application {
 	app := node.Application{Name: "chaos", Functions: r.functions(), Services: []node.Service{{Register: register}}}
 	for _, c := range concerns {
 		app.Concerns = append(app.Concerns, definition(c).WithMapping(mapping(c)))
-		sql += fmt.Sprintf("CREATE TABLE %s (id text PRIMARY KEY, entries text NOT NULL, rkcy_version bigint NOT NULL, rkcy_time timestamptz NOT NULL);\n", table(c))
+		sql += fmt.Sprintf("CREATE TABLE %s (id text PRIMARY KEY, entries text NOT NULL, rkcy_version bigint NOT NULL, "+
+			"rkcy_time timestamptz NOT NULL);\n", table(c))
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": &fstest.MapFile{Data: []byte(sql)}}
 	return app

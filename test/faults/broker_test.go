@@ -28,7 +28,8 @@ func ownBrokers(t *testing.T, dir string, properties map[string]string) *devbrok
 		if keep := os.Getenv(envLogs); keep != "" && t.Failed() {
 			for i := range 3 {
 				log, _ := os.ReadFile(filepath.Join(k.DataDir(), fmt.Sprint("broker-", i), "server.log"))
-				_ = os.WriteFile(filepath.Join(keep, fmt.Sprintf("%s-broker-%d.log", strings.ReplaceAll(t.Name(), "/", "-"), i+1)), log, 0o600)
+				_ = os.WriteFile(filepath.Join(keep, fmt.Sprintf("%s-broker-%d.log",
+					strings.ReplaceAll(t.Name(), "/", "-"), i+1)), log, 0o600)
 			}
 		}
 		if err := k.Close(); err != nil {
@@ -59,7 +60,8 @@ func brokers(t *testing.T) {
 	report := func(what string, began time.Time) {
 		took := l.succeed(1)
 		l.succeed(40)
-		t.Logf("%s: 41 operations succeeded within %v, the first within %v", what, time.Since(began).Round(10*time.Millisecond), took.Round(10*time.Millisecond))
+		t.Logf("%s: 41 operations succeeded within %v, the first within %v",
+			what, time.Since(began).Round(10*time.Millisecond), took.Round(10*time.Millisecond))
 	}
 	must := func(err error) {
 		t.Helper()

@@ -88,7 +88,10 @@ func (s site) platform() platformfile.Config {
 			"delivery.timeout.ms": timeout, "socket.timeout.ms": timeout,
 		}},
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(s.DSN)}}},
-		Edge:    &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"), MaxInFlight: new(cmp.Or(int32(s.MaxInFlight), platformv1.Default_Edge_MaxInFlight))},
+		Edge: &platformv1.Edge{
+			Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"),
+			MaxInFlight: new(cmp.Or(int32(s.MaxInFlight), platformv1.Default_Edge_MaxInFlight)),
+		},
 		Processor: &platformv1.Processor{
 			CacheBytes: new(strconv.FormatInt(cmp.Or(s.CacheBytes, defaults.CacheBytes), 10)),
 		},

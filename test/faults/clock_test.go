@@ -61,7 +61,8 @@ func clocksOfProcessors(t *testing.T) {
 	if report.OK < 100 {
 		t.Errorf("%d operations succeeded", report.OK)
 	}
-	t.Logf("MEASURED clocks: %d ok, %d failed, %d unknown (%d of them seen); %d anomalies; %+v", report.OK, report.Failed, report.Unknown, report.Observed, len(report.Anomalies), stats)
+	t.Logf("MEASURED clocks: %d ok, %d failed, %d unknown (%d of them seen); %d anomalies; %+v",
+		report.OK, report.Failed, report.Unknown, report.Observed, len(report.Anomalies), stats)
 }
 
 // clocksOfProcesses first shifts the clocks of randomly chosen processes under load. It then shifts

@@ -121,7 +121,8 @@ func deadlock(ctx context.Context, dsn string) {
 		return
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	_, _ = conn.Exec(ctx, "BEGIN; SELECT id FROM chaos_left FOR UPDATE; SELECT pg_sleep(0.2); SELECT cut_number FROM rkcy_position FOR UPDATE; ROLLBACK")
+	_, _ = conn.Exec(ctx, "BEGIN; SELECT id FROM chaos_left FOR UPDATE; SELECT pg_sleep(0.2); "+
+		"SELECT cut_number FROM rkcy_position FOR UPDATE; ROLLBACK")
 }
 
 // checkDeadlocked returns an error unless PostgreSQL has detected a deadlock in the database.
@@ -196,7 +197,8 @@ func diskFull(t *testing.T) {
 		return conn.Close(t.Context())
 	})
 	rows(a, 15)
-	t.Logf("50 operations succeeded on the full disk; after space was freed, storage resumed within %v", time.Since(began).Round(10*time.Millisecond))
+	t.Logf("50 operations succeeded on the full disk; after space was freed, storage resumed within %v",
+		time.Since(began).Round(10*time.Millisecond))
 	l.stop()
 	l.verify(a, 100, edge)
 }
@@ -294,7 +296,8 @@ func memory(t *testing.T) {
 	}
 	began := time.Now()
 	rows(a, 5)
-	t.Logf("%d entries of 100 KiB accepted, then %d shed; after recovery, storage resumed within %v", accepted, shed, time.Since(began).Round(10*time.Millisecond))
+	t.Logf("%d entries of 100 KiB accepted, then %d shed; after recovery, storage resumed within %v",
+		accepted, shed, time.Since(began).Round(10*time.Millisecond))
 	l.succeed(50)
 	l.stop()
 	l.verify(a, 60, edge)

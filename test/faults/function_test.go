@@ -114,11 +114,14 @@ func unversionedUpgrade(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	transactions := &admin.TransactionService{Platform: admin.New(admin.Config{Log: b.arena.stream(), Router: topology.NewRouter(version.GetConfig())})}
+	transactions := &admin.TransactionService{
+		Platform: admin.New(admin.Config{Log: b.arena.stream(), Router: topology.NewRouter(version.GetConfig())}),
+	}
 	for _, r := range held {
 		var s *adminv1.TransactionStatus
 		eventually(t, "the saga is stuck", func() (err error) {
-			if s, err = transactions.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: r.id}); err == nil && s.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+			if s, err = transactions.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: r.id}); err == nil &&
+				s.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 				time.Sleep(time.Second) // each lookup reads the log
 				return fmt.Errorf("%+v: %v", r.transfer, s)
 			}

@@ -48,9 +48,11 @@ func TestInbox(t *testing.T) {
 	ask := func(concern, key, command, payload string) (code string, entries []string) {
 		t.Helper()
 		var number int64
-		must(db.QueryRow(t.Context(), "INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ($1, $2, $3, $4) RETURNING number", concern, key, command, payload).Scan(&number))
+		must(db.QueryRow(t.Context(), "INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ($1, $2, $3, "+
+			"$4) RETURNING number", concern, key, command, payload).Scan(&number))
 		eventually(t, "the command has a response", func() error {
-			return db.QueryRow(t.Context(), `SELECT code, ARRAY(SELECT jsonb_array_elements_text(result->'paths')) FROM rkcy_inbox WHERE number = $1 AND answered IS NOT NULL`, number).Scan(&code, &entries)
+			return db.QueryRow(t.Context(), `SELECT code, ARRAY(SELECT jsonb_array_elements_text(result->'paths')) `+
+				`FROM rkcy_inbox WHERE number = $1 AND answered IS NOT NULL`, number).Scan(&code, &entries)
 		})
 		return code, entries
 	}
@@ -59,7 +61,8 @@ func TestInbox(t *testing.T) {
 	keys := []string{"a", "b", "c"}
 	for _, key := range keys {
 		for _, concern := range []string{left, right} {
-			if code, _ := ask(concern, key, "create", fmt.Sprintf(`{"value": %q, "paths": ["0:1000"]}`, base64.StdEncoding.EncodeToString([]byte(key)))); code != "OK" {
+			if code, _ := ask(concern, key, "create", fmt.Sprintf(`{"value": %q, "paths": ["0:1000"]}`,
+				base64.StdEncoding.EncodeToString([]byte(key)))); code != "OK" {
 				t.Fatalf("create: %s", code)
 			}
 		}
@@ -92,8 +95,10 @@ func TestInbox(t *testing.T) {
 				op, key := ops.Add(1), keys[r.IntN(len(keys))]
 				tx, err := db.Begin(t.Context())
 				if err == nil {
-					_, err = tx.Exec(t.Context(), fmt.Sprintf(`INSERT INTO sold VALUES (%d, '%s'); WITH t AS (SELECT gen_random_uuid() AS id)
-INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, c, '%[2]s', 'Enter', '{"paths": ["%[1]d:1"]}' FROM t, (VALUES ('left'), ('right')) AS v(c)`, op, key))
+					_, err = tx.Exec(t.Context(),
+						fmt.Sprintf(`INSERT INTO sold VALUES (%d, '%s'); WITH t AS (SELECT gen_random_uuid() AS id)
+INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, c, '%[2]s', 'Enter', '{"paths": ["%[1]d:1"]}' FROM t, (VALUES ('left'), ('right')) AS v(c)`,
+							op, key))
 				}
 				if err == nil && r.IntN(4) == 0 {
 					err = errors.Join(undone, tx.Rollback(context.WithoutCancel(t.Context())))
@@ -106,7 +111,8 @@ INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, 
 					return
 				}
 				for waits := true; waits && killed.Load() < kills; {
-					if err := db.QueryRow(t.Context(), "SELECT count(*) > 20 FROM rkcy_inbox WHERE answered IS NULL").Scan(&waits); err != nil {
+					if err := db.QueryRow(t.Context(), "SELECT count(*) > 20 FROM rkcy_inbox WHERE answered IS NULL").
+						Scan(&waits); err != nil {
 						t.Error(err)
 						return
 					}
@@ -135,7 +141,8 @@ INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, 
 	all.Wait()
 	// A program that does not know whether its transaction committed may insert the same commands
 	// again.
-	_, err = db.Exec(t.Context(), `INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT transaction, concern, key, command, payload FROM rkcy_inbox
+	_, err = db.Exec(t.Context(),
+		`INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT transaction, concern, key, command, payload FROM rkcy_inbox
 WHERE transaction = (SELECT transaction FROM rkcy_inbox WHERE command = 'Enter' AND code = 'OK' LIMIT 1) ORDER BY number`)
 	must(err)
 	eventually(t, "everything is answered", func() error {

@@ -20,7 +20,10 @@ func TestJudgeDetectsEachViolation(t *testing.T) {
 			f.last[o] = row{firstEntry(o.Concern), 1}
 		}
 		for i, outcome := range []isolation.Outcome{isolation.OK, isolation.Failed, isolation.Unknown, isolation.Unknown} {
-			o := l.begin([]step{{Concern: left, Key: "k0", Command: commandEnter, Entry: "-5"}, {Concern: right, Key: "k0", Command: commandEnter, Entry: "5"}})
+			o := l.begin([]step{
+				{Concern: left, Key: "k0", Command: commandEnter, Entry: "-5"},
+				{Concern: right, Key: "k0", Command: commandEnter, Entry: "5"},
+			})
 			o.outcome = outcome
 			if i == 0 || i == 2 {
 				f.ops[o.number] = map[isolation.Object]string{at(left): o.steps[0].Entry, at(right): o.steps[1].Entry}

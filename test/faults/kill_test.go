@@ -164,7 +164,8 @@ func zombie(t *testing.T) {
 		l.succeed(60)
 		logs := time.Since(began)
 		rows(a, 15)
-		t.Logf("%s: frozen; operations resumed after %v, storage after %v", point, logs.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
+		t.Logf("%s: frozen; operations resumed after %v, storage after %v",
+			point, logs.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 		before := strings.Count(victim.log(64<<20), "partitions revoked")
 		victim.signal(syscall.SIGCONT)
 		eventually(t, "the zombie gives up its partitions", func() error {

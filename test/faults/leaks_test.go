@@ -28,7 +28,8 @@ import (
 
 var (
 	leaksFor = flag.Duration("leaks", 20*time.Second, "duration of the leaks scenario")
-	profiles = flag.String("profiles", "", "directory for the measurements of the leaks scenario, and for heap profiles taken early and at the end")
+	profiles = flag.String("profiles", "",
+		"directory for the measurements of the leaks scenario, and for heap profiles taken early and at the end")
 )
 
 // allowance limits the growth of a measurement to most + share*mean, where mean is the mean of the
@@ -161,7 +162,9 @@ func leaks(t *testing.T) {
 	}
 	measured := func(s *site) { s.Exact, s.Profiles = true, *profiles }
 	running := map[string]*process{
-		"processor": a.launch("processor", processor, measured), "storage": a.launch("storage", storer, measured), "edge": a.launch("edge", edger, measured),
+		"processor": a.launch("processor", processor, measured),
+		"storage":   a.launch("storage", storer, measured),
+		"edge":      a.launch("edge", edger, measured),
 	}
 	for _, p := range running {
 		p.await()

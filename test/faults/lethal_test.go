@@ -30,7 +30,9 @@ func lethal(t *testing.T) {
 	l.succeed(30)
 	// The first step takes a lock. The second step, which crashes the process, then visits another
 	// partition of the same worker.
-	in, err := json.Marshal([]step{{Concern: counter, Key: key(0), Command: commandLook}, {Concern: left, Key: key(1), Command: commandExit}})
+	in, err := json.Marshal([]step{
+		{Concern: counter, Key: key(0), Command: commandLook}, {Concern: left, Key: key(1), Command: commandExit},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

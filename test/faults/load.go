@@ -243,7 +243,10 @@ func (l *load) stop() {
 // later prefixes the operation's number.
 func (l *load) choose(rng *rand.Rand) []step {
 	enter := func(concern string, amount int64) step {
-		return step{Concern: concern, Key: l.prefix + key(min(rng.IntN(perConcern), rng.IntN(perConcern))), Command: commandEnter, Entry: fmt.Sprint(amount)}
+		return step{
+			Concern: concern, Key: l.prefix + key(min(rng.IntN(perConcern), rng.IntN(perConcern))),
+			Command: commandEnter, Entry: fmt.Sprint(amount),
+		}
 	}
 	look := func() step {
 		return step{Concern: concerns[rng.IntN(len(concerns))], Key: l.prefix + key(rng.IntN(perConcern)), Command: commandLook}

@@ -214,7 +214,8 @@ func hostile(t *testing.T) {
 	during(t, 30*time.Second, func() {
 		time.Sleep(5 * time.Second)
 		firing, pending := w.oncall.Paging()
-		if got := w.status(); strings.Contains(got, "requests are failing") || slices.Contains(append(firing, pending...), "RequestsFailing") {
+		if got := w.status(); strings.Contains(got, "requests are failing") ||
+			slices.Contains(append(firing, pending...), "RequestsFailing") {
 			t.Fatalf("status: %s; firing: %v; pending: %v", got, firing, pending)
 		}
 	})

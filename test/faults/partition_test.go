@@ -42,7 +42,8 @@ func networks(t *testing.T) {
 	storageDB, dbStorage := a.throughPostgres()
 	ways = append(ways,
 		way{"processor and broker", processorKafka.link, true}, way{"edge and broker", edgeKafka.link, false},
-		way{"storage and broker", storageKafka.link, false}, way{"processor and database", processorDB.link, true}, way{"storage and database", storageDB.link, false},
+		way{"storage and broker", storageKafka.link, false}, way{"processor and database", processorDB.link, true},
+		way{"storage and database", storageDB.link, false},
 	)
 	edges := []*process{a.launch("edge-1", edger, throughEdge), a.launch("edge-2", edger)}
 	processors := []*process{

@@ -115,7 +115,9 @@ func (p *process) connect() *grpc.ClientConn {
 		p.await()
 		var err error
 		p.conn, err = grpc.NewClient(p.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), p.oncall.DialOption(),
-			grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.5, MaxDelay: time.Second}}))
+			grpc.WithConnectParams(grpc.ConnectParams{
+				Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.5, MaxDelay: time.Second},
+			}))
 		if err != nil {
 			p.t.Fatal(err)
 		}
@@ -223,7 +225,8 @@ func (p *process) cleanup() {
 	}
 	var kept [][]byte
 	for line := range bytes.Lines(log) {
-		if bytes.Contains(line, []byte("level=WARN")) || bytes.Contains(line, []byte("level=ERROR")) || bytes.HasPrefix(line, []byte("chaos:")) {
+		if bytes.Contains(line, []byte("level=WARN")) || bytes.Contains(line, []byte("level=ERROR")) ||
+			bytes.HasPrefix(line, []byte("chaos:")) {
 			kept = append(kept, line)
 		}
 	}

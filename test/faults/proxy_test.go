@@ -116,7 +116,8 @@ func TestKafkaProxyKeepsClients(t *testing.T) {
 	}
 	defer reader.Close()
 	n := 0
-	if _, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: "t"}, kafka.OffsetBeginning, func(record.Record) error { n++; return nil }); err != nil || n != 1 {
+	if _, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: "t"}, kafka.OffsetBeginning,
+		func(record.Record) error { n++; return nil }); err != nil || n != 1 {
 		t.Fatalf("%d records, %v", n, err)
 	}
 	found := map[kmsg.Key]bool{}

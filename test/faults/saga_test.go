@@ -252,7 +252,8 @@ func (m *market) cancel(o *order) {
 	m.cancels.Go(func() {
 		ctx, cancel := context.WithTimeout(m.t.Context(), patience)
 		defer cancel()
-		_, err := (&admin.TransactionService{Platform: m.admin}).CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: o.id, Reason: "test"})
+		_, err := (&admin.TransactionService{Platform: m.admin}).CancelTransaction(ctx,
+			&adminv1.CancelTransactionRequest{Id: o.id, Reason: "test"})
 		if err != nil { // it may have come too late; the audit decides
 			m.t.Logf("cancel %v: %v", o, err)
 		}

@@ -141,7 +141,8 @@ func openShop(t *testing.T) *shopper {
 	}
 	text, err := os.ReadFile("../../examples/shop/platform.yaml")
 	if err == nil {
-		err = os.WriteFile(file, bytes.Replace(text, []byte("name: shop"), fmt.Appendf(nil, "active_processors: all\nname: shop-%d", time.Now().UnixMilli()), 1), 0o600)
+		err = os.WriteFile(file, bytes.Replace(text, []byte("name: shop"),
+			fmt.Appendf(nil, "active_processors: all\nname: shop-%d", time.Now().UnixMilli()), 1), 0o600)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -234,7 +235,9 @@ func (c *shopper) buy(i int) {
 func (c *shopper) checkOut(i int, card string, want codes.Code) {
 	cart, err := c.shop.CreateCart(c.within(), &shopv1.CreateCartRequest{})
 	for j := 0; err == nil && j < 2; j++ {
-		_, err = c.shop.PutItem(c.within(), &shopv1.PutItemRequest{CartId: cart.GetId(), ProductId: fmt.Sprint((i + j) % goods), Quantity: int64(1 + i%2)})
+		_, err = c.shop.PutItem(c.within(), &shopv1.PutItemRequest{
+			CartId: cart.GetId(), ProductId: fmt.Sprint((i + j) % goods), Quantity: int64(1 + i%2),
+		})
 	}
 	if err != nil {
 		c.t.Errorf("fill a cart: %v", err)
@@ -309,7 +312,8 @@ func (c *shopper) audit(dsn string, done map[string]partner.Done) (orders int, e
 	defer db.Close(c.t.Context())
 	var left, sold int64
 	totals := map[string]int64{}
-	rows, err := db.Query(c.t.Context(), "SELECT id, total, (SELECT sum((i->>'quantity')::bigint) FROM jsonb_array_elements(items) i)::bigint FROM orders WHERE status = $1", shopv1.Status_PAID)
+	rows, err := db.Query(c.t.Context(), "SELECT id, total, (SELECT sum((i->>'quantity')::bigint) "+
+		"FROM jsonb_array_elements(items) i)::bigint FROM orders WHERE status = $1", shopv1.Status_PAID)
 	if err == nil {
 		var id string
 		var total, quantity int64

@@ -171,16 +171,18 @@ func (s *soakRun) networkFaults() (faults []soakFault) {
 			}},
 		)
 	}
-	return append(faults, soakFault{name: "responses to writes are lost", victims: slices.Concat(s.workers, s.edges), begin: func(r *resident) func() {
-		var writes atomic.Int64
-		r.kafka.judge(func(r *request) verdict {
-			if r.key == kmsg.Produce && writes.Add(1)%20 == 0 {
-				return loseAnswer
-			}
-			return forward
-		}, nil)
-		return func() { r.kafka.judge(nil, nil) }
-	}})
+	return append(faults, soakFault{
+		name: "responses to writes are lost", victims: slices.Concat(s.workers, s.edges), begin: func(r *resident) func() {
+			var writes atomic.Int64
+			r.kafka.judge(func(r *request) verdict {
+				if r.key == kmsg.Produce && writes.Add(1)%20 == 0 {
+					return loseAnswer
+				}
+				return forward
+			}, nil)
+			return func() { r.kafka.judge(nil, nil) }
+		},
+	})
 }
 
 func (s *soakRun) brokerFaults() []soakFault {
@@ -234,7 +236,9 @@ func (s *soakRun) databaseFaults(server *devpostgres.Server) (faults []soakFault
 		links = append(links, r.postgres.link)
 	}
 	for _, f := range databaseFaults(s.arena, server, links...) {
-		faults = append(faults, soakFault{name: "database: " + f.name, target: "database", begin: func(*resident) func() { return f.begin() }})
+		faults = append(faults, soakFault{
+			name: "database: " + f.name, target: "database", begin: func(*resident) func() { return f.begin() },
+		})
 	}
 	return faults
 }

@@ -28,7 +28,8 @@ var (
 	soakFor     = flag.Duration("soak", 0, "duration of the soak scenario; 0 skips it")
 	soakRate    = flag.Int("rate", 20, "operations per second in the soak scenario")
 	soakOnly    = flag.String("faults", "", "regular expression that selects the faults of the soak scenario by name")
-	soakWithout = flag.String("without", "", "safety mechanism to disable in the soak scenario, which should then fail; for example, message-sequence")
+	soakWithout = flag.String("without", "",
+		"safety mechanism to disable in the soak scenario, which should then fail; for example, message-sequence")
 )
 
 // roundLength is the time for which the clients use one set of instances. Every operation makes its
@@ -195,7 +196,8 @@ func (a *arena) admin() *admin.Service {
 		a.t.Fatal(err)
 	}
 	a.t.Cleanup(db.Close)
-	return admin.New(app.Admin(cfg, a.stream(), topology.NewRouter(version.GetConfig()), map[string]node.Target{cfg.Primary().GetName(): db}))
+	return admin.New(app.Admin(cfg, a.stream(), topology.NewRouter(version.GetConfig()),
+		map[string]node.Target{cfg.Primary().GetName(): db}))
 }
 
 func (s *soakRun) newResident(name string, roles node.Roles, measured bool) *resident {

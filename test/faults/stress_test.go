@@ -92,7 +92,8 @@ func poison(t *testing.T) {
 			}
 			for p := range int32(partitions) {
 				garbage++
-				if err := producer.Send(t.Context(), names.ProcessTopic(c), p, []byte("k"), []byte(fmt.Sprintf("\xff no message %d", i))); err != nil {
+				if err := producer.Send(t.Context(), names.ProcessTopic(c), p, []byte("k"),
+					[]byte(fmt.Sprintf("\xff no message %d", i))); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -160,7 +161,8 @@ func blocked(t *testing.T) {
 	stuck.kill()
 	a.launch("processor-3", processor).await()
 	recovery := l.succeed(30)
-	t.Logf("after the process was killed operations succeed within %v; all partitions are served after %v", recovery.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
+	t.Logf("after the process was killed operations succeed within %v; all partitions are served after %v",
+		recovery.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 	l.stop()
 	l.verify(a, 70, edge)
 }
@@ -223,7 +225,8 @@ func duplicates(t *testing.T) {
 							// A retryable outcome is not stored, so a later request may succeed.
 							if status.Code(first.err) == codes.FailedPrecondition || first.err == nil && r.err != nil {
 								conflicts.Add(1)
-								t.Errorf("operation %d got different responses: %v, %v and %v, %v", o.number, first.answer, first.err, r.answer, r.err)
+								t.Errorf("operation %d got different responses: %v, %v and %v, %v",
+									o.number, first.answer, first.err, r.answer, r.err)
 							}
 							if first.err != nil && r.err == nil {
 								first = &r
@@ -305,8 +308,10 @@ func overload(t *testing.T) {
 	l.start()
 	recovery := l.succeed(1)
 	l.succeed(30)
-	t.Logf("%d accepted (p50 %v, p99 %v), %d shed with RESOURCE_EXHAUSTED, other codes %v; after the overload, the first operation succeeds within %v", len(took),
-		took[len(took)/2].Round(time.Millisecond), took[len(took)*99/100].Round(time.Millisecond), shed, other, recovery.Round(10*time.Millisecond))
+	t.Logf("%d accepted (p50 %v, p99 %v), %d shed with RESOURCE_EXHAUSTED, other codes %v; "+
+		"after the overload, the first operation succeeds within %v", len(took),
+		took[len(took)/2].Round(time.Millisecond), took[len(took)*99/100].Round(time.Millisecond), shed, other,
+		recovery.Round(10*time.Millisecond))
 	l.stop()
 	l.verify(a, 60, edge)
 }

@@ -39,7 +39,8 @@ func previousProgram(t *testing.T) string {
 	if c := os.Getenv(envPrevious); c != "" {
 		commit = c
 	}
-	if err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run(); err != nil { //nolint:gosec // the person running the test chooses the commit
+	//nolint:gosec // the person running the test chooses the commit
+	if err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run(); err != nil {
 		t.Skipf("the history has no commit %s (%v), so there is no previous program; name one with %s", commit, err, envPrevious)
 	}
 	dir := t.TempDir()
@@ -54,12 +55,14 @@ func previousProgram(t *testing.T) string {
 		t.Fatal(err)
 	}
 	archive := filepath.Join(dir, "source.tar")
-	export := exec.CommandContext(t.Context(), "git", "archive", "-o", archive, commit) //nolint:gosec // the person running the test chooses the commit
+	//nolint:gosec // the person running the test chooses the commit
+	export := exec.CommandContext(t.Context(), "git", "archive", "-o", archive, commit)
 	export.Dir = strings.TrimSpace(string(root))
 	run(export)
 	run(exec.CommandContext(t.Context(), "tar", "-x", "-f", archive, "-C", dir)) //nolint:gosec // the test created dir
 	program := filepath.Join(dir, "previous.test")
-	build := exec.CommandContext(t.Context(), "go", "test", "-C", "test", "-c", "-o", program, "./faults") //nolint:gosec // the test created dir
+	//nolint:gosec // the test created dir
+	build := exec.CommandContext(t.Context(), "go", "test", "-C", "test", "-c", "-o", program, "./faults")
 	build.Dir = dir
 	run(build)
 	return program
@@ -136,13 +139,18 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	producer, err := kafka.NewProducer(a.stream())
 	must(err)
 	defer producer.Close()
-	o := l.begin([]step{{Concern: left, Key: key(0), Command: commandEnter, Entry: "-1"}, {Concern: right, Key: key(0), Command: commandEnter, Entry: "1"}})
+	o := l.begin([]step{
+		{Concern: left, Key: key(0), Command: commandEnter, Entry: "-1"},
+		{Concern: right, Key: key(0), Command: commandEnter, Entry: "1"},
+	})
 	pending := l.recorder.Begin(clients+1, recorded(o)...)
 	id := txn.NewID()
 	made, err := protocol.NewTransaction(id, listOf(o.steps).Step, time.Now(), time.Now().Add(time.Minute))
 	must(err)
 	made.ReplyTo, made.Wire = &rkcyv1.ReplyTo{}, protocol.WireVersion+1
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1, Target: protocol.Place(left, key(0))}}})
+	value, err := proto.Marshal(&rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1, Target: protocol.Place(left, key(0))}},
+	})
 	must(err)
 	topic, partition, err := router.Route(left, key(0))
 	must(err)

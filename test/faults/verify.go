@@ -58,7 +58,8 @@ func (f *feed) add(r record.Record, o isolation.Object, now row) error {
 	}
 	added, is := strings.CutPrefix(now.entries, before.entries+" ")
 	if !is || strings.Contains(added, " ") {
-		f.fault("%s[%d]@%d: %v: %q is not one entry more than %q", r.Topic, r.Partition, r.Offset, o, tail(now.entries), tail(before.entries))
+		f.fault("%s[%d]@%d: %v: %q is not one entry more than %q",
+			r.Topic, r.Partition, r.Offset, o, tail(now.entries), tail(before.entries))
 		return nil
 	}
 	list, _, err := entries(&instance{Paths: []string{added}})
@@ -107,7 +108,8 @@ func (fr *feedReader) read(ctx context.Context, cfg kafka.Config, s site, add fu
 				if err := proto.Unmarshal(change.GetAfter().GetValue(), m); err != nil {
 					return err
 				}
-				return add(r, isolation.Object{Concern: c, Key: change.GetKey()}, row{strings.Join(m.GetPaths(), " "), change.GetAfter().GetVersion()})
+				return add(r, isolation.Object{Concern: c, Key: change.GetKey()},
+					row{strings.Join(m.GetPaths(), " "), change.GetAfter().GetVersion()})
 			})
 			if err != nil {
 				return fmt.Errorf("%s[%d]: %w", tp.Topic, p, err)
@@ -135,7 +137,8 @@ func (l *load) judge(f *feed) (wrong []string) {
 		known[o.number] = true
 		want, got := o.writes(), f.ops[o.number]
 		if i := slices.IndexFunc(o.responses, func(r response) bool { return r != o.responses[0] }); i >= 0 {
-			wrong = append(wrong, fmt.Sprintf("operation %d with key %s got different responses: %v, then %v", o.number, o.key, o.responses[0], o.responses[i]))
+			wrong = append(wrong, fmt.Sprintf("operation %d with key %s got different responses: %v, then %v",
+				o.number, o.key, o.responses[0], o.responses[i]))
 		}
 		outcome, missing := o.finalOutcome(), 0
 		for at, e := range want {
@@ -151,7 +154,8 @@ func (l *load) judge(f *feed) (wrong []string) {
 		case len(got) > len(want):
 			wrong = append(wrong, fmt.Sprintf("operation %d is in %v, but should be only in %v", o.number, got, want))
 		case outcome == isolation.OK && missing > 0:
-			wrong = append(wrong, fmt.Sprintf("operation %d was acknowledged, and %d of %d effects are lost: %v", o.number, missing, len(want), o.steps))
+			wrong = append(wrong, fmt.Sprintf("operation %d was acknowledged, and %d of %d effects are lost: %v",
+				o.number, missing, len(want), o.steps))
 		case outcome == isolation.Failed && len(got) > 0:
 			wrong = append(wrong, fmt.Sprintf("operation %d was refused (%v) and took effect: %v", o.number, o.err, got))
 		case missing > 0 && missing < len(want):
@@ -194,7 +198,8 @@ func settle(a *arena) {
 	}
 	eventually(a.t, "all locks are released", func() error {
 		for _, c := range concerns {
-			if n, err := audit.Lag(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c), partitions); err != nil || n > 0 {
+			if n, err := audit.Lag(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c),
+				partitions); err != nil || n > 0 {
 				return fmt.Errorf("the processors of Concern %s still lag by %d offsets (error: %w)", c, n, err)
 			}
 		}
@@ -259,7 +264,8 @@ func (l *load) compareEdge(edge *process, f *feed) (differences error) {
 		if got := strings.Join(answer[0], " "); got != f.last[o].entries {
 			mu.Lock()
 			defer mu.Unlock()
-			differences = errors.Join(differences, fmt.Errorf("%s: %v is %q, the feed has %q", edge.name, o, tail(got), tail(f.last[o].entries)))
+			differences = errors.Join(differences, fmt.Errorf("%s: %v is %q, the feed has %q",
+				edge.name, o, tail(got), tail(f.last[o].entries)))
 		}
 		return nil
 	})

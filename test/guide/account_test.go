@@ -62,7 +62,8 @@ func TestAccount(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: app.Concerns, Functions: app.Services[0].Functions})
-	r.Put(&Account{Id: "alice", Balance: 7}, &Account{Id: "bob"}, &Account{Id: "carol"}, &bank.Invoice{Id: "rent", PayeeId: "bob", Amount: &Amount{Value: 5}})
+	r.Put(&Account{Id: "alice", Balance: 7}, &Account{Id: "bob"}, &Account{Id: "carol"},
+		&bank.Invoice{Id: "rent", PayeeId: "bob", Amount: &Amount{Value: 5}})
 	for _, c := range []struct {
 		payer string
 		code  errcode.Code

@@ -74,7 +74,8 @@ func TestCodeBlocksMatchRepository(t *testing.T) {
 					t.Errorf("%v: not a piece of a .proto file: %v", f, err)
 				}
 				n++
-			case f.Language == "go" || f.Language == "ts" || f.Language == "js" || f.Language == "proto" || f.Language == "sql" || f.Language == "yaml" ||
+			case f.Language == "go" || f.Language == "ts" || f.Language == "js" || f.Language == "proto" ||
+				f.Language == "sql" || f.Language == "yaml" ||
 				(f.Language == "text" || f.Language == "diff") && f.Path != "":
 				if f.Path == "" {
 					t.Errorf("%v: the block must name its source file after the language", f)
@@ -98,7 +99,8 @@ func TestCodeBlocksMatchRepository(t *testing.T) {
 	if ofPlatformFile([]string{"edge:", "  https: 1"}) == nil || ofPlatformFile([]string{"concerns: [{name: other}]"}) != nil {
 		t.Error("ofPlatformFile misjudges a known fragment")
 	}
-	if ofProtoFile(t, []string{"string a = 2 [(rkcy.v1.field).secret = true];"}) == nil || ofProtoFile(t, []string{"string a = 2;"}) != nil {
+	if ofProtoFile(t, []string{"string a = 2 [(rkcy.v1.field).secret = true];"}) == nil ||
+		ofProtoFile(t, []string{"string a = 2;"}) != nil {
 		t.Error("ofProtoFile misjudges a known fragment")
 	}
 	if isExcerpt([]string{"func TestCodeBlocksMatchRepositry"}, "func TestCodeBlocksMatchRepository") {

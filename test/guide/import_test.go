@@ -51,7 +51,8 @@ WHERE c.relnamespace = 'shop'::regnamespace AND c.relkind = 'r'`
 
 // buyBefore is the shop's original SQL implementation of a purchase.
 func buyBefore(ctx context.Context, db *pgxpool.Pool, customer, product, pieces int) error {
-	_, err := db.Exec(ctx, fmt.Sprintf("BEGIN; UPDATE shop.stock SET amount = amount - %d WHERE id = %d; UPDATE shop.wallet SET cents = cents - %d WHERE id = %d; COMMIT",
+	_, err := db.Exec(ctx, fmt.Sprintf("BEGIN; UPDATE shop.stock SET amount = amount - %d WHERE id = %d; "+
+		"UPDATE shop.wallet SET cents = cents - %d WHERE id = %d; COMMIT",
 		pieces, product, 10*pieces, customer))
 	return err
 }
@@ -64,7 +65,8 @@ var purchase = txn.NewFunction("shop.Purchase", func(tx txn.Tx, in *shop.Purchas
 
 func buy(ctx context.Context, runner txn.Runner, customer, product, pieces int) error {
 	order := &shop.Order{Pieces: int32(pieces), Cents: int64(10 * pieces)} //nolint:gosec // the value is too small to overflow
-	_, err := txn.Do(ctx, runner, txn.Invoke[*shop.Wallet](purchase, &shop.Purchase{StockId: fmt.Sprint(product), WalletId: fmt.Sprint(customer), Order: order}))
+	_, err := txn.Do(ctx, runner, txn.Invoke[*shop.Wallet](purchase,
+		&shop.Purchase{StockId: fmt.Sprint(product), WalletId: fmt.Sprint(customer), Order: order}))
 	return err
 }
 
@@ -89,7 +91,8 @@ func others(t *testing.T, db *pgxpool.Pool, p *platformtest.Platform) {
 	if s, err := price("6"); txn.CodeOf(err) != errcode.NotFound {
 		t.Errorf("product 6: %v, %v", s, err)
 	}
-	if _, err := db.Exec(t.Context(), "INSERT INTO shop.stock VALUES (6, 0, 7, 'b2'); UPDATE shop.stock SET price = 12 WHERE id < 6"); err != nil {
+	if _, err := db.Exec(t.Context(),
+		"INSERT INTO shop.stock VALUES (6, 0, 7, 'b2'); UPDATE shop.stock SET price = 12 WHERE id < 6"); err != nil {
 		t.Fatal(err)
 	}
 	if s, err := price("6"); err != nil || s.GetPrice() != 7 {
@@ -133,7 +136,8 @@ func fromSQL(t *testing.T, db *pgxpool.Pool) {
 		t.Fatal(err)
 	}
 	for answers := ""; answers != "OK OK"; {
-		if err := db.QueryRow(t.Context(), "SELECT coalesce(string_agg(code, ' '), '') FROM rkcy_inbox WHERE answered IS NOT NULL").Scan(&answers); err != nil {
+		if err := db.QueryRow(t.Context(),
+			"SELECT coalesce(string_agg(code, ' '), '') FROM rkcy_inbox WHERE answered IS NOT NULL").Scan(&answers); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -230,15 +234,20 @@ func TestImportedShop(t *testing.T) {
 	}})
 	everybody()
 	cutOver.Lock()
-	if err := pg.Grant(t.Context(), dsn, pg.Guards([]storage.Mapping{shop.StockMapping(), shop.WalletMapping()}, "")); err != nil { // rkcy guard
+	// rkcy guard
+	if err := pg.Grant(t.Context(), dsn, pg.Guards([]storage.Mapping{shop.StockMapping(), shop.WalletMapping()}, "")); err != nil {
 		t.Error(err)
 	}
 	runner = p
 	cutOver.Unlock()
-	if err := buyBefore(t.Context(), db, 1, 1, 1); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern shop_stock") {
+	if err := buyBefore(t.Context(), db, 1, 1, 1); err == nil ||
+		!strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern shop_stock") {
 		t.Errorf("the old code was not blocked by the guard: %v", err)
 	}
-	for _, statement := range []string{"DELETE FROM shop.wallet", "INSERT INTO shop.wallet VALUES (77, 1)", "DELETE FROM shop.stock", "TRUNCATE shop.visit, shop.wallet"} {
+	for _, statement := range []string{
+		"DELETE FROM shop.wallet", "INSERT INTO shop.wallet VALUES (77, 1)", "DELETE FROM shop.stock",
+		"TRUNCATE shop.visit, shop.wallet",
+	} {
 		if _, err := db.Exec(t.Context(), statement); err == nil {
 			t.Errorf("%s is not refused", statement)
 		}

@@ -92,7 +92,9 @@ func TestReadmeCommands(t *testing.T) {
 func runOn(t *testing.T, program string, env []string) (grpc string, stop func()) {
 	t.Helper()
 	ready := filepath.Join(t.TempDir(), "ready.json")
-	cmd := exec.Command(program, "run", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready) //nolint:gosec,noctx // the test builds the command, and interrupts it below
+	//nolint:gosec,noctx // the test builds the command, and interrupts it below
+	cmd := exec.Command(program, "run", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0",
+		"--ready-file", ready)
 	cmd.Env, cmd.Stdout, cmd.Stderr = env, t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -39,7 +39,8 @@ func newApprentice(t *testing.T) *apprentice {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.MkdirAll(filepath.Join(checkout, "build", "bin"), 0o755); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
+	//nolint:gosec // the directory is temporary and holds nothing secret
+	if err := os.MkdirAll(filepath.Join(checkout, "build", "bin"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	a := &apprentice{t: t, home: home, dir: home}
@@ -89,7 +90,8 @@ func (a *apprentice) shell(command string) (string, int) {
 // beside starts a command that runs until the test ends, and returns its first line of output.
 func (a *apprentice) beside(command string) string {
 	a.t.Helper()
-	cmd := exec.Command("sh", "-c", "exec "+command) //nolint:gosec,noctx // the command comes from our own tutorial, and is interrupted below
+	//nolint:gosec,noctx // the command comes from our own tutorial, and is interrupted below
+	cmd := exec.Command("sh", "-c", "exec "+command)
 	cmd.Dir, cmd.Env, cmd.Stderr = a.dir, a.env, a.t.Output()
 	out := must(cmd.StdoutPipe())
 	if err := cmd.Start(); err != nil {
@@ -127,7 +129,8 @@ func (a *apprentice) run() (string, int) {
 	ready := filepath.Join(a.home, "ready.json")
 	_ = os.Remove(ready)
 	name := filepath.Base(a.dir)
-	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded", //nolint:gosec,noctx // the test builds the command, and interrupts it below
+	//nolint:gosec,noctx // the test builds the command, and interrupts it below
+	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded",
 		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = a.dir, a.env, a.t.Output(), a.t.Output()
 	if err := cmd.Start(); err != nil {

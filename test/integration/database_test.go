@@ -150,7 +150,8 @@ func TestServersDatabaseDownAtStart(t *testing.T) {
 	// process's log but not in the response. If the read went through Kafka, the response instead
 	// carries the processor's message, which names the instance.
 	processor := `"player \"p1\" is not in memory, and the database is unavailable`
-	if _, body := p.do("GET", "/v1/players/p1", ""); strings.Contains(body, "connect") || !strings.Contains(body, `"the database `) && !strings.Contains(body, processor) {
+	if _, body := p.do("GET", "/v1/players/p1", ""); strings.Contains(body, "connect") ||
+		!strings.Contains(body, `"the database `) && !strings.Contains(body, processor) {
 		t.Errorf("unexpected error body: %s", body)
 	} else if _, rest, _ := strings.Cut(body, `"error_id":"`); len(rest) < 36 || !strings.Contains(p.log(), rest[:36]) {
 		t.Errorf("the log does not have the id in %s", body)

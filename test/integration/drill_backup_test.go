@@ -81,7 +81,8 @@ func (s *system) setTargets(copyDSN string) *system {
 	}
 	before, rest, _ := strings.Cut(string(file), "  targets:\n")
 	_, after, _ := strings.Cut(rest, "processor:\n")
-	s.write(fmt.Sprintf("%s  targets:\n    - {name: main, role: primary}\n    - {name: copy, role: secondary, dsn: %q}\nprocessor:\n%s", before, copyDSN, after))
+	s.write(fmt.Sprintf("%s  targets:\n    - {name: main, role: primary}\n"+
+		"    - {name: copy, role: secondary, dsn: %q}\nprocessor:\n%s", before, copyDSN, after))
 	return &system{t: s.t, dsn: copyDSN}
 }
 
@@ -162,7 +163,8 @@ func TestDrillEverythingLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"manifest.json", "platform.json"} {
-		if text, err := os.ReadFile(filepath.Join(dir, name)); err != nil || conn.Password != "" && bytes.Contains(text, []byte(conn.Password)) {
+		if text, err := os.ReadFile(filepath.Join(dir, name)); err != nil ||
+			conn.Password != "" && bytes.Contains(text, []byte(conn.Password)) {
 			t.Errorf("%s is missing or has the password (%v)", name, err)
 		}
 	}
@@ -301,7 +303,8 @@ func TestDrillBadRelease(t *testing.T) {
 	d.publishLimits(99)
 	p = d.start()
 	for _, own := range d.ledger.pairs {
-		if _, err := audit.Call(t.Context(), p.client().FundCharacter, &rpgv1.FundCharacterRequest{Id: own.payee, Currency: &rpgv1.Currency{Gold: 500}}); err != nil {
+		if _, err := audit.Call(t.Context(), p.client().FundCharacter,
+			&rpgv1.FundCharacterRequest{Id: own.payee, Currency: &rpgv1.Currency{Gold: 500}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -316,8 +319,10 @@ func TestDrillBadRelease(t *testing.T) {
 	d.command("log", "recover", "--backup", dir, "--until", "yesterday", "--yes").want(t, 2, "not a time")
 	d.command("log", "recover", "--backup", late, "--until", until, "--yes").want(t, exitRefused, "already past")
 	d.command("log", "recover", "--backup", dir, "--until", tooEarly, "--yes").want(t, exitRefused, "already past")
-	d.command("log", "recover", "--backup", dir, "--until", time.Now().Add(time.Hour).Format(time.RFC3339), "--yes").want(t, exitRefused, "the log ends before")
-	d.runRecover("--backup", dir, "--until", until, "--dry-run").want(t, 0, "replay: ", "lost: acknowledged changes", "stale: storage target copy", "config Concern limits")
+	d.command("log", "recover", "--backup", dir, "--until", time.Now().Add(time.Hour).Format(time.RFC3339),
+		"--yes").want(t, exitRefused, "the log ends before")
+	d.runRecover("--backup", dir, "--until", until, "--dry-run").want(t, 0, "replay: ", "lost: acknowledged changes",
+		"stale: storage target copy", "config Concern limits")
 	d.wantEmpty()
 	var got struct {
 		Transactions []string `json:"transactions"`
@@ -536,7 +541,8 @@ func TestDrillOutdatedBackup(t *testing.T) {
 	d.command("db", "restore", unmigrated).want(t, 0, "lacks migrations", "db migrate", "unmigrated values")
 	d.loseDatabase()
 	for range 2 { // the second run finds the backup restored
-		d.tryRecover("--backup", unmigrated, "--until", "now", "--yes").want(t, exitRefused, "lacks migrations", "db migrate", "unmigrated values")
+		d.tryRecover("--backup", unmigrated, "--until", "now", "--yes").want(t, exitRefused, "lacks migrations",
+			"db migrate", "unmigrated values")
 	}
 
 	d.loseDatabase()

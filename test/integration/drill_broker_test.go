@@ -153,7 +153,9 @@ func TestDrillPartitionsAdded(t *testing.T) {
 // Without a topic that the others depend on, only a recovery leads back to a green status.
 func TestDrillLogTopicDeleted(t *testing.T) {
 	longDrill(t)
-	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindCut, topology.KindPlatform} {
+	for _, kind := range []topology.Kind{
+		topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindCut, topology.KindPlatform,
+	} {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			d, p := newDrill(t, "")
@@ -177,7 +179,9 @@ func TestDrillLogTopicDeleted(t *testing.T) {
 // An empty topic with the right name and settings does not pass for the deleted one.
 func TestDrillLogTopicRecreated(t *testing.T) {
 	longDrill(t)
-	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindStorage, topology.KindCut} {
+	for _, kind := range []topology.Kind{
+		topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindStorage, topology.KindCut,
+	} {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			d, p := newDrill(t, "")
@@ -187,7 +191,9 @@ func TestDrillLogTopicRecreated(t *testing.T) {
 			d.require(err)
 			d.ledger.during(p, func() {
 				d.require(admin.DeleteTopics(t.Context(), []string{topic}))
-				_, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: n, Replication: 1, Config: configs[topic]}})
+				_, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{
+					{Name: topic, Partitions: n, Replication: 1, Config: configs[topic]},
+				})
 				d.require(err)
 				d.wantRed(topic + " was deleted and created again")
 			})
@@ -286,7 +292,9 @@ func (s *system) resetOffsets(admin *kafka.Admin, groups []string, latest bool) 
 			if !latest {
 				end = 0
 			}
-			own.Partitions = append(own.Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: tp.Partition, Offset: end, LeaderEpoch: -1})
+			own.Partitions = append(own.Partitions, kmsg.OffsetCommitRequestTopicPartition{
+				Partition: tp.Partition, Offset: end, LeaderEpoch: -1,
+			})
 		}
 		request.Topics = append(request.Topics, own)
 	}
@@ -322,7 +330,8 @@ func TestDrillUpdateRepairsTopics(t *testing.T) {
 				} else {
 					d.require(admin.AlterTopics(t.Context(), map[string]map[string]string{c.topic: c.settings}))
 				}
-				if r := d.command("status"); r.code == 0 || !strings.Contains(r.stdout, "topic "+c.topic) || !strings.Contains(r.stdout, "platform update") {
+				if r := d.command("status"); r.code == 0 || !strings.Contains(r.stdout, "topic "+c.topic) ||
+					!strings.Contains(r.stdout, "platform update") {
 					return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
 				}
 				return nil

@@ -89,7 +89,8 @@ func (d *drill) topicsWithPersonal(admin *kafka.Admin) []string {
 	found := map[string]bool{}
 	err = d.stream().Live(d.t.Context(), from, until, func(records []record.Record) error {
 		for _, r := range records { // the reader has split aggregated records
-			if hasPersonal(r.Key) || hasPersonal(r.Value) || slices.ContainsFunc(r.Headers, func(h record.Header) bool { return hasPersonal(h.Value) }) {
+			if hasPersonal(r.Key) || hasPersonal(r.Value) ||
+				slices.ContainsFunc(r.Headers, func(h record.Header) bool { return hasPersonal(h.Value) }) {
 				_, _, concern, kind, _, _ := topology.ParseTopic(r.Topic)
 				found[concern+"."+string(kind)] = true
 			}
@@ -105,7 +106,8 @@ func (d *drill) topicsWithPersonal(admin *kafka.Admin) []string {
 // tablesWithPersonal returns the tables that contain the text.
 func (d *drill) tablesWithPersonal() (found []string) {
 	d.t.Helper()
-	tables, err := value[[]string](d.system, "SELECT array_agg(tablename::text ORDER BY tablename) FROM pg_tables WHERE schemaname = 'public'")
+	tables, err := value[[]string](d.system,
+		"SELECT array_agg(tablename::text ORDER BY tablename) FROM pg_tables WHERE schemaname = 'public'")
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -232,15 +234,19 @@ func TestDrillErase(t *testing.T) {
 		}}))
 	}
 	// The person pays a character that stays. A retry of that trade must never pay again.
-	must(audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "partner", PlayerId: "owner0", Fullname: "partner"}}))
+	must(audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{
+		Character: &rpgv1.Character{Id: "partner", PlayerId: "owner0", Fullname: "partner"},
+	}))
 	payment, keys := &pair{payer: characters[0], payee: "partner"}, []string{uuid.NewString(), uuid.Must(uuid.NewV7()).String()}
 	for _, key := range slices.Concat(keys, keys) {
 		must(nil, payment.send(t.Context(), c, key))
 	}
-	if _, err := c.Trade(metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "overdrawn"), trade{lhs: characters[1], rhs: "partner", gold: 1000}.request()); err == nil {
+	if _, err := c.Trade(metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "overdrawn"),
+		trade{lhs: characters[1], rhs: "partner", gold: 1000}.request()); err == nil {
 		t.Fatal("a character was overdrawn")
 	}
-	must(value[int64](d.system, `INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
+	must(value[int64](d.system,
+		`INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
 	eventually(t, "the scan finds the text in the tables", func() error {
 		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_inbox", "rkcy_outcome"}
 		if got := d.tablesWithPersonal(); !slices.Equal(got, want) {
@@ -255,7 +261,10 @@ func TestDrillErase(t *testing.T) {
 	}
 	must(audit.Call(t.Context(), c.DeletePlayer, &rpgv1.DeletePlayerRequest{Id: player}))
 	found := d.topicsWithPersonal(admin)
-	for _, want := range []string{".journal", ".state", "character.process", "character.storage", "player.storage", "player_username.storage", "platform.response"} {
+	for _, want := range []string{
+		".journal", ".state", "character.process", "character.storage", "player.storage", "player_username.storage",
+		"platform.response",
+	} {
 		if !slices.ContainsFunc(found, func(topic string) bool { return strings.HasSuffix(topic, want) }) {
 			t.Fatalf("the scan finds the text in %v, but not in %s", found, want)
 		}
@@ -272,7 +281,8 @@ func TestDrillErase(t *testing.T) {
 	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
 	eventually(t, "the paused target holds records back", func() error {
 		d.ledger.trade(p)
-		if r := d.command("instance", "erase", "player", player, "--dry-run", "--wait", "1s"); r.code != exitRefused || !strings.Contains(r.stderr, "held back for storage target main") {
+		if r := d.command("instance", "erase", "player", player, "--dry-run", "--wait", "1s"); r.code != exitRefused ||
+			!strings.Contains(r.stderr, "held back for storage target main") {
 			return fmt.Errorf("exit code %d: %s", r.code, r.stderr)
 		}
 		return nil
@@ -297,7 +307,8 @@ func TestDrillErase(t *testing.T) {
 	p.stop()
 	p = d.start()
 	for _, key := range keys {
-		if err := payment.send(t.Context(), p.client(), key); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "has been erased") {
+		if err := payment.send(t.Context(), p.client(), key); status.Code(err) != codes.FailedPrecondition ||
+			!strings.Contains(err.Error(), "has been erased") {
 			t.Errorf("a retry after the erasure returned %v, want an erased response", err)
 		}
 	}
@@ -324,7 +335,8 @@ func TestDrillErase(t *testing.T) {
 		}
 		return remaining
 	}
-	if got := check(); !slices.Contains(got, "idempotency records in main is overdue") || !slices.Contains(got, "topic "+d.names().StateTopic("player")+" is overdue") {
+	if got := check(); !slices.Contains(got, "idempotency records in main is overdue") ||
+		!slices.Contains(got, "topic "+d.names().StateTopic("player")+" is overdue") {
 		t.Errorf("without maintenance, the check finds only %v", got)
 	}
 	must(target.Pool().Exec(t.Context(), "UPDATE rkcy_outcome SET written = written - $1::interval", time.Until(last.Deadline)))
@@ -360,7 +372,8 @@ func TestDrillErase(t *testing.T) {
 	p = d.start()
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
-	if partner, err := audit.Call(t.Context(), p.client().ReadCharacter, &rpgv1.ReadCharacterRequest{Id: "partner"}); partner.GetCurrency().GetGold() != 2 {
+	if partner, err := audit.Call(t.Context(), p.client().ReadCharacter,
+		&rpgv1.ReadCharacterRequest{Id: "partner"}); partner.GetCurrency().GetGold() != 2 {
 		t.Errorf("the partner is %v (%v), want 2 gold", partner, err)
 	}
 	if r := d.command("platform", "audit").want(t, 0, "ticket 4711"); strings.Contains(r.stdout, personal) {
@@ -389,7 +402,8 @@ func TestDrillRecoverAfterErase(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
 	c := p.client()
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: personal, Username: personal}}); err != nil {
+	if _, err := audit.Call(t.Context(), c.CreatePlayer,
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: personal, Username: personal}}); err != nil {
 		t.Fatal(err)
 	}
 	erasePerson := func(c rpgv1.RpgServiceClient) string {

@@ -90,7 +90,8 @@ func (p *couriers) pass(ctx context.Context, c rpgv1.RpgServiceClient, n int) er
 		if err == nil {
 			p[0], p[1] = p[1], p[0]
 		}
-		if code := status.Code(err); ctx.Err() != nil || code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Aborted {
+		if code := status.Code(err); ctx.Err() != nil ||
+			code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Aborted {
 			return err
 		}
 		time.Sleep(20 * time.Millisecond)
@@ -110,7 +111,8 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	if err := producer.Send(t.Context(), s.names().JournalTopic(), 0, nil, []byte(incompressible(1<<20))); err == nil || !strings.Contains(err.Error(), "Broker: Message size too large") {
+	if err := producer.Send(t.Context(), s.names().JournalTopic(), 0, nil, []byte(incompressible(1<<20))); err == nil ||
+		!strings.Contains(err.Error(), "Broker: Message size too large") {
 		t.Fatalf("the broker does not enforce the limit: %v", err)
 	}
 	edge, victim := s.start(), s.start()
@@ -162,7 +164,8 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 	c = edge.client()
 	for _, p := range pairs {
 		for i, id := range p {
-			if got, err := audit.Call(t.Context(), c.ReadCharacter, &rpgv1.ReadCharacterRequest{Id: id}); err != nil || len(got.GetItems()) != 1-i {
+			if got, err := audit.Call(t.Context(), c.ReadCharacter, &rpgv1.ReadCharacterRequest{Id: id}); err != nil ||
+				len(got.GetItems()) != 1-i {
 				t.Errorf("%s has %d items, want %d (%v)", id, len(got.GetItems()), 1-i, err)
 			}
 		}
@@ -191,12 +194,13 @@ func (s *system) countManifests() (n int) {
 			continue
 		}
 		for i := range int32(count) {
-			if _, err := reader.ReadTo(s.t.Context(), record.TopicPartition{Topic: topic, Partition: i}, kafka.OffsetBeginning, func(r record.Record) error {
-				if r.Key[0] == 'm' {
-					n++
-				}
-				return nil
-			}); err != nil {
+			if _, err := reader.ReadTo(s.t.Context(), record.TopicPartition{Topic: topic, Partition: i},
+				kafka.OffsetBeginning, func(r record.Record) error {
+					if r.Key[0] == 'm' {
+						n++
+					}
+					return nil
+				}); err != nil {
 				s.t.Fatal(err)
 			}
 		}

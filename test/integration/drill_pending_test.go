@@ -33,7 +33,8 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 	}()
 	eventually(t, "the database has half of the saga", func() error {
 		rows, err := d.characters()
-		if paid, received := fortune-rows[own.payer].gold, rows[own.payee].gold-fortune; err != nil || paid != own.trades || received != own.trades-1 {
+		if paid, received := fortune-rows[own.payer].gold, rows[own.payee].gold-fortune; err != nil ||
+			paid != own.trades || received != own.trades-1 {
 			return fmt.Errorf("paid %d, received %d (%w)", paid, received, err)
 		}
 		return nil

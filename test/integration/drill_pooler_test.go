@@ -50,10 +50,12 @@ func TestDrillPoolerServesEveryFeature(t *testing.T) {
 		d.command("db", "status").want(t, 0, "up to date")
 		d.command("db", "resume").want(t, 0)
 		d.command("instance", "list", "character", "--filter", `player_id = "owner0"`).want(t, 0, payer)
-		d.command("db", "sql", `SELECT sum((currency->>'gold')::bigint) FROM "character"`).want(t, 0, fmt.Sprint(len(d.ledger.pairs)*2*fortune))
+		d.command("db", "sql", `SELECT sum((currency->>'gold')::bigint) FROM "character"`).want(t, 0,
+			fmt.Sprint(len(d.ledger.pairs)*2*fortune))
 		d.command("db", "sql", `COMMIT; DELETE FROM "character"`).want(t, exitRefused, "read-only")
 		d.command("db", "sql", "--write", "SET search_path = nowhere").want(t, exitRefused, "SET LOCAL")
-		d.command("db", "sql", "--write", `INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ('player', 'mailed', 'create', '{"id": "mailed", "username": "mailed"}')`).want(t, 0)
+		d.command("db", "sql", "--write", `INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ('player', `+
+			`'mailed', 'create', '{"id": "mailed", "username": "mailed"}')`).want(t, 0)
 		d.await("OK", "db", "sql", "SELECT code, error FROM rkcy_inbox")
 		d.await("mailed", "instance", "list", "player")
 		d.await("committed", "txn", "list", "--ended", "--key", payer)

@@ -56,7 +56,8 @@ func (d *disk) cutPower() {
 	// The request would stop whichever file system the directory is on, so check that first.
 	const loopMajor = 7
 	var own, parent unix.Stat_t
-	if unix.Fstat(int(root.Fd()), &own) != nil || unix.Stat(filepath.Dir(d.dir), &parent) != nil || own.Dev == parent.Dev || unix.Major(own.Dev) != loopMajor {
+	if unix.Fstat(int(root.Fd()), &own) != nil || unix.Stat(filepath.Dir(d.dir), &parent) != nil ||
+		own.Dev == parent.Dev || unix.Major(own.Dev) != loopMajor {
 		d.t.Fatalf("%s is not the mount point of a loop device", d.dir)
 	}
 	if err := unix.IoctlSetPointerInt(int(root.Fd()), shutdown, noLogFlush); err != nil {

@@ -274,7 +274,8 @@ func drillReport(d *deployment) {
 	block := d.nextBlock()
 	migration.Go(func() { d.console(d.next, block) })
 	for range 6 {
-		d.awaitValue("true", "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'account'::regclass AND mode = 'AccessExclusiveLock' AND NOT granted")
+		d.awaitValue("true", "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'account'::regclass "+
+			"AND mode = 'AccessExclusiveLock' AND NOT granted")
 		d.books.awaitRounds()
 		d.check()
 	}

@@ -251,7 +251,8 @@ func (s *shopDrill) wantBooks(charges, orders int, unmatched []string) {
 	}
 	_, query, _ := strings.Cut(s.read("README.md"), "```sql\n")
 	query, _, _ = strings.Cut(query, ";")
-	rows, done, err := s.query(fmt.Sprintf("WITH charge (id, order_id, amount) AS (VALUES %s) SELECT coalesce(charge_id, order_id) FROM (%s) q",
+	rows, done, err := s.query(fmt.Sprintf(
+		"WITH charge (id, order_id, amount) AS (VALUES %s) SELECT coalesce(charge_id, order_id) FROM (%s) q",
 		strings.Join(kept, ", "), query))
 	defer done()
 	if err != nil {

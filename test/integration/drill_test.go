@@ -172,7 +172,8 @@ func (s *system) checkRecovered(l *ledger) {
 	l.retryFirst(p)
 	l.trade(p)
 	l.check(s, p)
-	_, err = audit.Call(s.t.Context(), p.client().CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "impostor", Username: "owner0"}})
+	_, err = audit.Call(s.t.Context(), p.client().CreatePlayer,
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "impostor", Username: "owner0"}})
 	if status.Code(err) != codes.AlreadyExists {
 		s.t.Errorf("a second player with the same username: error %v, want %v", err, codes.AlreadyExists)
 	}
@@ -212,10 +213,12 @@ func TestDrillStaleRowsAreNotServed(t *testing.T) {
 	d.dsn = backup
 	p = d.start()
 	payer := d.ledger.pairs[0]
-	if got, err := p.client().ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: payer.payer}); status.Code(err) != codes.Unavailable {
+	if got, err := p.client().ReadCharacter(t.Context(),
+		&rpgv1.ReadCharacterRequest{Id: payer.payer}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a read from the restored database returned %v, %v; want UNAVAILABLE", got, err)
 	}
-	if _, err := p.client().Trade(t.Context(), trade{lhs: payer.payer, rhs: payer.payee, gold: 1}.request()); status.Code(err) != codes.Unavailable {
+	if _, err := p.client().Trade(t.Context(),
+		trade{lhs: payer.payer, rhs: payer.payee, gold: 1}.request()); status.Code(err) != codes.Unavailable {
 		t.Errorf("a trade on the restored database returned %v, want UNAVAILABLE", err)
 	}
 	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(t, 0)
@@ -326,14 +329,17 @@ func TestDrillStagingPointedAtProduction(t *testing.T) {
 	p.stop()
 
 	staging.dsn = d.copyDatabase()
-	number, err := value[int64](staging, "INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number", d.ledger.pairs[0].payer)
+	number, err := value[int64](staging,
+		"INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number",
+		d.ledger.pairs[0].payer)
 	if err != nil {
 		t.Fatal(err)
 	}
 	staging.command("log", "recover", "--yes").want(t, exitRefused, "recover --clone")
 	staging.runRecover("--clone", "--yes")
 	staging.checkRecovered(d.ledger)
-	if text, err := value[string](staging, "SELECT error FROM rkcy_inbox WHERE number = $1", number); err != nil || !strings.Contains(text, "cloned") {
+	if text, err := value[string](staging, "SELECT error FROM rkcy_inbox WHERE number = $1", number); err != nil ||
+		!strings.Contains(text, "cloned") {
 		t.Errorf("the pending command has the error %q, want a cancellation (%v)", text, err)
 	}
 }
@@ -381,7 +387,8 @@ func TestDrillPlainSumsAreExact(t *testing.T) {
 		eventually(t, "the database advances", func() error {
 			for range 10 {
 				var gold, versions int64
-				if err := conn.QueryRow(t.Context(), `SELECT sum((currency->>'gold')::bigint)::bigint, sum(rkcy_version)::bigint FROM "character"`).Scan(&gold, &versions); err != nil {
+				if err := conn.QueryRow(t.Context(), `SELECT sum((currency->>'gold')::bigint)::bigint, `+
+					`sum(rkcy_version)::bigint FROM "character"`).Scan(&gold, &versions); err != nil {
 					t.Fatal(err)
 				}
 				if gold != want {

@@ -141,12 +141,16 @@ func TestDrillRowsEditedWhileStopped(t *testing.T) {
 	d.command("doctor").want(t, 1, "write guard is missing or disabled", "db migrate")
 	d.command("db", "migrate").want(t, 0)
 	d.command("db", "sql", "--write", giveGold(a.payer)).want(t, exitRefused, "reserved")
-	d.editByHand(fmt.Sprintf(`INSERT INTO "character" SELECT 'ghost', player_id, fullname, active, currency, 1, now() FROM "character" WHERE id = '%[1]s';
+	d.editByHand(fmt.Sprintf(
+		`INSERT INTO "character" SELECT 'ghost', player_id, fullname, active, currency, 1, now() FROM "character" WHERE id = '%[1]s';
 DELETE FROM "character" WHERE id = '%[1]s';
 INSERT INTO character_item VALUES ('%[2]s', 0, 'sword', '');
 UPDATE "character" SET currency = '[1]' WHERE id = '%[3]s';
 UPDATE player SET username = 'renamed' WHERE id = 'owner0'`, a.payee, b.payer, b.payee))
-	rows := []string{"edited " + a.payer, "deleted " + a.payee, "inserted ghost", "edited " + b.payer, "unreadable " + b.payee, "edited owner0"}
+	rows := []string{
+		"edited " + a.payer, "deleted " + a.payee, "inserted ghost", "edited " + b.payer,
+		"unreadable " + b.payee, "edited owner0",
+	}
 	d.wantDifferences(rows...)
 	d.repair("character", a.payer, "log").want(t, exitRefused, "no processor")
 
@@ -167,7 +171,8 @@ UPDATE player SET username = 'renamed' WHERE id = 'owner0'`, a.payee, b.payer, b
 		d.wantDifferences()
 	})
 	for name, want := range map[string]codes.Code{"renamed": codes.AlreadyExists, "owner0": codes.OK} {
-		_, err := audit.Call(t.Context(), p.client().CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "new-" + name, Username: name}})
+		_, err := audit.Call(t.Context(), p.client().CreatePlayer,
+			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "new-" + name, Username: name}})
 		if status.Code(err) != want {
 			t.Errorf("a new player with the username %q: error %v, want %v", name, err, want)
 		}
@@ -181,7 +186,8 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 	d, p := newDrill(t, "")
 	d.command("db", "sql", "--write", `ALTER TABLE "character" ADD CONSTRAINT decent CHECK (fullname <> 'rude')`).want(t, 0)
 	for _, id := range []string{"rude", "idle", "gone"} {
-		if _, err := audit.Call(t.Context(), p.client().CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "owner0", Fullname: id}}); err != nil {
+		if _, err := audit.Call(t.Context(), p.client().CreateCharacter,
+			&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "owner0", Fullname: id}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -219,7 +225,8 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 	d.ledger.check(d.system, p)
 	p.stop()
 	d.editByHand(`UPDATE "character" SET fullname = 'busy' WHERE id = 'idle'`)
-	if got, want := d.verifyInPasses(), (verify.Summary{Concern: "character", Target: "main", Checked: int64(n), Different: 1}); got != want {
+	if got, want := d.verifyInPasses(),
+		(verify.Summary{Concern: "character", Target: "main", Checked: int64(n), Different: 1}); got != want {
 		t.Errorf("the result of several passes is %+v, want %+v", got, want)
 	}
 }
@@ -242,7 +249,8 @@ func (s *system) verifyInPasses() verify.Summary {
 		s.t.Fatal(err)
 	}
 	v, err := verify.New(verify.Config{
-		Log: s.stream(), Published: version.GetConfig(), Mappings: mappings, Targets: map[string]*pg.Target{"main": target}, PassBytes: size / 2,
+		Log: s.stream(), Published: version.GetConfig(), Mappings: mappings,
+		Targets: map[string]*pg.Target{"main": target}, PassBytes: size / 2,
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -268,7 +276,8 @@ func (d *drill) expireChanges(concern string) {
 	defer admin.Close()
 	applied := map[record.TopicPartition]int64{}
 	for i := range int32(partitions) {
-		next, err := value[int64](d.system, "SELECT coalesce(max(next_offset), 0) FROM rkcy_applied_offset WHERE concern = $1 AND partition = $2", concern, i)
+		next, err := value[int64](d.system,
+			"SELECT coalesce(max(next_offset), 0) FROM rkcy_applied_offset WHERE concern = $1 AND partition = $2", concern, i)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -313,7 +322,8 @@ func TestDrillManyEditsExpire(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
 	create := func(id, username string) error {
-		_, err := audit.Call(t.Context(), p.client().CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: username}})
+		_, err := audit.Call(t.Context(), p.client().CreatePlayer,
+			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: username}})
 		return err
 	}
 	for i := range 23 {
@@ -404,7 +414,9 @@ func (d *drill) restoreInPlace(backup string) {
 		d.t.Fatal(err)
 	}
 	defer func() { _ = conn.Close(d.t.Context()) }()
-	for _, sql := range []string{fmt.Sprintf("DROP DATABASE %s WITH (FORCE)", names[0]), fmt.Sprintf("CREATE DATABASE %s TEMPLATE %s", names...)} {
+	for _, sql := range []string{
+		fmt.Sprintf("DROP DATABASE %s WITH (FORCE)", names[0]), fmt.Sprintf("CREATE DATABASE %s TEMPLATE %s", names...),
+	} {
 		if _, err := conn.Exec(d.t.Context(), sql); err != nil {
 			d.t.Fatal(err)
 		}
@@ -431,7 +443,8 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 			for range 6 {
 				fillers++
 				id := fmt.Sprint("filler", fillers)
-				if _, err := audit.Call(t.Context(), p.client().CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: id}}); err != nil {
+				if _, err := audit.Call(t.Context(), p.client().CreatePlayer,
+					&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: id}}); err != nil {
 					return err
 				}
 				if _, err := audit.Call(t.Context(), p.client().CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
@@ -461,7 +474,8 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 	})
 	d.restoreInPlace(backup)
 	for _, own := range d.ledger.pairs {
-		if _, err := p.client().Trade(t.Context(), trade{lhs: own.payer, rhs: own.payee, gold: 1}.request()); status.Code(err) != codes.Unavailable {
+		if _, err := p.client().Trade(t.Context(),
+			trade{lhs: own.payer, rhs: own.payee, gold: 1}.request()); status.Code(err) != codes.Unavailable {
 			t.Fatalf("a trade on the restored database returned %v, want UNAVAILABLE", err)
 		}
 	}

@@ -39,7 +39,8 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 	}
 
 	p := &gamePage{t, browser.New(t)}
-	if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(1440, 900, chromedp.EmulateScale(1.5)), chromedp.Navigate("http://"+at.HTTP)); err != nil {
+	if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(1440, 900, chromedp.EmulateScale(1.5)),
+		chromedp.Navigate("http://"+at.HTTP)); err != nil {
 		t.Fatal(err)
 	}
 	p.fill("[name=user]", "alice")

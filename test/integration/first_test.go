@@ -124,7 +124,9 @@ func player(id string) *rpgv1.CreatePlayerRequest {
 // stored in limits_id, because nothing else in these tests depends on that field.
 func revise(t testing.TB, c rpgv1.RpgServiceClient, id, revision string) {
 	t.Helper()
-	in := &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: id, LimitsId: revision}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"limits_id"}}}
+	in := &rpgv1.UpdatePlayerRequest{
+		Player: &rpgv1.Player{Id: id, LimitsId: revision}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"limits_id"}},
+	}
 	if _, err := c.UpdatePlayer(t.Context(), in); err != nil {
 		t.Fatalf("update player %s: %v", id, err)
 	}

@@ -160,7 +160,8 @@ func TestServersBadInput(t *testing.T) {
 		},
 		"missing side of a trade": {
 			"POST", "/v1/characters:trade", `{"lhs":{"character_id":"c1"}}`, "Trade",
-			&rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: "c1"}}, []string{"trade", "lhs=c1"}, invalid, 400, 3, []string{"rhs.character_id"},
+			&rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: "c1"}}, []string{"trade", "lhs=c1"}, invalid, 400, 3,
+			[]string{"rhs.character_id"},
 		},
 		"negative amount": {
 			"POST", "/v1/characters/c1:fund", `{"currency":{"gold":-5}}`, "FundCharacter",
@@ -168,7 +169,8 @@ func TestServersBadInput(t *testing.T) {
 			invalid, 400, 3, []string{"gold", "-5"},
 		},
 		"negative amount in a trade": {
-			"POST", "/v1/characters:trade", `{"lhs":{"character_id":"c1","currency":{"faction_0":-1}},"rhs":{"character_id":"c2"}}`, "Trade",
+			"POST", "/v1/characters:trade",
+			`{"lhs":{"character_id":"c1","currency":{"faction_0":-1}},"rhs":{"character_id":"c2"}}`, "Trade",
 			trade{lhs: "c1", rhs: "c2", faction: -1}.request(), []string{"trade", "lhs=c1", "rhs=c2", "lhs.faction_0=-1"},
 			invalid, 400, 3, []string{"faction_0", "-1"},
 		},
@@ -182,7 +184,8 @@ func TestServersBadInput(t *testing.T) {
 			missing, 404, 3, []string{"nobody"},
 		},
 		"overdraft": {
-			"POST", "/v1/characters:trade", `{"lhs":{"character_id":"c1","currency":{"gold":1}},"rhs":{"character_id":"c2","currency":{"faction_0":11}}}`,
+			"POST", "/v1/characters:trade",
+			`{"lhs":{"character_id":"c1","currency":{"gold":1}},"rhs":{"character_id":"c2","currency":{"faction_0":11}}}`,
 			"Trade", trade{"c1", "c2", 1, 11}.request(), []string{"trade", "lhs=c1", "lhs.gold=1", "rhs=c2", "rhs.faction_0=11"},
 			precondition, 400, 3, []string{"c2", "10 faction_0, not 11"},
 		},
@@ -193,8 +196,8 @@ func TestServersBadInput(t *testing.T) {
 		},
 		"same id again": {
 			"POST", "/v1/players", `{"id":"p1","username":"bert"}`, "CreatePlayer",
-			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "bert"}}, []string{"create", "player", "id=p1", "username=bert"},
-			exists, 409, 3, []string{"p1", "exists"},
+			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "bert"}},
+			[]string{"create", "player", "id=p1", "username=bert"}, exists, 409, 3, []string{"p1", "exists"},
 		},
 		"invalid UTF-8": {
 			"POST", "/v1/players", "{\"username\":\"\xff\"}", "", nil, []string{"create", "player", "username=\xff"},
@@ -317,7 +320,8 @@ func TestServersPaths(t *testing.T) {
 	ok("PATCH", "/v1/players/p1", `{"active":true}`, `"username":"anna"`, `"active":true`)
 	ok("POST", "/v1/player/update", `{"id":"p2","active":true}`, `"username":"bert"`, `"active":true`)
 
-	ok("POST", "/v1/characters", `{"id":"c1","player_id":"p1","fullname":"Anna","currency":{"gold":10},"items":[{"id":"i1"}]}`, `"gold":"10"`)
+	ok("POST", "/v1/characters", `{"id":"c1","player_id":"p1","fullname":"Anna","currency":{"gold":10},"items":[{"id":"i1"}]}`,
+		`"gold":"10"`)
 	ok("POST", "/v1/character/create", `{"id":"c2","player_id":"p2","fullname":"Bert","currency":{"faction_0":10}}`, `"faction_0":"10"`)
 	ok("GET", "/v1/characters/c1", "", `"fullname":"Anna"`)
 	ok("GET", "/v1/character/read/c2", "", `"fullname":"Bert"`)
@@ -325,11 +329,14 @@ func TestServersPaths(t *testing.T) {
 	ok("POST", "/v1/character/update", `{"id":"c2","fullname":"Bert B"}`, `"fullname":"Bert B"`, `"faction_0":"10"`)
 	ok("POST", "/v1/characters/c1:fund", `{"currency":{"gold":5}}`, `"gold":"15"`)
 	ok("POST", "/v1/character/fund", `{"id":"c1","currency":{"gold":5}}`, `"gold":"20"`)
-	ok("POST", "/v1/characters:trade", `{"lhs":{"character_id":"c1","currency":{"gold":5},"items":[{"id":"i1"}]},"rhs":{"character_id":"c2","currency":{"faction_0":1}}}`,
+	ok("POST", "/v1/characters:trade", `{"lhs":{"character_id":"c1","currency":{"gold":5},"items":[{"id":"i1"}]},`+
+		`"rhs":{"character_id":"c2","currency":{"faction_0":1}}}`,
 		`"gold":"15"`, `"gold":"5"`, `"faction_0":"1"`, `"faction_0":"9"`, `"id":"i1"`)
-	ok("POST", "/v1/character/conductTrade", `{"lhs":{"character_id":"c1","currency":{"gold":5}},"rhs":{"character_id":"c2","items":[{"id":"i1"}]}}`,
+	ok("POST", "/v1/character/conductTrade",
+		`{"lhs":{"character_id":"c1","currency":{"gold":5}},"rhs":{"character_id":"c2","items":[{"id":"i1"}]}}`,
 		`"gold":"10"`, `"id":"i1"`)
-	ok("POST", "/v1/characters:tradeSaga", `{"lhs":{"character_id":"c1","currency":{"gold":2}},"rhs":{"character_id":"c2"}}`, `"gold":"8"`, `"gold":"12"`)
+	ok("POST", "/v1/characters:tradeSaga", `{"lhs":{"character_id":"c1","currency":{"gold":2}},"rhs":{"character_id":"c2"}}`,
+		`"gold":"8"`, `"gold":"12"`)
 	ok("POST", "/v1/characters/c2:fund", `{"items":[{"id":"i2"}]}`, `"id":"i2"`)
 
 	ok("DELETE", "/v1/characters/c1", "", `"fullname":"Anna A"`, `"id":"i1"`)

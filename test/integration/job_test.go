@@ -84,7 +84,8 @@ func TestDrillJobOverAMillionSurvivesKill(t *testing.T) {
 func jobSurvivesKill(t *testing.T, accounts, rate int) {
 	s, migrations := newBareServers(t), t.TempDir()
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
-	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: account, partitions: 4}]\nstorage: {targets: [{name: main}]}\nprocessor: {workers: 2}\n", s.name))
+	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: account, partitions: 4}]\nstorage: {targets: [{name: main}]}\n"+
+		"processor: {workers: 2}\n", s.name))
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -128,7 +129,8 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 		return err
 	}
 	if accounts < 100_000 {
-		run("instance", "job", "start", "bonus", "--dry-run", "--rate", "100000").want(t, 3, fmt.Sprintf("%d applied, 1 failed", accounts), `"frozen": FAILED_PRECONDITION`)
+		run("instance", "job", "start", "bonus", "--dry-run", "--rate", "100000").want(t, 3,
+			fmt.Sprintf("%d applied, 1 failed", accounts), `"frozen": FAILED_PRECONDITION`)
 		run("instance", "job", "start", "check").want(t, 3, "0 applied, 1 failed")
 		run("instance", "job", "list").want(t, 0, "bonus: not started", "check: done")
 	}
@@ -184,7 +186,8 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 	stop()
 	t.Logf("%d accounts and %d payments in %v", accounts, paid.Load(), time.Since(began))
 
-	run("instance", "job", "list").want(t, 0, fmt.Sprintf("bonus: done, %[1]d of %[1]d scanned, %[2]d applied, 1 failed", accounts+1, accounts))
+	run("instance", "job", "list").want(t, 0, fmt.Sprintf("bonus: done, %[1]d of %[1]d scanned, %[2]d applied, 1 failed",
+		accounts+1, accounts))
 	run("instance", "job", "failures", "bonus", "--json").want(t, 0, `"key":"frozen"`, "the account is frozen")
 	run("instance", "job", "start", "bonus").want(t, 3, "--run 2")
 	if err := pay(t.Context(), "a1", "frozen"); err != nil {
@@ -194,7 +197,8 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 	run("platform", "audit").want(t, 0, "retry job", "thawed")
 	eventually(t, "each account has one bonus", func() error {
 		var once, sum int
-		err := db.QueryRow(t.Context(), "SELECT count(*) FILTER (WHERE balance % 1000 = 1), sum(balance)::bigint FROM account").Scan(&once, &sum)
+		err := db.QueryRow(t.Context(),
+			"SELECT count(*) FILTER (WHERE balance % 1000 = 1), sum(balance)::bigint FROM account").Scan(&once, &sum)
 		if want := accounts*1_000_000_001 + 1; err == nil && (once != accounts+1 || sum != want) {
 			return fmt.Errorf("%d accounts have one bonus, and the sum is off by %d", once, sum-want)
 		}

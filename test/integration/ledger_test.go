@@ -57,7 +57,8 @@ func newLedger(t testing.TB, c rpgv1.RpgServiceClient) *ledger {
 	l := &ledger{t: t}
 	for i := range ledgerPlayers {
 		owner := fmt.Sprint("owner", i)
-		if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: owner, Username: owner}}); err != nil {
+		if _, err := audit.Call(t.Context(), c.CreatePlayer,
+			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: owner, Username: owner}}); err != nil {
 			t.Fatal(err)
 		}
 		for j := range 2 {
@@ -208,7 +209,8 @@ func (l *ledger) rewind(s *system) {
 			sent++
 		}
 		if paid != received || paid < p.stored || paid > sent {
-			l.t.Fatalf("%s has paid %d and %s has received %d, want the same amount between %d and %d", p.payer, paid, p.payee, received, p.stored, sent)
+			l.t.Fatalf("%s has paid %d and %s has received %d, want the same amount between %d and %d",
+				p.payer, paid, p.payee, received, p.stored, sent)
 		}
 		p.trades, p.pending = paid, ""
 		for int64(len(p.times)) < paid { // the pending trade has committed
@@ -233,7 +235,8 @@ func (l *ledger) resume(s *system) *process {
 	}
 	restart := time.Since(began)
 	l.t.Logf("measured: %s: recovery %.1f s (commands %.1f s, restart %.1f s); lost %d of %d acknowledged trades, from the last %.2f s",
-		l.t.Name(), (s.remedyTime + restart).Seconds(), s.remedyTime.Seconds(), restart.Seconds(), l.lost, l.acknowledged.Load()-int64(len(l.pairs)), l.lostSpan.Seconds())
+		l.t.Name(), (s.remedyTime + restart).Seconds(), s.remedyTime.Seconds(), restart.Seconds(), l.lost,
+		l.acknowledged.Load()-int64(len(l.pairs)), l.lostSpan.Seconds())
 	s.remedyTime, l.lost, l.lostSpan = 0, 0, 0
 	return p
 }

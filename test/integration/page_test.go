@@ -78,7 +78,8 @@ func TestBrowsersTradeWhileEdgesAreKilled(t *testing.T) {
 
 	gold := 0
 	for _, p := range []*gamePage{alice, bob} {
-		c, err := audit.Call(t.Context(), f.core.client().ReadCharacter, &rpgv1.ReadCharacterRequest{Id: p.eval(`document.querySelector("#from").value`)})
+		c, err := audit.Call(t.Context(), f.core.client().ReadCharacter,
+			&rpgv1.ReadCharacterRequest{Id: p.eval(`document.querySelector("#from").value`)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -106,7 +107,8 @@ func TestTypeScriptTour(t *testing.T) {
 	if strings.HasPrefix(string(out), "SKIPPED") { // Node.js is too old, which is an error in CI
 		t.Skip(string(out))
 	}
-	result{stdout: string(out)}.want(t, 0, "read: Brock undefined listed: 1", "funding is for staff", "live [ 'Brock' ]", "created once: true",
+	result{stdout: string(out)}.want(t, 0, "read: Brock undefined listed: 1", "funding is for staff",
+		"live [ 'Brock' ]", "created once: true",
 		"live [ 'Brock', 'Thora' ]", "subscribed: Brock", "subscribed: undefined", "outcome: COMMITTED")
 }
 
@@ -284,7 +286,8 @@ func (p *gamePage) until(what, body string) {
 // player, it first clicks "Try again" if the page offers that, as it does when a request times out on a slow machine.
 func (p *gamePage) check(body string) string {
 	p.t.Helper()
-	const script = `document.querySelector("#activity .retry")?.click(); (() => { %s })() ? "" : "the page shows: " + document.body.innerText`
+	const script = `document.querySelector("#activity .retry")?.click(); ` +
+		`(() => { %s })() ? "" : "the page shows: " + document.body.innerText`
 	return p.eval(fmt.Sprintf(script, body))
 }
 

@@ -55,7 +55,9 @@ func launchProgram(t testing.TB, path string, env []string, args ...string) *pro
 func launchCommand(t testing.TB, path string, env []string, command string, args ...string) *process {
 	t.Helper()
 	readyFile := filepath.Join(t.TempDir(), "ready.json")
-	args = slices.Concat(strings.Fields(command), []string{"--ready-file", readyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--log-level", "info"}, args)
+	args = slices.Concat(strings.Fields(command), []string{
+		"--ready-file", readyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--log-level", "info",
+	}, args)
 	cmd := exec.Command(path, args...)
 	cmd.Env = append(os.Environ(), env...)
 	p := spawn(t, cmd)

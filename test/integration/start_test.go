@@ -144,10 +144,12 @@ func TestServersPlatformUpdate(t *testing.T) {
 	update().want(t, 0, "create topic "+topic, "done: version 1 of "+s.name)
 	update().want(t, 0, "nothing to do", "version 1")
 	update("--dry-run").want(t, 0, "nothing to do")
-	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 0, s.name+" in dev, version 1", "player", "character", "4 partitions", "generation 0001")
+	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 0, s.name+" in dev, version 1", "player", "character",
+		"4 partitions", "generation 0001")
 	rpg(t, s.env(), "platform", "show", "-f", s.file, "--json").want(t, 0, `"version"`, s.name)
 	// The flag overrides the environment variable, which overrides the file.
-	rpg(t, []string{"RKCY_KAFKA_BOOTSTRAP=" + silent}, "platform", "show", "-f", s.file, "--set", "kafka.bootstrap="+s.kafka).want(t, 0, s.name)
+	rpg(t, []string{"RKCY_KAFKA_BOOTSTRAP=" + silent}, "platform", "show", "-f", s.file,
+		"--set", "kafka.bootstrap="+s.kafka).want(t, 0, s.name)
 	rpg(t, nil, "platform", "show", "-f", s.file).want(t, 2, "kafka.bootstrap", "RKCY_KAFKA_BOOTSTRAP")
 	// An invalid update is reported and changes nothing.
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\n", s.name))

@@ -172,7 +172,9 @@ func (s *system) launchProgram(path string, env []string, args ...string) *proce
 	s.oncall.SetStatus(func(ctx context.Context) error {
 		cmd := exec.CommandContext(ctx, path, "status", "-f", file)
 		at := p.announced() // the addresses of embedded servers
-		cmd.Env = slices.Concat(os.Environ(), []string{platformfile.EnvKafkaBootstrap + "=" + at.Kafka, platformfile.EnvPostgresDSN + "=" + at.Postgres}, env)
+		cmd.Env = slices.Concat(os.Environ(), []string{
+			platformfile.EnvKafkaBootstrap + "=" + at.Kafka, platformfile.EnvPostgresDSN + "=" + at.Postgres,
+		}, env)
 		return oncall.Run(cmd)
 	})
 	return p
@@ -191,7 +193,12 @@ func (s *system) start(args ...string) *process {
 
 // names returns the system's topic and group names.
 func (s *system) names() topology.Names {
-	return platformfile.Config{File: &platformv1.File{Name: new(s.name), Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}, {Name: new("offer")}}}}.Names()
+	return platformfile.Config{
+		File: &platformv1.File{
+			Name:     new(s.name),
+			Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}, {Name: new("offer")}},
+		},
+	}.Names()
 }
 
 func (s *system) stream() kafka.Config {

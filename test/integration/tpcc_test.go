@@ -79,9 +79,11 @@ func TestServersTPCCSurvivesKills(t *testing.T) {
 	for i := range running {
 		progress()
 		// The mix may be too short to contain a rollback.
-		if _, err := acknowledged.NewOrder(t.Context(), &tpccv1.NewOrderRequest{Warehouse: 1, District: 1, Customer: 1, Lines: []*tpccv1.NewOrderRequest_Line{
-			{Item: 1, Warehouse: 2, Quantity: 1}, {Item: 501, Warehouse: 1, Quantity: 1},
-		}}); status.Code(err) != codes.NotFound {
+		if _, err := acknowledged.NewOrder(t.Context(), &tpccv1.NewOrderRequest{
+			Warehouse: 1, District: 1, Customer: 1, Lines: []*tpccv1.NewOrderRequest_Line{
+				{Item: 1, Warehouse: 2, Quantity: 1}, {Item: 501, Warehouse: 1, Quantity: 1},
+			},
+		}); status.Code(err) != codes.NotFound {
 			t.Errorf("an order with an unknown item: got %v, want NotFound", err)
 		}
 		running[i].kill()
@@ -134,7 +136,9 @@ func (r *tpccRecorder) facts() []string {
 	return r.lines
 }
 
-func (r *tpccRecorder) NewOrder(ctx context.Context, in *tpccv1.NewOrderRequest, opts ...grpc.CallOption) (*tpccv1.NewOrderResponse, error) {
+func (r *tpccRecorder) NewOrder(
+	ctx context.Context, in *tpccv1.NewOrderRequest, opts ...grpc.CallOption,
+) (*tpccv1.NewOrderResponse, error) {
 	out, err := r.TpccClient.NewOrder(ctx, in, opts...)
 	if err == nil {
 		r.record("order %s %d %d", out.GetOrder().GetId(), in.GetCustomer(), len(in.GetLines()))
@@ -150,7 +154,9 @@ func (r *tpccRecorder) Payment(ctx context.Context, in *tpccv1.PaymentRequest, o
 	return out, err
 }
 
-func (r *tpccRecorder) Delivery(ctx context.Context, in *tpccv1.DeliveryRequest, opts ...grpc.CallOption) (*tpccv1.DeliveryResponse, error) {
+func (r *tpccRecorder) Delivery(
+	ctx context.Context, in *tpccv1.DeliveryRequest, opts ...grpc.CallOption,
+) (*tpccv1.DeliveryResponse, error) {
 	out, err := r.TpccClient.Delivery(ctx, in, opts...)
 	for _, o := range out.GetOrders() {
 		r.record("delivery %s %d", o.GetId(), in.GetCarrier())

@@ -95,7 +95,8 @@ func newWorkload(t testing.TB, c rpgv1.RpgServiceClient, characters, trades int)
 		w.ids = append(w.ids, id)
 		group.Go(func() error {
 			_, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-				Id: id, PlayerId: fmt.Sprintf("trader%d", i/perPlayer), Fullname: id, Currency: &rpgv1.Currency{Gold: purse, Faction_0: purse},
+				Id: id, PlayerId: fmt.Sprintf("trader%d", i/perPlayer), Fullname: id,
+				Currency: &rpgv1.Currency{Gold: purse, Faction_0: purse},
 			}})
 			return err
 		})

@@ -196,7 +196,10 @@ func (c *checker) lostUpdates(o *object, versions map[int64][]int32) {
 	for _, ops := range versions {
 		slices.Sort(ops)
 		if ops = slices.Compact(ops); len(ops) > 1 {
-			a := Anomaly{Kind: LostUpdate, Text: fmt.Sprintf("these transactions read the same version of %v and wrote the next one", o.name)}
+			a := Anomaly{
+				Kind: LostUpdate,
+				Text: fmt.Sprintf("these transactions read the same version of %v and wrote the next one", o.name),
+			}
 			for _, op := range ops[:min(len(ops), 6)] {
 				a.Operations = append(a.Operations, int(op))
 			}

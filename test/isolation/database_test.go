@@ -57,7 +57,9 @@ func newRegisters(t *testing.T) *registers {
 	}
 	for i := range 6 {
 		r.keys = append(r.keys, isolation.Object{Concern: rpgv1.CharacterConcern, Key: fmt.Sprint("c", i)})
-		if _, err := txn.Do(t.Context(), r, rpgv1.CharacterCreate(&rpgv1.Character{Id: r.keys[i].Key, PlayerId: "anna", Fullname: "0"})); err != nil {
+		if _, err := txn.Do(t.Context(), r, rpgv1.CharacterCreate(&rpgv1.Character{
+			Id: r.keys[i].Key, PlayerId: "anna", Fullname: "0",
+		})); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -81,7 +83,8 @@ func (r *registers) write(ctx context.Context, client int, keys ...isolation.Obj
 	var calls []txn.Step
 	for _, k := range keys {
 		value := r.last.Add(1)
-		steps = append(steps, isolation.Step{Verb: isolation.ReadRegister, Object: k}, isolation.Step{Verb: isolation.Write, Object: k, Value: value})
+		steps = append(steps, isolation.Step{Verb: isolation.ReadRegister, Object: k},
+			isolation.Step{Verb: isolation.Write, Object: k, Value: value})
 		calls = append(calls, rpgv1.CharacterRead(k.Key).Step, rename(k.Key, value).Step)
 	}
 	op := r.recorder.Begin(client, steps...)
@@ -280,13 +283,15 @@ func TestVersionFromQueryLosesNoUpdates(t *testing.T) {
 			var key, name string
 			var version uint64
 			err := postgres.ReaderOf(r).Read(ctx, storage.Acknowledged, func(tx postgres.Tx) error {
-				return tx.QueryRow(ctx, "SELECT id, fullname, rkcy_version FROM character ORDER BY fullname::bigint LIMIT 1").Scan(&key, &name, &version)
+				return tx.QueryRow(ctx, "SELECT id, fullname, rkcy_version FROM character ORDER BY fullname::bigint LIMIT 1").
+					Scan(&key, &name, &version)
 			})
 			if err != nil {
 				return err
 			}
 			at, value := isolation.Object{Concern: rpgv1.CharacterConcern, Key: key}, r.last.Add(1)
-			op := r.recorder.Begin(client, isolation.Step{Verb: isolation.ReadRegister, Object: at}, isolation.Step{Verb: isolation.Write, Object: at, Value: value})
+			op := r.recorder.Begin(client, isolation.Step{Verb: isolation.ReadRegister, Object: at},
+				isolation.Step{Verb: isolation.Write, Object: at, Value: value})
 			step := rename(key, value)
 			if unchanged {
 				step = step.Require(&txn.Precondition{Versions: []uint64{version}})

@@ -71,7 +71,9 @@ func Linearizable(h History, limit time.Duration) Linear {
 				}
 				end = int64(max(read, op.Invoke))
 			}
-			byObject[o] = append(byObject[o], porcupine.Operation{ClientId: i, Input: p, Call: int64(op.Invoke), Return: end, Output: op.Outcome})
+			byObject[o] = append(byObject[o], porcupine.Operation{
+				ClientId: i, Input: p, Call: int64(op.Invoke), Return: end, Output: op.Outcome,
+			})
 		}
 	}
 	out := Linear{Objects: len(byObject)}

@@ -111,9 +111,10 @@ func jars(logger *slog.Logger) *cobra.Command {
 func run(logger *slog.Logger) *cobra.Command {
 	cfg := devbroker.KafkaConfig{Logger: logger}
 	cmd := &cobra.Command{
-		Use:   "run -- COMMAND [ARGUMENTS]",
-		Short: "Start a temporary Kafka cluster and run a command, passing the cluster's address in the environment variable " + devbroker.EnvKafka,
-		Args:  cobra.MinimumNArgs(1),
+		Use: "run -- COMMAND [ARGUMENTS]",
+		Short: "Start a temporary Kafka cluster and run a command, passing the cluster's address in the environment variable " +
+			devbroker.EnvKafka,
+		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Minute)
 			defer cancel()

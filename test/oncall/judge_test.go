@@ -33,7 +33,8 @@ func TestJudgeDetectsUnnoticedOutages(t *testing.T) {
 		{"short", repeat(noticeRounds-1, round{failed: 9, samples: healthy}), ""},
 		{"green status", repeat(noticeRounds, round{failed: 9, samples: stalled}), "status was never red"},
 		{"no alert", repeat(noticeRounds, round{failed: 9, served: 20, red: true, samples: healthy}), "no alert was pending"},
-		{"only a ticket", repeat(noticeRounds, round{failed: 9, red: true, samples: with(`rkcy_schedule_failed{schedule="s"}`)}), "no alert was pending"},
+		{"only a ticket", repeat(noticeRounds, round{failed: 9, red: true, samples: with(`rkcy_schedule_failed{schedule="s"}`)}),
+			"no alert was pending"},
 		{"late alert", slices.Concat(
 			repeat(pageRounds-2, round{failed: 9, red: true, samples: healthy}), repeat(20, round{failed: 9, samples: stalled}),
 		), "no alert fired; pending: [RequestsFailing]"},

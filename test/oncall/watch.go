@@ -115,7 +115,10 @@ func (w *Watch) DialOption() grpc.DialOption {
 		return grpc.EmptyDialOption{}
 	}
 	return grpc.WithChainUnaryInterceptor(
-		func(ctx context.Context, method string, in, out any, c *grpc.ClientConn, next grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		func(
+			ctx context.Context, method string, in, out any, c *grpc.ClientConn, next grpc.UnaryInvoker,
+			options ...grpc.CallOption,
+		) error {
 			return w.count(ctx, func() error { return next(ctx, method, in, out, c, options...) })
 		})
 }

@@ -68,8 +68,8 @@ func tools(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	python(t, "", "-m", "pip", "--quiet", "--disable-pip-version-check", "install", "--root-user-action=ignore", "--no-deps", "--only-binary", ":all:",
-		"--target", half, "-r", "requirements.txt")
+	python(t, "", "-m", "pip", "--quiet", "--disable-pip-version-check", "install",
+		"--root-user-action=ignore", "--no-deps", "--only-binary", ":all:", "--target", half, "-r", "requirements.txt")
 	if err := os.Rename(half, dir); err != nil { // another test may have created it first
 		if _, err := os.Stat(dir); err != nil {
 			t.Fatal(err)
@@ -134,7 +134,8 @@ func TestGeneratedClient(t *testing.T) {
 func TestCheckerRejectsInvalidDocument(t *testing.T) {
 	lib := tools(t)
 	answer := func(media string) string {
-		return `"responses":{"200":{"description":"","content":{"application/json":{"schema":{"type":"object","properties":{"n":{"type":"integer"}}}` + media + `}}}}`
+		return `"responses":{"200":{"description":"","content":{"application/json":{"schema":{"type":"object",` +
+			`"properties":{"n":{"type":"integer"}}}` + media + `}}}}`
 	}
 	document := `{"openapi":"3.1.0","info":{"title":"x","version":"1"},"paths":{
 		"/response":{"get":{"operationId":"1"}},
@@ -155,7 +156,10 @@ func TestCheckerRejectsInvalidDocument(t *testing.T) {
 	if err == nil || cmd.ProcessState.ExitCode() != 3 {
 		t.Fatalf("%v: %s", err, out)
 	}
-	for _, want := range []string{"is not unique", "/type: 200: $.n", "/field: 200", "/none: 200: there is no example", "/twice: operationId 5 is that of GET /good", "/a/{c} is the same as /a/{b}"} {
+	for _, want := range []string{
+		"is not unique", "/type: 200: $.n", "/field: 200", "/none: 200: there is no example",
+		"/twice: operationId 5 is that of GET /good", "/a/{c} is the same as /a/{b}",
+	} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("%q was not found in %s", want, out)
 		}

@@ -100,7 +100,10 @@ func (w *world) startApplication(t *testing.T, app node.Application, roles node.
 // from the database timed out, which can happen to any request on a busy machine.
 func client(t *testing.T, n *node.Node) rpgv1.RpgServiceClient {
 	t.Helper()
-	retry := func(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	retry := func(
+		ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
+		opts ...grpc.CallOption,
+	) error {
 		return audit.Retry(func() error { return invoke(ctx, method, in, out, conn, opts...) })
 	}
 	return clientWith(t, n, grpc.WithUnaryInterceptor(retry))
@@ -121,7 +124,8 @@ func TestConfigValidateReportsEveryProblem(t *testing.T) {
 	}
 	// Every problem is reported at once.
 	for _, want := range []string{
-		"Name and at least one Concern", `Concern "player" was given the mapping of Concern "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary",
+		"Name and at least one Concern", `Concern "player" was given the mapping of Concern "character"`, "UPPER",
+		"kafka.bootstrap", "no role", "no primary",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("the error lacks %q: %v", want, err)

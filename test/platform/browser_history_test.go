@@ -15,18 +15,21 @@ func TestBrowserHistoryFindsTradeByPlayerName(t *testing.T) {
 	w := newSite(t, false)
 	heroes := ids(10)
 	w.characters(heroes...)
-	if _, err := audit.Call(t.Context(), w.game.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "0199f3a0", Username: "siegfried"}}); err != nil {
+	if _, err := audit.Call(t.Context(), w.game.CreatePlayer,
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "0199f3a0", Username: "siegfried"}}); err != nil {
 		t.Fatal(err)
 	}
 	own := "0199f3a1"
 	if _, err := audit.Call(t.Context(), w.game.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-		Id: own, PlayerId: "0199f3a0", Fullname: "Siegfried", Currency: coins(100), Items: []*rpgv1.Item{{Id: "i7", Description: "Balmung, a sword"}, {Id: "i8", Description: "a horn"}},
+		Id: own, PlayerId: "0199f3a0", Fullname: "Siegfried", Currency: coins(100),
+		Items: []*rpgv1.Item{{Id: "i7", Description: "Balmung, a sword"}, {Id: "i8", Description: "a horn"}},
 	}}); err != nil {
 		t.Fatal(err)
 	}
 	w.load(200, append(heroes, own)...)
 	if _, err := w.game.Trade(t.Context(), &rpgv1.TradeRequest{
-		Lhs: &rpgv1.TradeSide{CharacterId: own, Items: []*rpgv1.Item{{Id: "i7"}}}, Rhs: &rpgv1.TradeSide{CharacterId: heroes[3], Currency: coins(1)},
+		Lhs: &rpgv1.TradeSide{CharacterId: own, Items: []*rpgv1.Item{{Id: "i7"}}},
+		Rhs: &rpgv1.TradeSide{CharacterId: heroes[3], Currency: coins(1)},
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -71,7 +71,8 @@ func TestBrowserStatusIsMarkedStaleDuringOutage(t *testing.T) {
 		}
 		p.allow()
 		p.key("r")
-		p.await("the data is current again", "!document.querySelector('main .stale') && document.querySelector('main').innerText.includes("+quote(text)+")")
+		p.await("the data is current again",
+			"!document.querySelector('main .stale') && document.querySelector('main').innerText.includes("+quote(text)+")")
 	}
 }
 
@@ -87,7 +88,8 @@ func TestBrowserHistoryIsReadOnce(t *testing.T) {
 	p := w.open(t)
 	p.shows("Transactions", "CreateCharacter")
 	p.visit("#/concerns") // leave the first page, which stops its timers
-	eval[string](p, `window.asked = fetch; window.histories = 0; window.fetch = (url, o) => { if (url.includes('/history')) histories++; return asked(url, o); };
+	eval[string](p,
+		`window.asked = fetch; window.histories = 0; window.fetch = (url, o) => { if (url.includes('/history')) histories++; return asked(url, o); };
 		const later = setTimeout; window.setTimeout = (run, ms) => later(run, 0); ''`)
 	p.visit("#/instances/character/" + heroes[0] + "/history")
 	read := func(want int) {

@@ -40,6 +40,7 @@ func TestBrowserMessagesThatShareAnOffset(t *testing.T) {
 	p.await("all are listed", "document.querySelectorAll('.recs .vrow').length === 3")
 	for _, row := range []string{"0", "1", "2"} {
 		p.key("j")
-		p.await("only row "+row+" is chosen", "[...document.querySelectorAll('.recs .vrow.chosen')].map((e) => e.id).join() === 'rec-"+row+"'")
+		p.await("only row "+row+" is chosen",
+			"[...document.querySelectorAll('.recs .vrow.chosen')].map((e) => e.id).join() === 'rec-"+row+"'")
 	}
 }

@@ -97,7 +97,8 @@ func quote(s string) string {
 func (p *page) visit(hash string) {
 	p.t.Helper()
 	eval[string](p, "location.hash = "+quote(hash)+"; ''")
-	p.await("the page is "+hash, "decodeURIComponent(location.hash) === decodeURIComponent("+quote(hash)+") && document.querySelector('main .page')")
+	p.await("the page is "+hash, "decodeURIComponent(location.hash) === decodeURIComponent("+quote(hash)+
+		") && document.querySelector('main .page')")
 }
 
 // key sends a keyboard shortcut without inserting its character. Use press to type text.
@@ -123,7 +124,8 @@ func (p *page) press(keys string) {
 // matches the CSS selector in the first argument.
 func (p *page) button(place, text string) {
 	p.t.Helper()
-	find := "[...document.querySelectorAll(" + quote(place+" button") + ")].find((b) => b.textContent.trim().startsWith(" + quote(text) + "))"
+	find := "[...document.querySelectorAll(" + quote(place+" button") +
+		")].find((b) => b.textContent.trim().startsWith(" + quote(text) + "))"
 	p.await("there is a button "+text, find)
 	eval[string](p, find+".click(); ''")
 }
@@ -153,7 +155,8 @@ func (p *page) scheme(name string) {
 // text has enough contrast.
 func (p *page) accessible(name string) {
 	p.t.Helper()
-	unnamed := eval[[]string](p, `[...document.querySelectorAll('button, a[href], input, select, textarea, summary, table, [role=table], [role=img], nav, dialog')]
+	unnamed := eval[[]string](p,
+		`[...document.querySelectorAll('button, a[href], input, select, textarea, summary, table, [role=table], [role=img], nav, dialog')]
 		.filter((e) => e.checkVisibility() && !(e.getAttribute('aria-label') || e.getAttribute('aria-labelledby') || e.textContent.trim() || e.labels?.length || e.title || e.querySelector('img[alt]:not([alt=""])')))
 		.map((e) => e.outerHTML.slice(0, 160))`)
 	if len(unnamed) > 0 {
@@ -232,7 +235,8 @@ func smaller(raw []byte) ([]byte, error) {
 	}
 	counts := map[color.RGBA]int{}
 	size := from.Bounds()
-	at := func(x, y int) color.RGBA { return color.RGBAModel.Convert(from.At(x, y)).(color.RGBA) } //nolint:errcheck // RGBAModel always returns a color.RGBA
+	//nolint:errcheck // RGBAModel always returns a color.RGBA
+	at := func(x, y int) color.RGBA { return color.RGBAModel.Convert(from.At(x, y)).(color.RGBA) }
 	for y := size.Min.Y; y < size.Max.Y; y++ {
 		for x := size.Min.X; x < size.Max.X; x++ {
 			counts[at(x, y)]++

@@ -34,7 +34,8 @@ func TestBrowserPages(t *testing.T) {
 	p.scheme("light")
 
 	p.shows("Transactions", "Committed", "Aborted", "Trade")
-	p.await("the newest transactions are listed", "document.querySelector('.page-head').innerText.includes('older ones are in the history')")
+	p.await("the newest transactions are listed",
+		"document.querySelector('.page-head').innerText.includes('older ones are in the history')")
 	p.accessible("transactions")
 	p.picture("transactions")
 
@@ -54,8 +55,10 @@ func TestBrowserPages(t *testing.T) {
 	p.accessible("history")
 	p.picture("instance-history")
 	p.visit("#/transactions/" + trade)
-	p.shows("rpg.v1.RpgService.Trade", "request", "Steps", "DebitFunds", "currency.gold", "Timeline", "visit", "change", "response", "process character[")
-	p.await("the instances are shown before and after", "document.querySelectorAll('.diff td.was').length >= 2 && document.querySelectorAll('.diff td.is').length >= 2")
+	p.shows("rpg.v1.RpgService.Trade", "request", "Steps", "DebitFunds", "currency.gold", "Timeline", "visit", "change",
+		"response", "process character[")
+	p.await("the instances are shown before and after",
+		"document.querySelectorAll('.diff td.was').length >= 2 && document.querySelectorAll('.diff td.is').length >= 2")
 	p.accessible("transaction")
 	p.picture("transaction")
 	p.key("j")
@@ -105,7 +108,8 @@ func TestBrowserPages(t *testing.T) {
 
 	p.visit("#/concerns")
 	p.shows("player_username", "4 partitions", "address:127.0.0.1", "Members", "alive")
-	p.await("all partitions have an owner", "document.querySelectorAll('tbody tr').length >= 8 && !document.querySelector('main').innerText.includes('no owner')")
+	p.await("all partitions have an owner",
+		"document.querySelectorAll('tbody tr').length >= 8 && !document.querySelector('main').innerText.includes('no owner')")
 	p.accessible("Concerns")
 	p.picture("concerns")
 	p.visit("#/storage")
@@ -118,7 +122,8 @@ func TestBrowserPages(t *testing.T) {
 	p.button("main", "Run now")
 	p.press("it is late")
 	p.press(kb.Enter)
-	p.await("it has run", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('failed') && document.querySelector('tbody tr')")
+	p.await("it has run", "!document.querySelector('dialog') && "+
+		"document.querySelector('main').innerText.includes('failed') && document.querySelector('tbody tr')")
 	p.accessible("flows")
 
 	p.visit("#/dead-letters")
@@ -146,9 +151,11 @@ func TestBrowserPages(t *testing.T) {
 	eval[string](p, "document.querySelector('textarea').value = 'name: other'; ''")
 	p.button("main", "Preview changes")
 	p.shows("The file would be rejected")
-	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n  - {name: character, partitions: 4, retention: {process: 48h}}\n"+
+	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n"+
+		"  - {name: character, partitions: 4, retention: {process: 48h}}\n"+
 		"storage: {targets: [{name: main, role: primary}]}\n"+
-		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n", w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
+		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n",
+		w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
 	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
 	p.button("main", "Preview changes")
 	p.shows("Planned actions", "publish version 2")
@@ -159,7 +166,8 @@ func TestBrowserPages(t *testing.T) {
 	p.await("it is published", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('Version 2')")
 	p.visit("#/platform/history")
 	p.shows("version 2", "two days are enough", "Compare")
-	p.await("the versions are compared", "[...document.querySelectorAll('.diff th')].some((th) => th.textContent.includes('character.process_retention_ms'))")
+	p.await("the versions are compared",
+		"[...document.querySelectorAll('.diff th')].some((th) => th.textContent.includes('character.process_retention_ms'))")
 	p.accessible("history of the platform")
 	p.picture("platform-history")
 	p.visit("#/platform/audit")
@@ -171,7 +179,8 @@ func TestBrowserPages(t *testing.T) {
 	p.button("main", "Show the last hour") // load older records, because nothing is being written right now
 	p.button("main", "state")              // hide the checkpoints, which would push the new record out of view
 	p.await("records are shown", "document.querySelectorAll('.vrow b').length > 3")
-	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
+	if _, err := w.game.CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
 		t.Fatal(err)
 	}
 	written := "[...document.querySelectorAll('.vrow')].find((r) => r.innerText.includes('change') && r.innerText.includes('late'))"
@@ -183,10 +192,13 @@ func TestBrowserPages(t *testing.T) {
 
 	p.scheme("dark")
 	for hash, name := range map[string]string{
-		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark", "#/transactions/" + trade: "transaction-dark", "#/messages?since=3600000": "", "#/dead-letters": "", "#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
+		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark",
+		"#/transactions/" + trade: "transaction-dark", "#/messages?since=3600000": "", "#/dead-letters": "",
+		"#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
 	} {
 		p.visit(hash)
-		p.await("it is loaded", "!document.querySelector('[aria-busy]') && !document.querySelector('.vrow.waiting') && document.querySelector('.vrow, .card')")
+		p.await("it is loaded", "!document.querySelector('[aria-busy]') && !document.querySelector('.vrow.waiting') "+
+			"&& document.querySelector('.vrow, .card')")
 		p.accessible("dark " + hash)
 		if name != "" {
 			p.picture(name)
@@ -200,7 +212,8 @@ func TestBrowserPages(t *testing.T) {
 	p.button("main", "Purge")
 	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('No records are old enough')")
 	p.accessible("a purge")
-	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
+	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); "+
+		"s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
 	p.await("the dialog previews the deletion", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
 	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
 	p.press("they were looked at")
@@ -237,7 +250,9 @@ func TestBrowserKeyboard(t *testing.T) {
 	p := w.open(t)
 	p.await("transactions are listed", "document.querySelectorAll('.vrow .badge').length > 10")
 	chosen := func(row int) string {
-		return fmt.Sprintf("document.querySelector('.vrow.chosen')?.getAttribute('aria-rowindex') === '%d' && document.querySelector('.vscroll').getAttribute('aria-activedescendant') === document.querySelector('.vrow.chosen').id", row)
+		return fmt.Sprintf("document.querySelector('.vrow.chosen')?.getAttribute('aria-rowindex') === '%d' && "+
+			"document.querySelector('.vscroll').getAttribute('aria-activedescendant') === document.querySelector('.vrow.chosen').id",
+			row)
 	}
 	p.key(" ") // pause live updates
 	p.await("it is stopped", "document.querySelector('main').innerText.includes('Stopped')")
@@ -258,7 +273,10 @@ func TestBrowserKeyboard(t *testing.T) {
 	}
 	p.press(kb.Escape)
 	p.await("Esc goes back, and the row is still chosen", "location.hash === '#/transactions' && document.querySelector('.vrow.chosen')")
-	for key, page := range map[string]string{"i": "instances", "c": "concerns", "s": "storage", "f": "flows", "e": "dead-letters", "p": "platform", "m": "messages", "t": "transactions"} {
+	for key, page := range map[string]string{
+		"i": "instances", "c": "concerns", "s": "storage", "f": "flows", "e": "dead-letters", "p": "platform",
+		"m": "messages", "t": "transactions",
+	} {
 		p.key("g")
 		p.key(key)
 		p.await("g "+key+" goes to "+page, fmt.Sprintf("location.hash === '#/%s' && document.querySelector('.page.%s h1')", page, page))
@@ -285,7 +303,8 @@ func TestBrowserTheme(t *testing.T) {
 	}
 	w := newSite(t, false)
 	p := w.open(t)
-	dark := "(() => { const [r, g, b] = getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number); return r + g + b < 150; })()"
+	dark := "(() => { const [r, g, b] = getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number); " +
+		"return r + g + b < 150; })()"
 	p.shows("No transactions yet")
 	p.scheme("dark")
 	p.await("it is dark as the system", dark)
@@ -317,11 +336,13 @@ func TestBrowserRoles(t *testing.T) {
 	p.await("a wrong key is refused", "document.querySelector('.signin .problem')?.textContent.length > 5")
 	signIn(w.keys[auth.Viewer])
 	p.shows("Transactions", "CreateCharacter")
-	p.await("the caller's name and role are shown", "document.querySelector('.who').innerText.includes('kim-viewer') && document.querySelector('.who').innerText.includes('viewer')")
+	p.await("the caller's name and role are shown", "document.querySelector('.who').innerText.includes('kim-viewer') "+
+		"&& document.querySelector('.who').innerText.includes('viewer')")
 	for _, hash := range []string{"#/transactions", "#/concerns", "#/storage", "#/dead-letters", "#/platform", "#/platform/change"} {
 		p.visit(hash)
 		p.await("there are actions on "+hash, "document.querySelector('main [data-role]')")
-		if n := eval[int](p, "[...document.querySelectorAll('main [data-role]')].filter((b) => b.getAttribute('aria-disabled') !== 'true').length"); n > 0 {
+		if n := eval[int](p, "[...document.querySelectorAll('main [data-role]')].filter((b) => "+
+			"b.getAttribute('aria-disabled') !== 'true').length"); n > 0 {
 			t.Errorf("%s: %d actions are not disabled", hash, n)
 		}
 		eval[string](p, "document.querySelectorAll('main [data-role]').forEach((b) => b.click()); ''")
@@ -333,10 +354,12 @@ func TestBrowserRoles(t *testing.T) {
 	p.await("the disabled action names the required role", "document.querySelector('main [data-role]')?.title.includes('operator')")
 	p.picture("viewer")
 	ask := func(path string, body string) int {
-		return eval[int](p, fmt.Sprintf(`fetch(%q, {method: 'POST', body: %s, headers: {'Content-Type': 'application/json', Authorization: 'Bearer ' + sessionStorage.token}}).then((r) => r.status)`, path, quote(body)))
+		return eval[int](p, fmt.Sprintf(`fetch(%q, {method: 'POST', body: %s, headers: {'Content-Type': 'application/json', `+
+			`Authorization: 'Bearer ' + sessionStorage.token}}).then((r) => r.status)`, path, quote(body)))
 	}
 	for path, body := range map[string]string{
-		"/v1/platform:pause": `{"scope":{"concern":"character"},"reason":"why not"}`, "/v1/platform:rollback": `{"version":"1","reason":"why not"}`,
+		"/v1/platform:pause":               `{"scope":{"concern":"character"},"reason":"why not"}`,
+		"/v1/platform:rollback":            `{"version":"1","reason":"why not"}`,
 		"/v1/platform/transactions:cancel": `{"filter":{},"reason":"why not"}`, "/v1/platform/dead-letters:redrive": `{"reason":"why not"}`,
 		"/v1/platform/transactions:retry": `{"filter":{},"reason":"why not"}`, "/v1/platform:purge": `{"reason":"why not"}`,
 	} {
@@ -354,12 +377,14 @@ func TestBrowserRoles(t *testing.T) {
 	p.picture("pause")
 	p.press("the database moves")
 	p.press(kb.Enter)
-	p.await("it is paused", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('the database moves') && document.querySelector('main .callout.warn').innerText.includes('kim-operator')")
+	p.await("it is paused", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('the "+
+		"database moves') && document.querySelector('main .callout.warn').innerText.includes('kim-operator')")
 	p.button("main", "Resume")
 	p.await("it asks again", "document.querySelector('dialog #reason')")
 	p.press("it has moved")
 	p.press(kb.Enter)
-	p.await("the Concern is resumed", "!document.querySelector('dialog') && !document.querySelector('main .callout.warn') && document.querySelector('main').innerText.includes('Pause')")
+	p.await("the Concern is resumed", "!document.querySelector('dialog') && "+
+		"!document.querySelector('main .callout.warn') && document.querySelector('main').innerText.includes('Pause')")
 	if code := ask("/v1/platform:rollback", `{"version":"1","reason":"why not"}`); code != http.StatusForbidden {
 		t.Errorf("a rollback by an operator: %d", code)
 	}
@@ -368,7 +393,9 @@ func TestBrowserRoles(t *testing.T) {
 	for _, query := range []string{"state=aborted", "age=n600000"} {
 		p.visit("#/transactions?" + query)
 		p.button("main", "Cancel many")
-		p.await("the action is rejected with the filter "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not possible with this filter') && !document.querySelector('dialog #reason')")
+		p.await("the action is rejected with the filter "+query,
+			"document.querySelector('dialog .callout')?.innerText.includes('Not possible with this filter') && "+
+				"!document.querySelector('dialog #reason')")
 		p.press(kb.Escape)
 	}
 	// Cancelling a single transaction also requires a reason.
@@ -393,7 +420,8 @@ func TestBrowserRoles(t *testing.T) {
 	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
 	p.press("all of them")
 	p.press(kb.Enter)
-	p.await("they are cancelled", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('1 transaction cancelled')")
+	p.await("they are cancelled",
+		"!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('1 transaction cancelled')")
 	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("it ended with %v", err)
 	}

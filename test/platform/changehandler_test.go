@@ -39,7 +39,8 @@ func (m *mails) take(_ context.Context, c platform.Change[*rpgv1.Character]) err
 	if c.Key == "c0" && m.fault != nil {
 		return m.fault
 	}
-	if c.Version != m.last[c.Key]+1 || m.ids[c.ID] || (c.Before == nil) != (c.Version == 1) || c.Before.GetCurrency().GetGold() != m.gold[c.Key] || c.TxnID == (txn.ID{}) {
+	if c.Version != m.last[c.Key]+1 || m.ids[c.ID] || (c.Before == nil) != (c.Version == 1) ||
+		c.Before.GetCurrency().GetGold() != m.gold[c.Key] || c.TxnID == (txn.ID{}) {
 		m.Errorf("after version %d with %d gold: %+v", m.last[c.Key], m.gold[c.Key], c)
 	}
 	m.last[c.Key], m.gold[c.Key], m.ids[c.ID] = c.Version, c.After.GetCurrency().GetGold(), true
@@ -58,13 +59,16 @@ func (m *mails) has(key string, gold int64) func() bool {
 // the status.
 func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	t.Parallel()
-	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}, fault: errors.New("no such address")}
+	w, m := newWorld(t), &mails{
+		T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}, fault: errors.New("no such address"),
+	}
 	app := application()
 	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("mails", m.take)}
 	app.ChangeHandlers[0].All = true
 	if n, err := node.New(node.Config{Application: app, Platform: w.cfg, Roles: node.AllRoles()}); err != nil {
 		t.Fatal(err)
-	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), `no change handler "mails" of character`) {
+	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), `no change handler "mails" of character`) {
 		t.Errorf("unpublished change handler: %v", err)
 	}
 	w.cfg = app.Complete(w.cfg)
@@ -90,7 +94,8 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	eventually(t, "another instance continues", m.has("c1", startGold+1))
 	eventually(t, "the status reports the error", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"), `change handler mails of character: instance "c0" fails, change `)
+		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"),
+			`change handler mails of character: instance "c0" fails, change `)
 	})
 	m.mu.Lock()
 	m.fault = nil
@@ -132,7 +137,8 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	}
 	p := done.Version.GetConfig()
 	eventually(t, "retired topics are deleted", func() bool {
-		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"}, time.Now().Add(2*time.Hour)); err != nil {
+		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
+			time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())
@@ -175,7 +181,9 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	app := application()
-	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("search", func(context.Context, platform.Change[*rpgv1.Player]) error { return nil })}
+	app.ChangeHandlers = []node.ChangeHandler{
+		platform.OnChange("search", func(context.Context, platform.Change[*rpgv1.Player]) error { return nil }),
+	}
 	w.cfg = app.Complete(w.cfg)
 	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {

@@ -65,7 +65,8 @@ func TestNodesDiscoverPeersAndOwners(t *testing.T) {
 				return "there are not two nodes: " + out.String()
 			}
 			for _, other := range out.GetNodes() {
-				known := other.GetGrpc() == one.GRPCAddr() && len(other.GetRoles()) == 3 && slices.Contains(other.GetReplicaSets(), "process/default") ||
+				known := other.GetGrpc() == one.GRPCAddr() && len(other.GetRoles()) == 3 &&
+					slices.Contains(other.GetReplicaSets(), "process/default") ||
 					other.GetGrpc() == two.GRPCAddr() && len(other.GetRoles()) == 1 && other.GetRoles()[0] == "edge"
 				if !known || other.GetGossip() == "" {
 					return "incomplete node entry: " + other.String()
@@ -87,7 +88,8 @@ func TestNodesDiscoverPeersAndOwners(t *testing.T) {
 		})
 	}
 	c := clusterClient(t, two)
-	if out, err := c.ListNodes(t.Context(), &adminv1.ListNodesRequest{ReplicaSet: "process/default"}); err != nil || len(out.GetNodes()) != 1 {
+	if out, err := c.ListNodes(t.Context(), &adminv1.ListNodesRequest{ReplicaSet: "process/default"}); err != nil ||
+		len(out.GetNodes()) != 1 {
 		t.Errorf("%v, %v", out, err)
 	}
 	if _, err := c.ListOwners(t.Context(), &adminv1.ListOwnersRequest{Concern: "nothing"}); status.Code(err) != codes.Unimplemented {
@@ -110,7 +112,8 @@ func TestNewRejectsInvalidClusterConfig(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	for _, bad := range []peers.Config{
-		{Listen: "192.0.2.1:0"}, {Listen: "0.0.0.0:0", Keys: [][]byte{make([]byte, 32)}}, {Join: []string{"nowhere"}}, {Keys: [][]byte{{1}}},
+		{Listen: "192.0.2.1:0"}, {Listen: "0.0.0.0:0", Keys: [][]byte{make([]byte, 32)}}, {Join: []string{"nowhere"}},
+		{Keys: [][]byte{{1}}},
 	} {
 		_, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.AllRoles(), Cluster: bad})
 		if err == nil {

@@ -76,7 +76,9 @@ func readInOneFrame(ctx context.Context, conn *grpc.ClientConn, ids []string) er
 	f := &edgev1.ClientFrame{}
 	for i, id := range ids {
 		body, _ := proto.Marshal(&rpgv1.ReadCharacterRequest{Id: id}) // cannot fail
-		f.Requests = append(f.Requests, &edgev1.Envelope{RequestId: strconv.Itoa(i), Method: rpgv1.RpgService_ReadCharacter_FullMethodName, Body: body})
+		f.Requests = append(f.Requests, &edgev1.Envelope{
+			RequestId: strconv.Itoa(i), Method: rpgv1.RpgService_ReadCharacter_FullMethodName, Body: body,
+		})
 	}
 	stream, err := edgev1.NewCallServiceClient(conn).Stream(ctx)
 	if err == nil {
@@ -150,8 +152,11 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 		t.Errorf("%d reads are counted", spared)
 	}
 	// A client can request a redirect to the owner.
-	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true})
-	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.Probe().ID() || d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
+	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{
+		Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true,
+	})
+	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.Probe().ID() ||
+		d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
 		t.Errorf("%v, %v", out, err)
 	}
 	// Make a node advertise partitions that it does not own, as a former owner might.
@@ -218,7 +223,8 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 			var out *edgev1.ReadResponse
 			if err == nil {
 				gold, out, err = goldOf(call, reads, &edgev1.ReadRequest{
-					Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: []string{id},
+					Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION,
+					After: []string{id},
 				})
 			}
 			if err == nil && (gold[0] != 100-n || gold[1] != 100+n) {
@@ -228,7 +234,8 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 			if n == 99 { // give the gold back before c1 runs out
 				n = -100
 				_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
-					Lhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: 199}}, Rhs: &rpgv1.TradeSide{CharacterId: "c1"},
+					Lhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: 199}},
+					Rhs: &rpgv1.TradeSide{CharacterId: "c1"},
 				})
 			}
 			if err != nil {

@@ -17,10 +17,12 @@ import (
 func TestCompleteAddsIndexConcerns(t *testing.T) {
 	app := application()
 	file := platformfile.Config{File: &platformv1.File{Name: new("game"), Concerns: []*platformv1.Concern{
-		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{DeadLetter: new("forever")}}, {Name: new("character")},
+		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{DeadLetter: new("forever")}},
+		{Name: new("character")},
 	}}}
 	got := app.Complete(file).Concerns
-	if len(got) != 4 || got[2].GetName() != "player_username" || got[2].GetPartitions() != 3 || got[2].GetRetention().GetDeadLetter() != "forever" {
+	if len(got) != 4 || got[2].GetName() != "player_username" || got[2].GetPartitions() != 3 ||
+		got[2].GetRetention().GetDeadLetter() != "forever" {
 		t.Errorf("completed to %+v", got)
 	}
 	if len(file.Concerns) != 2 {
@@ -35,7 +37,9 @@ func TestCompleteAddsIndexConcerns(t *testing.T) {
 	if got := app.Complete(file).Concerns; len(got) != 4 || got[2].GetPartitions() != 7 {
 		t.Errorf("completed to %+v", got)
 	}
-	if got := app.Complete(platformfile.Config{File: &platformv1.File{Concerns: []*platformv1.Concern{{Name: new("character")}}}}).Concerns; len(got) != 2 {
+	if got := app.Complete(platformfile.Config{
+		File: &platformv1.File{Concerns: []*platformv1.Concern{{Name: new("character")}}},
+	}).Concerns; len(got) != 2 {
 		t.Errorf("completed to %+v", got)
 	}
 	if err := app.Complete(file).Validate(); err != nil {
@@ -71,7 +75,8 @@ func TestValidateRelations(t *testing.T) {
 	}{
 		{[]node.ChangeHandler{mails, {Name: "mails", Message: "rpg.v1.Character", Do: do}}, ""},
 		{[]node.ChangeHandler{mails, mails}, `change handler "mails" of rpg.v1.Player is listed twice`},
-		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Item", Do: do}}, `change handler "mails" handles changes to rpg.v1.Item, which is not the type of any Concern`},
+		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Item", Do: do}},
+			`change handler "mails" handles changes to rpg.v1.Item, which is not the type of any Concern`},
 		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Player"}}, "a change handler needs a name and a function"},
 	} {
 		err := node.Application{Name: "game", Concerns: []node.Concern{player, character}, ChangeHandlers: c.consumers}.Validate()
@@ -83,7 +88,8 @@ func TestValidateRelations(t *testing.T) {
 	for _, m := range application().Mappings() {
 		names = append(names, m.Concern+" in "+m.Table)
 	}
-	if got := strings.Join(names, ", "); got != "player in player, player_username in player_username, character in character, character_by_player_id in character_by_player_id" {
+	if got := strings.Join(names, ", "); got != "player in player, player_username in player_username, "+
+		"character in character, character_by_player_id in character_by_player_id" {
 		t.Errorf("mappings of %s", got)
 	}
 }

@@ -68,7 +68,8 @@ func TestIfMatch(t *testing.T) {
 				var gold int64
 				_, _ = fmt.Sscan(seen.Currency.Gold, &gold)
 				// Compute the new value on the client.
-				resp, body = p.send(t, http.MethodPatch, "/v1/characters/c1", fmt.Sprintf(`{"currency":{"gold":%d}}`, gold+1), "If-Match", resp.Header.Get("ETag"))
+				resp, body = p.send(t, http.MethodPatch, "/v1/characters/c1", fmt.Sprintf(`{"currency":{"gold":%d}}`, gold+1),
+					"If-Match", resp.Header.Get("ETag"))
 				switch resp.StatusCode {
 				case http.StatusOK:
 					won.Add(1)
@@ -96,7 +97,8 @@ func TestIfMatch(t *testing.T) {
 	if resp, body := two.send(t, http.MethodPatch, "/v1/characters/c1", move, "If-Match", tag); resp.StatusCode != http.StatusOK {
 		t.Errorf("%d %s", resp.StatusCode, body)
 	}
-	if resp, body := two.send(t, http.MethodPatch, "/v1/characters/c1", `{"player_id":"p"}`, "If-Match", tag); resp.StatusCode != http.StatusPreconditionFailed ||
+	if resp, body := two.send(t, http.MethodPatch, "/v1/characters/c1", `{"player_id":"p"}`,
+		"If-Match", tag); resp.StatusCode != http.StatusPreconditionFailed ||
 		!strings.Contains(body, `"version"`) {
 		t.Errorf("%d %s", resp.StatusCode, body)
 	}
@@ -119,7 +121,8 @@ func TestIfMatch(t *testing.T) {
 	if resp, body := one.send(t, http.MethodDelete, "/v1/characters/c2", ""); resp.StatusCode != http.StatusOK {
 		t.Fatalf("%d %s", resp.StatusCode, body)
 	}
-	if resp, body := two.send(t, http.MethodGet, "/v1/players/p", "", "If-None-Match", player); resp.StatusCode != http.StatusOK || strings.Contains(body, "c2") {
+	if resp, body := two.send(t, http.MethodGet, "/v1/players/p", "",
+		"If-None-Match", player); resp.StatusCode != http.StatusOK || strings.Contains(body, "c2") {
 		t.Errorf("%d %s", resp.StatusCode, body)
 	}
 }
@@ -133,7 +136,8 @@ func TestRespondAsync(t *testing.T) {
 	two := w.start(node.Roles{Edge: true})
 	fund := func(gold string, key string) string {
 		t.Helper()
-		resp, body := one.send(t, http.MethodPost, "/v1/characters/c1:fund", `{"currency":{"gold":`+gold+`}}`, "Prefer", "respond-async", "Idempotency-Key", key)
+		resp, body := one.send(t, http.MethodPost, "/v1/characters/c1:fund", `{"currency":{"gold":`+gold+`}}`, "Prefer",
+			"respond-async", "Idempotency-Key", key)
 		if resp.StatusCode != http.StatusAccepted || resp.Header.Get("Preference-Applied") != "respond-async" {
 			t.Fatalf("%d %v %s", resp.StatusCode, resp.Header, body)
 		}
@@ -160,7 +164,8 @@ func TestRespondAsync(t *testing.T) {
 	}
 	// A retry with the same key returns the result.
 	resp, body := two.send(t, http.MethodPost, "/v1/characters/c1:fund", `{"currency":{"gold":7}}`, "Idempotency-Key", "k1")
-	if resp.StatusCode != http.StatusOK || resp.Header.Get("Idempotent-Replayed") != "true" || !strings.Contains(strings.ReplaceAll(body, " ", ""), `"gold":"107"`) {
+	if resp.StatusCode != http.StatusOK || resp.Header.Get("Idempotent-Replayed") != "true" ||
+		!strings.Contains(strings.ReplaceAll(body, " ", ""), `"gold":"107"`) {
 		t.Errorf("%d %v %s", resp.StatusCode, resp.Header, body)
 	}
 	w.wantGold(two, 107, 100)

@@ -41,7 +41,8 @@ func (o *observant) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Fun
 		o.mixes.Add(1)
 		return nil, txn.Errorf(errcode.Internal, "left is %v, right %v", left, right)
 	}
-	to.Currency = &rpgv1.Currency{Gold: int64(left.GetPartitions()), Faction_0: int64(ctx.ConfigVersion())} //nolint:gosec // the value is too small to overflow
+	//nolint:gosec // the value is too small to overflow
+	to.Currency = &rpgv1.Currency{Gold: int64(left.GetPartitions()), Faction_0: int64(ctx.ConfigVersion())}
 	return to, nil
 }
 
@@ -74,7 +75,8 @@ func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	two, stopTwo := start()
 	clients := []rpgv1.RpgServiceClient{client(t, one), client(t, two)}
 	const characters = 8
-	if _, err := clients[0].CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := clients[0].CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	for i := range characters {

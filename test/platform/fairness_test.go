@@ -108,7 +108,9 @@ func floodInstance(t *testing.T, function bool) {
 	began, before := time.Now(), hot.Load()
 	done, shed := 0, 0
 	for done+shed < 40 {
-		_, err := p.UpdatePlayer(ctx, &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: "p", Active: done%2 == 0}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}}})
+		_, err := p.UpdatePlayer(ctx, &rpgv1.UpdatePlayerRequest{
+			Player: &rpgv1.Player{Id: "p", Active: done%2 == 0}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},
+		})
 		switch status.Code(err) {
 		case codes.OK:
 			done++
@@ -118,7 +120,8 @@ func floodInstance(t *testing.T, function bool) {
 			t.Fatal(errors.Join(err, ctx.Err()))
 		}
 	}
-	t.Logf("during %d writes to the hot instance: %d writes to another in %v, %d rejected", hot.Load()-before, done, time.Since(began), shed)
+	t.Logf("during %d writes to the hot instance: %d writes to another in %v, %d rejected",
+		hot.Load()-before, done, time.Since(began), shed)
 	if shed > done/4 {
 		t.Errorf("%d writes to another instance were rejected, and %d succeeded", shed, done)
 	}

@@ -161,12 +161,14 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 		return err == nil && len(report.Acknowledged) == 1
 	})
-	report, err := registry.AwaitAcks(t.Context(), w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion(), Timeout: 2 * time.Second, Author: "test"})
+	report, err := registry.AwaitAcks(t.Context(), w.stream, w.cfg.Names(),
+		registry.AckQuery{Version: v.GetVersion(), Timeout: 2 * time.Second, Author: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	named := len(report.Missing) == 1 // on a slow machine, the child may have stopped before AwaitAcks ran
-	if len(report.Acknowledged) != 1 || len(report.Fenced) != len(report.Missing) || named && !slices.Equal(report.Missing[0].GetRoles(), []string{"process"}) {
+	if len(report.Acknowledged) != 1 || len(report.Fenced) != len(report.Missing) ||
+		named && !slices.Equal(report.Missing[0].GetRoles(), []string{"process"}) {
 		t.Errorf("the report is %+v", report)
 	}
 	ended := deaf.Wait()
@@ -182,7 +184,8 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	b.wg.Wait()
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 	audit, err := w.admin(v.GetConfig()).ListAudit(t.Context(), &adminv1.ListAuditRequest{})
-	if err != nil || named && (audit.GetEntries()[0].GetAction() != "fence" || audit.GetEntries()[0].GetSubject() != report.Missing[0].GetId()) {
+	if err != nil || named &&
+		(audit.GetEntries()[0].GetAction() != "fence" || audit.GetEntries()[0].GetSubject() != report.Missing[0].GetId()) {
 		t.Errorf("the audit log has %+v, %v", audit, err)
 	}
 }
@@ -286,7 +289,8 @@ func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 			t.Fatal(err)
 		}
 		snapshot := &rkcyv1.PlatformSnapshot{Offset: s.Next, Versions: s.Versions, Operations: []*rkcyv1.Operation{{Id: "snapshot"}}}
-		if err := registry.Append(t.Context(), w.stream, w.cfg.Names(), "snapshot", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: snapshot}}); err != nil {
+		if err := registry.Append(t.Context(), w.stream, w.cfg.Names(),
+			"snapshot", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: snapshot}}); err != nil {
 			t.Fatal(err)
 		}
 		s, err = registry.Read(t.Context(), w.stream, w.cfg.Names())

@@ -54,7 +54,8 @@ func (w *scene) subscribe() string {
 	for i := range 6 {
 		id[5-i] = byte(then.UnixMilli() >> (8 * i))
 	}
-	t, err := protocol.NewTransaction(id, txn.Invoke[*rpgv1.Funds](w.subscription(), &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 5}}).Step, then, then.Add(time.Hour))
+	t, err := protocol.NewTransaction(id, txn.Invoke[*rpgv1.Funds](w.subscription(),
+		&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 5}}).Step, then, then.Add(time.Hour))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -116,27 +117,35 @@ func TestToolsFollowLongSaga(t *testing.T) {
 	inAYear := func(ms int64) bool { return (time.Until(time.UnixMilli(ms)) - year).Abs() < time.Hour }
 
 	at, trace := in("awaiting")
-	if at.GetConcern() != "character" || at.GetKey() != "late" || !inAYear(at.GetDueMs()) || !strings.Contains(trace.GetSummary(), `awaiting a change of character "late" until`) {
+	if at.GetConcern() != "character" || at.GetKey() != "late" || !inAYear(at.GetDueMs()) ||
+		!strings.Contains(trace.GetSummary(), `awaiting a change of character "late" until`) {
 		t.Errorf("%v; %s", at, trace.GetSummary())
 	}
-	if s := trace.GetSteps(); trace.GetFunction() != "test.Subscribe" || !strings.Contains(trace.GetPayload().String(), "gold") || len(s) != 3 ||
-		s[0].GetFunction() != "test.Charge" || s[0].GetOutcome() != "done" || len(s[0].GetCalls()) != 1 || s[0].GetCalls()[0].GetKey() != "c2" {
+	if s := trace.GetSteps(); trace.GetFunction() != "test.Subscribe" ||
+		!strings.Contains(trace.GetPayload().String(), "gold") || len(s) != 3 ||
+		s[0].GetFunction() != "test.Charge" || s[0].GetOutcome() != "done" || len(s[0].GetCalls()) != 1 ||
+		s[0].GetCalls()[0].GetKey() != "c2" {
 		t.Errorf("%v", s)
 	}
 	status, err := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id})
-	if err != nil || status.GetState() != adminv1.TransactionStatus_STATE_AWAITING || status.GetAttempts() != 1 || at.GetAttempt() != 1 || trace.GetAttempts() != 1 {
-		t.Errorf("status %v (%v), list %v, trace with %d attempts; want an awaiting saga in attempt 1", status, err, at, trace.GetAttempts())
+	if err != nil || status.GetState() != adminv1.TransactionStatus_STATE_AWAITING || status.GetAttempts() != 1 ||
+		at.GetAttempt() != 1 || trace.GetAttempts() != 1 {
+		t.Errorf("status %v (%v), list %v, trace with %d attempts; want an awaiting saga in attempt 1",
+			status, err, at, trace.GetAttempts())
 	}
 	if s := trace.GetSteps()[2]; s.GetError() != nil || s.GetOutcome() != "awaiting" || trace.GetNotBeforeMs() != 0 {
 		t.Errorf("the wait is %v, and the saga starts at %d; want no error and no start time", s, trace.GetNotBeforeMs())
 	}
 
 	w.changed.Store(true)
-	if _, err := p.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "late", PlayerId: "p", Fullname: "late"}}); err != nil {
+	if _, err := p.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{
+		Character: &rpgv1.Character{Id: "late", PlayerId: "p", Fullname: "late"},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	at, trace = in("stuck")
-	if !strings.Contains(at.GetCause(), `"another"`) || !strings.Contains(at.GetCause(), `"c1"`) || !strings.Contains(trace.GetSummary(), at.GetCause()) {
+	if !strings.Contains(at.GetCause(), `"another"`) || !strings.Contains(at.GetCause(), `"c1"`) ||
+		!strings.Contains(trace.GetSummary(), at.GetCause()) {
 		t.Errorf("the differing call is not named in %v or in %q", at, trace.GetSummary())
 	}
 
@@ -144,14 +153,17 @@ func TestToolsFollowLongSaga(t *testing.T) {
 	brief, cancel := context.WithTimeout(ctx, 10*time.Second) // no response follows, because the saga sleeps
 	defer cancel()
 	_, _ = p.txns.RetryTransaction(brief, &adminv1.RetryTransactionRequest{Id: id})
-	if at, trace = in("sleeping"); at.GetKey() != "" || at.GetCause() != "" || !inAYear(at.GetDueMs()) || trace.GetError() != nil || len(trace.GetSteps()) != 4 {
+	if at, trace = in("sleeping"); at.GetKey() != "" || at.GetCause() != "" || !inAYear(at.GetDueMs()) ||
+		trace.GetError() != nil || len(trace.GetSteps()) != 4 {
 		t.Errorf("%v; %v", at, trace.GetSteps())
 	}
 
-	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id}); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id}); err != nil ||
+		s.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Fatalf("%v, %v; want a stuck saga, because its first step cannot be undone", s, err)
 	}
-	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Force: true}); err != nil || s.GetError().GetCode() != errcode.Cancelled || s.GetFunction() != "test.Subscribe" {
+	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Force: true}); err != nil ||
+		s.GetError().GetCode() != errcode.Cancelled || s.GetFunction() != "test.Subscribe" {
 		t.Fatalf("%v, %v", s, err)
 	}
 	w.wantGold(p, 100, 95)
@@ -165,12 +177,15 @@ func TestToolsFollowLongSaga(t *testing.T) {
 		}
 		return trace, trace.GetState() == "aborted" && changes >= 2 && trace.GetSteps()[0].GetCalls()[0].GetChanged()
 	})
-	if s := trace.GetSteps()[1]; s.GetOutcome() != "undone" || s.GetCompensation() != "CreditFunds" || s.GetAfterVersion() != s.GetBeforeVersion()+1 ||
+	if s := trace.GetSteps()[1]; s.GetOutcome() != "undone" || s.GetCompensation() != "CreditFunds" ||
+		s.GetAfterVersion() != s.GetBeforeVersion()+1 ||
 		!strings.Contains(s.GetAfter().String(), `"95"`) || trace.GetNotBeforeMs() != 0 {
 		t.Errorf("the undone step is %v, and the saga starts at %d; want only the debit, and no start time", s, trace.GetNotBeforeMs())
 	}
 	poll(t, func() (any, bool) {
-		found, err := o.SearchTransactions(ctx, &adminv1.SearchTransactionsRequest{Key: "c2", Function: "Charge", States: []string{"aborted"}})
+		found, err := o.SearchTransactions(ctx, &adminv1.SearchTransactionsRequest{
+			Key: "c2", Function: "Charge", States: []string{"aborted"},
+		})
 		return err, len(found.GetTransactions()) == 1 && found.GetTransactions()[0].GetTxnId() == id
 	})
 }
@@ -178,7 +193,10 @@ func TestToolsFollowLongSaga(t *testing.T) {
 func testExplainShowsValuesAndChangesNothing(t *testing.T, w *scene, p *peer) {
 	ctx, in := metadata.AppendToOutgoingContext(t.Context(), gateway.ExplainKey, "true"), trade(30, 10)
 	_, err := p.Trade(ctx, in)
-	for _, want := range []string{"transaction rpg.v1.RpgService.Trade", "\nrequest: {", "\nresponse: {", `payload: {"currency":{"gold":"30"`, `"gold":"120"`, "would commit"} {
+	for _, want := range []string{
+		"transaction rpg.v1.RpgService.Trade", "\nrequest: {", "\nresponse: {", `payload: {"currency":{"gold":"30"`,
+		`"gold":"120"`, "would commit",
+	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in %v", want, err)
 		}

@@ -97,7 +97,8 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	// generation's topics are gone.
 	removed := func(concern string) bool {
 		t.Helper()
-		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"}, time.Now().Add(2*time.Hour)); err != nil {
+		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
+			time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())

@@ -37,7 +37,10 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 		}
 	}
 	trade := func(gold int64, items []*rpgv1.Item) error {
-		_, err := c.Trade(t.Context(), &rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: "cp1", Currency: &rpgv1.Currency{Gold: gold}, Items: items}, Rhs: &rpgv1.TradeSide{CharacterId: "cp2"}})
+		_, err := c.Trade(t.Context(), &rpgv1.TradeRequest{
+			Lhs: &rpgv1.TradeSide{CharacterId: "cp1", Currency: &rpgv1.Currency{Gold: gold}, Items: items},
+			Rhs: &rpgv1.TradeSide{CharacterId: "cp2"},
+		})
 		return err
 	}
 	if err := trade(0, []*rpgv1.Item{{Id: "s1"}}); err != nil {
@@ -67,10 +70,13 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	search(url.Values{"key": {"anna"}, "page_size": {"3"}, "page_token": {first.GetNextPageToken()}}, "CreatePlayer committed")
 	trace := &adminv1.TransactionTrace{}
 	ask(t, n, "/v1/platform/transactions/"+found.GetTxnId(), trace)
-	if trace.GetSummary() != "Trade, requested by 127.0.0.1, took effect on 2 instances." || trace.GetSteps()[0].GetOutcome() != "done" || !trace.GetSteps()[2].GetChanged() || len(trace.GetRecords()) < 2 {
+	if trace.GetSummary() != "Trade, requested by 127.0.0.1, took effect on 2 instances." ||
+		trace.GetSteps()[0].GetOutcome() != "done" || !trace.GetSteps()[2].GetChanged() || len(trace.GetRecords()) < 2 {
 		t.Errorf("%q, %v", trace.GetSummary(), trace.GetSteps())
 	}
-	for _, query := range []string{"command=nosuch", "text=x", "page_token=x", "states=running", "since_ms=2&until_ms=1", "longer_than_ms=-1"} {
+	for _, query := range []string{
+		"command=nosuch", "text=x", "page_token=x", "states=running", "since_ms=2&until_ms=1", "longer_than_ms=-1",
+	} {
 		fetch(t, n, "/v1/platform/transactions:search?"+query, http.StatusBadRequest)
 	}
 }
@@ -90,10 +96,14 @@ func TestListsMarkIdempotentRetries(t *testing.T) {
 	}
 	// trades returns the committed trades, newest first.
 	trades := func(list []*adminv1.Activity) []*adminv1.Activity {
-		return slices.DeleteFunc(slices.Clone(list), func(a *adminv1.Activity) bool { return a.GetRequest() != "Trade" || a.GetState() != "committed" })
+		return slices.DeleteFunc(slices.Clone(list), func(a *adminv1.Activity) bool {
+			return a.GetRequest() != "Trade" || a.GetState() != "committed"
+		})
 	}
 	history := &adminv1.SearchTransactionsResponse{}
-	await(t, n, "/v1/platform/transactions:search", history, func(r *adminv1.SearchTransactionsResponse) bool { return len(trades(r.GetTransactions())) == 2 })
+	await(t, n, "/v1/platform/transactions:search", history, func(r *adminv1.SearchTransactionsResponse) bool {
+		return len(trades(r.GetTransactions())) == 2
+	})
 	list := trades(history.GetTransactions())
 	retry, original := list[0], list[1]
 	if retry.GetOriginalTxnId() != original.GetTxnId() || original.GetOriginalTxnId() != "" {
@@ -101,7 +111,8 @@ func TestListsMarkIdempotentRetries(t *testing.T) {
 	}
 	trace := &adminv1.TransactionTrace{}
 	ask(t, n, "/v1/platform/transactions/"+retry.GetTxnId(), trace)
-	if want := "Trade, requested by 127.0.0.1, repeated the idempotency key of transaction " + original.GetTxnId() + " and had no effect of its own."; trace.GetSummary() != want {
+	if want := "Trade, requested by 127.0.0.1, repeated the idempotency key of transaction " + original.GetTxnId() +
+		" and had no effect of its own."; trace.GetSummary() != want {
 		t.Errorf("summary %q, want %q", trace.GetSummary(), want)
 	}
 }

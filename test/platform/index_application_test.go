@@ -97,7 +97,8 @@ func depotApplication(statements ...string) platform.Application {
 		Concerns:  []concern.Definition{indexed.NewShipment(nil), indexed.NewTicket(nil)},
 		Functions: []txn.Function{book(), send(), ofCustomer(), bookBetweenTickets()},
 	}
-	sql := "-- +goose Up\nCREATE TABLE shipment (s_w_id integer, s_id bigint, customer character(8) NOT NULL, carrier integer, total numeric NOT NULL DEFAULT 0, PRIMARY KEY (s_w_id, s_id));\n"
+	sql := "-- +goose Up\nCREATE TABLE shipment (s_w_id integer, s_id bigint, customer character(8) NOT NULL, " +
+		"carrier integer, total numeric NOT NULL DEFAULT 0, PRIMARY KEY (s_w_id, s_id));\n"
 	for _, m := range app.Mappings() {
 		if !m.Existing {
 			sql += pg.Schema(m)

@@ -108,12 +108,14 @@ func (w *depot) start(app platform.Application, roles node.Roles, concerns ...st
 // The rows of an imported table are indexed at the first start, and again if the database loses the backfill. Lists
 // that the log has changed meanwhile agree with the rows.
 func TestExistingRowsAreBackfilled(t *testing.T) {
-	app := depotApplication("INSERT INTO shipment SELECT 1, i, 'c' || i % 1000, CASE WHEN i < 9 THEN 0 END FROM generate_series(2500, 1, -1) AS i")
+	app := depotApplication("INSERT INTO shipment SELECT 1, i, 'c' || i % 1000, CASE WHEN i < 9 THEN 0 END " +
+		"FROM generate_series(2500, 1, -1) AS i")
 	w := newDepot(t, app)
 	p := w.start(app, node.AllRoles())
 	wantList(t, p, "c2", 2, 1002, 2002)
 	for _, want := range []string{"1/9", "1/10"} {
-		if sent, err := txn.Do(t.Context(), p, txn.Invoke[*indexed.Shipment](send(), wrapperspb.Int32(1))); err != nil || sent.GetId() != want {
+		if sent, err := txn.Do(t.Context(), p, txn.Invoke[*indexed.Shipment](send(), wrapperspb.Int32(1))); err != nil ||
+			sent.GetId() != want {
 			t.Errorf("the first unsent shipment is %v, %v; want %s", sent, err, want)
 		}
 	}
@@ -121,7 +123,8 @@ func TestExistingRowsAreBackfilled(t *testing.T) {
 	w.must(err)
 	p.stop()
 
-	w.exec("DELETE FROM rkcy_applied_offset WHERE partition = -1; DELETE FROM rkcy_shipment_by_customer WHERE value NOT IN ('1/c2', '1/c3')")
+	w.exec("DELETE FROM rkcy_applied_offset WHERE partition = -1; DELETE FROM rkcy_shipment_by_customer " +
+		"WHERE value NOT IN ('1/c2', '1/c3')")
 	p = w.start(app, node.AllRoles())
 	wantList(t, p, "c2", 2, 2002)
 	wantList(t, p, "c3", 3, 1002, 1003, 2003)
@@ -217,7 +220,9 @@ func TestPublishedIndexCannotBeChanged(t *testing.T) {
 func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	unique := func(field string, value func(*indexed.Ticket) string) platform.Application {
 		app := depotApplication(pg.Schema(sink.UniqueMapping("ticket_type", nil)))
-		app.Concerns[1].Unique = []concern.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string { return value(m.(*indexed.Ticket)) }}}
+		app.Concerns[1].Unique = []concern.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string {
+			return value(m.(*indexed.Ticket))
+		}}}
 		return app
 	}
 	const remedy = `keep the "unique" option`
@@ -236,7 +241,8 @@ func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 
 	// This program satisfies the published platform with an ordinary Concern that has the name of the index.
 	disguised := depotApplication()
-	disguised.Concerns = append(disguised.Concerns, model.UniqueConcern(app.Concerns[1].Unique[0]).WithMapping(sink.UniqueMapping("ticket_type", nil)))
+	disguised.Concerns = append(disguised.Concerns,
+		model.UniqueConcern(app.Concerns[1].Unique[0]).WithMapping(sink.UniqueMapping("ticket_type", nil)))
 	w.wantError(w.publish(depotApplication()), remedy)
 	w.wantError(w.publish(exchanged), remedy)
 	for _, other := range []platform.Application{depotApplication(), exchanged, disguised} {

@@ -115,7 +115,8 @@ func (w *depot) footprintOf(id txn.ID) (f footprint) {
 		}
 		f.commits++
 		for _, s := range c.GetState() {
-			if entry := (&rkcyv1.StateRecord{}); proto.Unmarshal(s.GetValue(), entry) == nil && bytes.Equal(entry.GetLock().GetTxnId(), id[:]) {
+			if entry := (&rkcyv1.StateRecord{}); proto.Unmarshal(s.GetValue(), entry) == nil &&
+				bytes.Equal(entry.GetLock().GetTxnId(), id[:]) {
 				f.locks++
 			}
 		}
@@ -151,7 +152,8 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 		runKeyed(t, p, "realm "+name, realm.RealmCreate(&realm.Realm{Id: name}).Step)
 		for _, owner := range []string{"ann", "bob"} {
 			opened := &realm.Purse{}
-			w.must(proto.Unmarshal(runKeyed(t, p, name+owner, txn.Invoke[*realm.Purse](openPurse(), &realm.Purse{Id: name, Owner: owner}).Step).Value, opened))
+			w.must(proto.Unmarshal(runKeyed(t, p, name+owner,
+				txn.Invoke[*realm.Purse](openPurse(), &realm.Purse{Id: name, Owner: owner}).Step).Value, opened))
 			purses[name] = append(purses[name], opened.GetId())
 		}
 	}
@@ -166,12 +168,14 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 	// Partitions may still be moving, and a cache miss takes another commit. The locks of the first and the last transfer
 	// prove that the realms are on different workers.
 	for end := time.Now().Add(2 * time.Minute); ; {
-		before, one, two, misplaced, after := transfer("1", "1", "2"), transfer("1", "1", "1"), transfer("2", "2", "2"), transfer("2", "1", "1"), transfer("2", "2", "1")
+		before, one, two, misplaced, after := transfer("1", "1", "2"), transfer("1", "1", "1"), transfer("2", "2", "2"),
+			transfer("2", "1", "1"), transfer("2", "2", "1")
 		if local := (footprint{commits: 1}); before.locks > 0 && one == local && two == local && misplaced.messages > 0 && after.locks > 0 {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("within a realm: %+v and %+v; with the tag of the other realm: %+v; across realms: %+v and %+v", one, two, misplaced, before, after)
+			t.Fatalf("within a realm: %+v and %+v; with the tag of the other realm: %+v; across realms: %+v and %+v",
+				one, two, misplaced, before, after)
 		}
 	}
 
@@ -228,8 +232,10 @@ func TestPublishedPartitionKeysAreBinding(t *testing.T) {
 		want   string
 	}{
 		{func(d *concern.Definition) { d.PartitionKey = 0 }, "purse cannot be changed from part 1 of the key to none"},
-		{func(d *concern.Definition) { d.PartitionKey = concern.WholeKey }, "purse cannot be changed from part 1 of the key to the whole key"},
-		{func(d *concern.Definition) { d.Indexes[1].PartitionKey = 1 }, "purse_by_owner cannot be changed from part 2 of the key to part 1 of the key"},
+		{func(d *concern.Definition) { d.PartitionKey = concern.WholeKey },
+			"purse cannot be changed from part 1 of the key to the whole key"},
+		{func(d *concern.Definition) { d.Indexes[1].PartitionKey = 1 },
+			"purse_by_owner cannot be changed from part 2 of the key to part 1 of the key"},
 		{func(d *concern.Definition) { d.Unique[0].PartitionKey = 1 }, "purse_email cannot be changed from none to part 1 of the key"},
 	} {
 		changed := realmApplication()
@@ -253,7 +259,8 @@ func TestPublishedPartitionKeysAreBinding(t *testing.T) {
 	for _, c := range state.Current.GetConfig().GetConcerns() {
 		got = append(got, fmt.Sprint(c.GetName(), " ", c.GetPartitionKey()))
 	}
-	const want = "realm -1, purse 1, guild 2, purse_email 0, purse_owner 1, purse_by_gold 1, purse_by_owner 2, purse_by_sponsor 0, guild_ruler -1"
+	const want = "realm -1, purse 1, guild 2, purse_email 0, purse_owner 1, purse_by_gold 1, purse_by_owner 2, " +
+		"purse_by_sponsor 0, guild_ruler -1"
 	if text := strings.Join(got, ", "); text != want {
 		t.Errorf("the published partition keys are\n%s, want\n%s", text, want)
 	}

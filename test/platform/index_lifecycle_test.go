@@ -147,7 +147,10 @@ func withTicketIndexes(statements ...string) (older, newer platform.Application)
 	c := &newer.Concerns[1]
 	c.Unique = []concern.Unique{{Field: "type", Index: "ticket_type", Value: func(m proto.Message) string { return ticket(m).GetType() }}}
 	c.Indexes = []concern.Index{
-		{Name: "ticket_by_tag", Value: func(proto.Message) string { return "all" }, Order: func(m proto.Message) []byte { return ticket(m).GetTag() }},
+		{
+			Name: "ticket_by_tag", Value: func(proto.Message) string { return "all" },
+			Order: func(m proto.Message) []byte { return ticket(m).GetTag() },
+		},
 		{Name: "ticket_by_owner", Value: owner},
 	}
 	c.References = []concern.Reference{{Concern: indexed.TicketConcern, Key: owner, Index: "ticket_by_owner"}}
@@ -170,13 +173,16 @@ func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
 		return err
 	}
 	long := []byte(strings.Repeat("x", 2000))
-	for _, ticket := range []*indexed.Ticket{{Id: "a", Type: "bug"}, {Id: "b", Type: "bug", Owner: new("nobody")}, {Id: "c", Type: "task", Tag: long}} {
+	for _, ticket := range []*indexed.Ticket{
+		{Id: "a", Type: "bug"}, {Id: "b", Type: "bug", Owner: new("nobody")}, {Id: "c", Type: "task", Tag: long},
+	} {
 		w.must(put(ticket))
 	}
 	w.command(older, "db", "backup", t.TempDir()) // waits until the database has every transaction
 	const duplicate, tooLong = `rows "a" and "b" have the same value`, `"c": its sort key has 2000 bytes`
 	w.exec("ALTER TABLE ticket RENAME COLUMN size TO later") // as before the release's migration
-	w.wantOutput(newer, "platform update --dry-run", true, "no way back: ", "violation: table ticket: type must be unique", tooLong, `refers to ticket "nobody"`)
+	w.wantOutput(newer, "platform update --dry-run", true, "no way back: ",
+		"violation: table ticket: type must be unique", tooLong, `refers to ticket "nobody"`)
 	w.exec("ALTER TABLE ticket RENAME COLUMN later TO size")
 
 	w.must(w.publish(newer))

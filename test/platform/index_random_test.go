@@ -37,7 +37,8 @@ type ticketRange struct {
 
 func randomRange(rng *rand.Rand) ticketRange {
 	low := rng.IntN(ticketTypes)
-	return ticketRange{fmt.Sprint("o", rng.IntN(2)), low, low + rng.IntN(ticketTypes), rng.IntN(2) == 0, rng.IntN(2) == 0, rng.IntN(20), 1 + rng.IntN(12)}
+	return ticketRange{fmt.Sprint("o", rng.IntN(2)), low, low + rng.IntN(ticketTypes), rng.IntN(2) == 0,
+		rng.IntN(2) == 0, rng.IntN(20), 1 + rng.IntN(12)}
 }
 
 // in returns the range without its skip and limit.
@@ -55,7 +56,8 @@ func (q ticketRange) in(tx txn.Tx) concern.Range[string, *indexed.Ticket, string
 // query returns the keys of the range without its skip and limit.
 func (q ticketRange) query(ctx context.Context, conn *pgx.Conn) ([]string, error) {
 	order := map[bool]string{false: `type DESC, id COLLATE "C"`, true: `type, id COLLATE "C" DESC`}[q.Reverse]
-	rows, _ := conn.Query(ctx, "SELECT id FROM ticket WHERE owner = $1 AND type BETWEEN $2 AND $3 AND NOT ($4 AND type IN ($2, $3)) ORDER BY "+order,
+	rows, _ := conn.Query(ctx,
+		"SELECT id FROM ticket WHERE owner = $1 AND type BETWEEN $2 AND $3 AND NOT ($4 AND type IN ($2, $3)) ORDER BY "+order,
 		q.Owner, ticketType(q.Low), ticketType(q.High), q.Strict)
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
@@ -79,7 +81,8 @@ func scanTickets(tx txn.Tx, q ticketRange) (*rkcyv1.IndexKeys, error) {
 			return nil, err
 		}
 		if rank != q.Skip+last || at.GetId() != out.GetKeys()[last] {
-			return nil, txn.Errorf(errcode.Internal, "%+v: the last of %v has rank %d, at which there is %s", q, out.GetKeys(), rank, at.GetId())
+			return nil, txn.Errorf(errcode.Internal, "%+v: the last of %v has rank %d, at which there is %s",
+				q, out.GetKeys(), rank, at.GetId())
 		}
 	}
 	count, err := r.Count().Get()
@@ -140,7 +143,8 @@ func TestRandomRangesMatchSQL(t *testing.T) {
 	defer func() { _ = conn.Close(t.Context()) }()
 	change := func(creates int32) {
 		_, err := txn.Do(t.Context(), p, txn.Invoke[*rkcyv1.IndexKeys](churn, wrapperspb.Int32(creates)))
-		if code := txn.CodeOf(err); err != nil && code != errcode.Unavailable && code != errcode.DeadlineExceeded && !strings.Contains(err.Error(), "on purpose") {
+		if code := txn.CodeOf(err); err != nil && code != errcode.Unavailable && code != errcode.DeadlineExceeded &&
+			!strings.Contains(err.Error(), "on purpose") {
 			t.Error(err)
 		}
 	}

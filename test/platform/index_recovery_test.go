@@ -84,7 +84,8 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	wantList(t, p, "bob", 2, 5)
 	create(6, "ann")
 	wantList(t, p, "ann", 1, 3, 4, 6)
-	if sent, err := txn.Do(t.Context(), p, txn.Invoke[*indexed.Shipment](send(), wrapperspb.Int32(1))); err != nil || sent.GetId() != "1/1" {
+	if sent, err := txn.Do(t.Context(), p, txn.Invoke[*indexed.Shipment](send(), wrapperspb.Int32(1))); err != nil ||
+		sent.GetId() != "1/1" {
 		t.Errorf("the first unsent shipment is %v, %v", sent, err)
 	}
 }

@@ -148,12 +148,16 @@ func TestRangeReadsInOrder(t *testing.T) {
 	})
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: depotApplication().Concerns, Functions: []txn.Function{read}})
 	r.Put(&indexed.Shipment{Id: "1/1", Total: "50"}, &indexed.Shipment{Id: "1/2", Total: "99"}, &indexed.Shipment{Id: "1/3", Total: "7"},
-		&indexed.Shipment{Id: "1/3", Total: "10"}, &indexed.Shipment{Id: "1/10", Total: "9.50"}, &indexed.Shipment{Id: "1/4", Total: "1", Carrier: new(int32(0))})
+		&indexed.Shipment{Id: "1/3", Total: "10"}, &indexed.Shipment{Id: "1/10", Total: "9.50"},
+		&indexed.Shipment{Id: "1/4", Total: "1", Carrier: new(int32(0))})
 	got, err := txn.Do(t.Context(), r, txn.Invoke[*wrapperspb.StringValue](read, &rkcyv1.Empty{}))
 	if want := "[1/3 1/2 1/10][1/3 1/2][1/10 1/2][1/10 1/2 1/3][][1/4][1/2 1/10][1/3]1/10"; err != nil || got.GetValue() != want {
 		t.Errorf("got %s, %v; want %s", got.GetValue(), err, want)
 	}
-	if _, err := r.Run(t.Context(), txn.Step{Concern: "shipment_by_carrier", Key: "0", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{}}); err != nil {
+	if _, err := r.Run(t.Context(), txn.Step{
+		Concern: "shipment_by_carrier", Key: "0", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ,
+		Payload: &rkcyv1.Empty{},
+	}); err != nil {
 		t.Errorf("a plain read of a list: %v", err)
 	}
 }

@@ -65,14 +65,16 @@ func TestDelayedStart(t *testing.T) {
 	awaitState(t, two, never, adminv1.TransactionStatus_STATE_DELAYED)
 	w.wantGold(two, 100, 100)
 	code, answer := two.ask(t, "POST", "/v1/transactions/"+never+":cancel")
-	if failure, _ := answer["error"].(map[string]any); code != 200 || answer["state"] != "STATE_ABORTED" || failure["code"] != "CODE_CANCELLED" {
+	if failure, _ := answer["error"].(map[string]any); code != 200 || answer["state"] != "STATE_ABORTED" ||
+		failure["code"] != "CODE_CANCELLED" {
 		t.Errorf("cancel: %d %v", code, answer)
 	}
 	one.stop()
 	w.start(node.Roles{Processor: true, Storage: true})
 	w.ahead.Store(int64(4 * time.Minute))
 	code, answer = two.ask(t, "GET", "/v1/transactions/"+soon+":wait")
-	if response, _ := answer["response"].(map[string]any); code != 200 || answer["state"] != "STATE_COMMITTED" || answer["function"] != function.ListName || response["results"] == nil {
+	if response, _ := answer["response"].(map[string]any); code != 200 || answer["state"] != "STATE_COMMITTED" ||
+		answer["function"] != function.ListName || response["results"] == nil {
 		t.Errorf("wait: %d %v", code, answer)
 	}
 	w.wantGold(two, 98, 102)
@@ -150,7 +152,8 @@ func testIDs(t *testing.T, _ *scene, p *peer) {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		s, err = p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: unknown})
 		cancel()
-		if code := status.Code(err); code != codes.DeadlineExceeded && code != codes.Unavailable { // the server reports its timeout as Unavailable
+		// The server reports its timeout as Unavailable.
+		if code := status.Code(err); code != codes.DeadlineExceeded && code != codes.Unavailable {
 			break
 		}
 		t.Logf("with a timeout of %v: %v", timeout, err)
@@ -234,7 +237,8 @@ func testCommandLine(t *testing.T, w *scene, p *peer) {
 	for _, c := range []struct{ command, want string }{
 		{"show --status", "DELAYED"}, {"cancel", "CANCELLED"}, {"show --wait", "CANCELLED"}, {"show --status", "STATE_ABORTED"},
 	} {
-		if out, err := run(strings.Fields("txn " + c.command + " " + id + " --timeout 2m")...); err != nil || !strings.Contains(out, c.want) {
+		if out, err := run(strings.Fields("txn " + c.command + " " + id + " --timeout 2m")...); err != nil ||
+			!strings.Contains(out, c.want) {
 			t.Errorf("%s: %v\n%s", c.command, err, out)
 		}
 	}
@@ -269,7 +273,8 @@ func testListInstances(t *testing.T, _ *scene, p *peer) {
 		}
 		return len(page.GetInstances()) == 1 && page.GetInstances()[0].GetVersion() == 2 && page.GetNextPageToken() != ""
 	})
-	if i := page.GetInstances()[0]; i.GetKey() != "c1" || i.GetInstance().GetStructValue().GetFields()["fullname"].GetStringValue() != "c1" {
+	if i := page.GetInstances()[0]; i.GetKey() != "c1" ||
+		i.GetInstance().GetStructValue().GetFields()["fullname"].GetStringValue() != "c1" {
 		t.Errorf("%v", i)
 	}
 	first.PageToken = page.GetNextPageToken()

@@ -76,7 +76,8 @@ func TestListSeesOwnWritesAtEveryEdge(t *testing.T) {
 		`"after": `:              {Concern: "character", After: []string{"x"}},
 		"filter: Character has ": {Concern: "character", Filter: "x = 1"},
 	} {
-		if _, err := readClient(t, n).List(t.Context(), in); !strings.Contains(fmt.Sprint(err), want) || status.Code(err) != codes.InvalidArgument && status.Code(err) != codes.Unimplemented {
+		if _, err := readClient(t, n).List(t.Context(), in); !strings.Contains(fmt.Sprint(err), want) ||
+			status.Code(err) != codes.InvalidArgument && status.Code(err) != codes.Unimplemented {
 			t.Errorf("%v: %v", in, err)
 		}
 	}

@@ -91,7 +91,8 @@ func (w *liveWorld) subscribe(edges ...*node.Node) {
 	for _, player := range []string{"p0", "p1"} {
 		v := &liveView{player: player, gold: map[string]int64{}}
 		w.views = append(w.views, v)
-		followList(w.t, connectTo(w.t, edges...), &edgev1.SubscribeListRequest{Concern: "character", Filter: "player_id = " + player}, v.apply)
+		followList(w.t, connectTo(w.t, edges...),
+			&edgev1.SubscribeListRequest{Concern: "character", Filter: "player_id = " + player}, v.apply)
 	}
 }
 
@@ -117,7 +118,8 @@ func (w *liveWorld) during(fn func()) {
 		defer stop.Store(true)
 		for i := range liveKeys {
 			writers.Go(func() {
-				for rng := rand.New(rand.NewPCG(uint64(i), uint64(w.gold.Load()))); !stop.Load(); time.Sleep(5 * time.Millisecond) { //nolint:gosec // a test needs no secure randomness
+				//nolint:gosec // a test needs no secure randomness
+				for rng := rand.New(rand.NewPCG(uint64(i), uint64(w.gold.Load()))); !stop.Load(); time.Sleep(5 * time.Millisecond) {
 					w.write(fmt.Sprint("c", i), rng)
 					pace()
 				}
@@ -150,7 +152,9 @@ func (w *liveWorld) write(key string, rng *rand.Rand) {
 	case 1, 2:
 		_, _ = game.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: c})
 	default:
-		_, _ = game.UpdateCharacter(ctx, &rpgv1.UpdateCharacterRequest{Character: c, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"player_id", "currency"}}})
+		_, _ = game.UpdateCharacter(ctx, &rpgv1.UpdateCharacterRequest{
+			Character: c, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"player_id", "currency"}},
+		})
 	}
 }
 
@@ -188,7 +192,8 @@ func TestLiveListsFollowConcurrentWriters(t *testing.T) {
 	other, stopOther := platform.start(t, node.Roles{Edge: true})
 	w := &liveWorld{t: t, client: connectTo(t, main)}
 	for _, id := range []string{"p0", "p1"} {
-		if _, err := rpgv1.NewRpgServiceClient(w.client).CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: "user" + id}}); err != nil {
+		if _, err := rpgv1.NewRpgServiceClient(w.client).CreatePlayer(t.Context(),
+			&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: "user" + id}}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -89,7 +89,8 @@ func twinWindows() []*twinWindow {
 		},
 		{
 			filter: "active = true AND currency.gold > 50 AND NOT currency.gold >= 130", orderBy: "currency.gold",
-			sql: query("AND GOLD > 50 AND GOLD < 130 ORDER BY GOLD, id"), covers: func(gold, _ int64) bool { return gold > 50 && gold < 130 },
+			sql:    query("AND GOLD > 50 AND GOLD < 130 ORDER BY GOLD, id"),
+			covers: func(gold, _ int64) bool { return gold > 50 && gold < 130 },
 		},
 	}
 }
@@ -154,7 +155,8 @@ func (m *twinMarket) during(t *testing.T, distance int64, fn func()) {
 	defer stop.Store(true)
 	for range 6 {
 		traders.Go(func() {
-			for rng := rand.New(rand.NewPCG(rand.Uint64(), 0)); !stop.Load(); time.Sleep(10 * time.Millisecond) { //nolint:gosec // a test needs no secure randomness
+			//nolint:gosec // a test needs no secure randomness
+			for rng := rand.New(rand.NewPCG(rand.Uint64(), 0)); !stop.Load(); time.Sleep(10 * time.Millisecond) {
 				m.trade(t.Context(), rng, distance)
 			}
 		})
@@ -214,7 +216,9 @@ func TestLiveWindowsShowWholeTransactionsAndMatchSQL(t *testing.T) {
 	compare := func() {
 		t.Helper()
 		eventually(t, "the database", func() bool {
-			_, err := market.client.List(t.Context(), &edgev1.ListRequest{Concern: "character", PageSize: 1, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE})
+			_, err := market.client.List(t.Context(), &edgev1.ListRequest{
+				Concern: "character", PageSize: 1, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+			})
 			return err == nil
 		})
 		for _, v := range windows {
@@ -232,7 +236,10 @@ func TestLiveWindowsShowWholeTransactionsAndMatchSQL(t *testing.T) {
 	subscribe := func(edges ...*node.Node) {
 		for _, v := range twinWindows() {
 			windows = append(windows, v)
-			in := &edgev1.SubscribeListRequest{Concern: "character", Filter: v.filter, OrderBy: v.orderBy, Limit: uint32(v.limit)} //nolint:gosec // it is small
+			//nolint:gosec // it is small
+			in := &edgev1.SubscribeListRequest{
+				Concern: "character", Filter: v.filter, OrderBy: v.orderBy, Limit: uint32(v.limit),
+			}
 			followList(t, connectTo(t, edges...), in, v.check)
 		}
 	}
@@ -255,7 +262,8 @@ func TestLiveWindowsShowWholeTransactionsAndMatchSQL(t *testing.T) {
 	for _, meter := range meters {
 		evictions += counterOf(t, meter, "rkcy.cache.evictions")
 	}
-	t.Logf("%d commits, %d aborts, %d evictions, %d updates of the first list", market.commits.Load(), market.aborts.Load(), evictions, windows[0].updates.Load())
+	t.Logf("%d commits, %d aborts, %d evictions, %d updates of the first list",
+		market.commits.Load(), market.aborts.Load(), evictions, windows[0].updates.Load())
 	if evictions == 0 || market.aborts.Load() == 0 || windows[0].updates.Load() < 10 {
 		t.Error("the run lacks evictions, aborts or updates")
 	}

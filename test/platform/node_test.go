@@ -170,13 +170,18 @@ func TestRunReportsWhyStartFailed(t *testing.T) {
 		code   errcode.Code
 		words  []string
 	}{
-		"no role":        {func(c *node.Config) { c.Roles = node.Roles{} }, errcode.InvalidArgument, []string{"role"}},
-		"no broker":      {func(c *node.Config) { c.Platform.Kafka.Bootstrap = new("127.0.0.1:1") }, errcode.Unavailable, []string{"127.0.0.1:1"}},
-		"not published":  {func(c *node.Config) { c.Platform.Name = new("nowhere") }, errcode.NotFound, []string{"nowhere", "platform update"}},
-		"other Concerns": {func(c *node.Config) { c.Application.Concerns = c.Application.Concerns[:1] }, errcode.FailedPrecondition, []string{"character"}},
-		"port in use":    {func(c *node.Config) { c.Platform.Edge.Http = &taken }, errcode.FailedPrecondition, []string{taken}},
+		"no role": {func(c *node.Config) { c.Roles = node.Roles{} }, errcode.InvalidArgument, []string{"role"}},
+		"no broker": {func(c *node.Config) { c.Platform.Kafka.Bootstrap = new("127.0.0.1:1") }, errcode.Unavailable,
+			[]string{"127.0.0.1:1"}},
+		"not published": {func(c *node.Config) { c.Platform.Name = new("nowhere") }, errcode.NotFound,
+			[]string{"nowhere", "platform update"}},
+		"other Concerns": {func(c *node.Config) { c.Application.Concerns = c.Application.Concerns[:1] },
+			errcode.FailedPrecondition, []string{"character"}},
+		"port in use": {func(c *node.Config) { c.Platform.Edge.Http = &taken }, errcode.FailedPrecondition, []string{taken}},
 		"not an address": {func(c *node.Config) {
-			c.Platform.Storage.Targets = []*platformv1.Target{{Name: new("main"), Type: new("postgres"), Role: new("primary"), Dsn: new("postgres://nobody@host:port/name")}}
+			c.Platform.Storage.Targets = []*platformv1.Target{
+				{Name: new("main"), Type: new("postgres"), Role: new("primary"), Dsn: new("postgres://nobody@host:port/name")},
+			}
 		}, errcode.InvalidArgument, []string{"storage.targets[0].dsn"}},
 	} {
 		t.Run(name, func(t *testing.T) {

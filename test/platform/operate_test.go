@@ -42,7 +42,9 @@ func onConcern(name string) *adminv1.Scope {
 
 // activate returns a request whose function calls only a player.
 func activate(player string) *rpgv1.UpdatePlayerRequest {
-	return &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: player, Active: true}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}}}
+	return &rpgv1.UpdatePlayerRequest{
+		Player: &rpgv1.Player{Id: player, Active: true}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},
+	}
 }
 
 // A paused Concern stays paused across a restart, while other Concerns continue. Nothing is lost
@@ -162,23 +164,29 @@ func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 	}
 	eventually(t, "the workers have left", func() bool {
 		s, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-		return err == nil && !slices.ContainsFunc(s.GetStorage(), func(s *adminv1.StorageStatus) bool { return len(s.GetMembers()) > 0 || !s.GetPaused() })
+		return err == nil && !slices.ContainsFunc(s.GetStorage(), func(s *adminv1.StorageStatus) bool {
+			return len(s.GetMembers()) > 0 || !s.GetPaused()
+		})
 	})
 	w.cast(p)
 	awaitChanges(t, o, "character", "c1", 1)
-	if v := view(); v.GetSource() != "feed" || len(v.GetDatabases()) != 1 || !slices.Equal(v.GetDatabases()[0].GetDiffers(), []string{"the database has no row"}) {
+	if v := view(); v.GetSource() != "feed" || len(v.GetDatabases()) != 1 ||
+		!slices.Equal(v.GetDatabases()[0].GetDiffers(), []string{"the database has no row"}) {
 		t.Errorf("paused: %v", v)
 	}
 	if _, err := o.Resume(t.Context(), &adminv1.PauseRequest{Scope: scope, Reason: "done"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the database has the current version", func() bool { return view().GetDatabases()[0].GetVersion() == view().GetVersion() })
+	eventually(t, "the database has the current version", func() bool {
+		return view().GetDatabases()[0].GetVersion() == view().GetVersion()
+	})
 	if _, err := p.FundCharacter(t.Context(), fund(5)); err != nil {
 		t.Fatal(err)
 	}
 	awaitChanges(t, o, "character", "c1", 2)
 	h, err := o.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "character", Key: "c1"})
-	if err != nil || len(h.GetChanges()) != 2 || h.GetIncomplete() || h.GetChanges()[0].GetVersion() != 2 || len(h.GetChanges()[0].GetChanges()) == 0 {
+	if err != nil || len(h.GetChanges()) != 2 || h.GetIncomplete() || h.GetChanges()[0].GetVersion() != 2 ||
+		len(h.GetChanges()[0].GetChanges()) == 0 {
 		t.Errorf("history: %v %v", h, err)
 	}
 }
@@ -238,7 +246,8 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	report, err := registry.AwaitAcks(ctx, w.stream, names, registry.AckQuery{Version: v.GetVersion(), Timeout: 30 * time.Second, Author: "test"})
+	report, err := registry.AwaitAcks(ctx, w.stream, names,
+		registry.AckQuery{Version: v.GetVersion(), Timeout: 30 * time.Second, Author: "test"})
 	if err != nil || len(report.Acknowledged) != 2 || len(report.Missing) != 0 {
 		t.Fatalf("%+v %v", report, err)
 	}
@@ -291,14 +300,17 @@ func TestBulkCancel(t *testing.T) {
 	want := []string{first, second}
 	slices.Sort(want)
 	dry, err := o.CancelTransactions(ctx, &adminv1.BulkRequest{Filter: filter, DryRun: true})
-	if err != nil || !slices.Equal(ids(dry), want) || dry.GetAuditId() != "" || dry.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_DELAYED {
+	if err != nil || !slices.Equal(ids(dry), want) || dry.GetAuditId() != "" ||
+		dry.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_DELAYED {
 		t.Fatalf("dry run: %v %v", dry, err)
 	}
 	_, err = o.CancelTransactions(ctx, &adminv1.BulkRequest{Filter: filter})
 	wantCode(t, err, codes.InvalidArgument)
-	_, err = o.CancelTransactions(ctx, &adminv1.BulkRequest{Filter: &adminv1.ListTransactionsRequest{States: []string{"lost"}}, Reason: "x"})
+	_, err = o.CancelTransactions(ctx,
+		&adminv1.BulkRequest{Filter: &adminv1.ListTransactionsRequest{States: []string{"lost"}}, Reason: "x"})
 	wantCode(t, err, codes.InvalidArgument)
-	if s, err := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: first}); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_DELAYED {
+	if s, err := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: first}); err != nil ||
+		s.GetState() != adminv1.TransactionStatus_STATE_DELAYED {
 		t.Errorf("after a dry run and refusals: %v %v", s, err)
 	}
 	done, err := o.CancelTransactions(ctx, &adminv1.BulkRequest{Filter: filter, Reason: "wrong amount"})
@@ -310,7 +322,8 @@ func TestBulkCancel(t *testing.T) {
 			t.Errorf("%v", i)
 		}
 	}
-	if s, err := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: other}); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_DELAYED {
+	if s, err := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: other}); err != nil ||
+		s.GetState() != adminv1.TransactionStatus_STATE_DELAYED {
 		t.Errorf("the other: %v %v", s, err)
 	}
 	w.wantGold(p, 100, 100)
@@ -318,7 +331,8 @@ func TestBulkCancel(t *testing.T) {
 	if err != nil || len(audit.GetEntries()) != 1 || audit.GetNextPageToken() == "" {
 		t.Fatalf("%v %v", audit, err)
 	}
-	if e := audit.GetEntries()[0]; e.GetId() != done.GetAuditId() || e.GetOutcome() != "2 done, 0 failed" || e.GetReason() != "wrong amount" || e.GetAuthor() == "" {
+	if e := audit.GetEntries()[0]; e.GetId() != done.GetAuditId() || e.GetOutcome() != "2 done, 0 failed" ||
+		e.GetReason() != "wrong amount" || e.GetAuthor() == "" {
 		t.Errorf("%v", e)
 	}
 
@@ -341,8 +355,9 @@ func TestBulkCancel(t *testing.T) {
 		}
 	}
 	for path, want := range map[string]int{
-		"/v1/platform": 200, "/v1/platform/status": 200, "/v1/platform/transactions?states=delayed": 200, "/v1/platform/transactions?states=lost": 400,
-		"/v1/platform/dead-letters": 200, "/v1/platform/dead-letters/character/7": 404, "/v1/platform/versions:diff": 200, "/v1/platform?version=9": 404,
+		"/v1/platform": 200, "/v1/platform/status": 200, "/v1/platform/transactions?states=delayed": 200,
+		"/v1/platform/transactions?states=lost": 400, "/v1/platform/dead-letters": 200,
+		"/v1/platform/dead-letters/character/7": 404, "/v1/platform/versions:diff": 200, "/v1/platform?version=9": 404,
 		"/v1/platform/instances/character/c1": 200, "/v1/platform/instances/character/nobody": 404, "/v1/platform/audit?page_size=-1": 400,
 		"/v1/platform/instances/character/c1/history": 200,
 	} {
@@ -438,7 +453,8 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 		short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 		defer cancel()
 		_, err := p.ReadCharacter(short, &rpgv1.ReadCharacterRequest{Id: "c1"})
-		return status.Code(err) == codes.Unavailable && strings.Contains(err.Error(), "bad release") && strings.Contains(err.Error(), "nothing was submitted")
+		return status.Code(err) == codes.Unavailable && strings.Contains(err.Error(), "bad release") &&
+			strings.Contains(err.Error(), "nothing was submitted")
 	})
 	if _, err := p.UpdatePlayer(ctx, activate("p")); err != nil {
 		t.Errorf("another Concern: %v", err)

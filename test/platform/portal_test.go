@@ -127,12 +127,15 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 
 	about := &adminv1.Portal{}
 	ask(t, n, "/v1/portal", about)
-	if about.GetApplication() != application().Name || about.GetPlatform() != w.cfg.GetName() || !slices.Contains(about.GetConcerns(), "character") || about.GetNowMs() == 0 {
+	if about.GetApplication() != application().Name || about.GetPlatform() != w.cfg.GetName() ||
+		!slices.Contains(about.GetConcerns(), "character") || about.GetNowMs() == 0 {
 		t.Errorf("about: %v", about)
 	}
 
 	all := &adminv1.SearchTransactionsResponse{}
-	await(t, n, "/v1/platform/transactions:search", all, func(l *adminv1.SearchTransactionsResponse) bool { return len(l.GetTransactions()) == 5 })
+	await(t, n, "/v1/platform/transactions:search", all, func(l *adminv1.SearchTransactionsResponse) bool {
+		return len(l.GetTransactions()) == 5
+	})
 	if got := all.GetTransactions()[0]; got.GetState() != "aborted" {
 		t.Errorf("the newest is %v", got)
 	}
@@ -142,7 +145,8 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		t.Fatalf("c2 has %v", traded)
 	}
 	// A stream starts in the past, oldest first, and continues with new transactions.
-	stream, err := portalClient(t, n).FollowTransactions(t.Context(), &adminv1.FollowTransactionsRequest{States: []string{"aborted"}, SinceMs: 1, Count: 2})
+	stream, err := portalClient(t, n).FollowTransactions(t.Context(),
+		&adminv1.FollowTransactionsRequest{States: []string{"aborted"}, SinceMs: 1, Count: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +188,8 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		kinds[r.GetKind()+" "+r.GetWhat()]++
 		places[fmt.Sprint(r.GetTopic(), r.GetPartition(), "@", r.GetOffset(), r.GetKey())] = true
 	}
-	if kinds["process visit"] < 1 || kinds["storage change"] != 2 || kinds["response response"] != 1 || len(places) != len(trace.GetRecords()) {
+	if kinds["process visit"] < 1 || kinds["storage change"] != 2 || kinds["response response"] != 1 ||
+		len(places) != len(trace.GetRecords()) {
 		t.Errorf("records: %v", kinds)
 	}
 
@@ -193,7 +198,8 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		Code    codes.Code
 		Message string
 	}
-	if err := json.Unmarshal(fetch(t, n, "/v1/platform/transactions:search?states=gone", http.StatusBadRequest), &failed); err != nil || !strings.Contains(failed.Message, "committed") {
+	if err := json.Unmarshal(fetch(t, n, "/v1/platform/transactions:search?states=gone", http.StatusBadRequest),
+		&failed); err != nil || !strings.Contains(failed.Message, "committed") {
 		t.Errorf("%v, %v", failed, err)
 	}
 	for _, path := range []string{"/v1/platform/instances/character/", "/v1/platform/instances/character//history"} {
@@ -211,7 +217,8 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 	if err != nil || unknown.GetState() != "unknown" {
 		t.Errorf("unknown transaction: %v, %v", unknown, err)
 	}
-	if document := fetch(t, n, "/openapi.json", http.StatusOK); !strings.Contains(string(document), "/v1/portal") || !strings.Contains(string(document), "/v1/platform/status") {
+	if document := fetch(t, n, "/openapi.json", http.StatusOK); !strings.Contains(string(document), "/v1/portal") ||
+		!strings.Contains(string(document), "/v1/platform/status") {
 		t.Error("the API is not described")
 	}
 }
@@ -233,7 +240,8 @@ func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 		t.Error("it serves an edge")
 	}
 	history := &adminv1.InstanceHistoryResponse{}
-	await(t, p, "/v1/platform/instances/player/p0/history", history, func(h *adminv1.InstanceHistoryResponse) bool { return len(h.GetChanges()) > 0 })
+	await(t, p, "/v1/platform/instances/player/p0/history", history,
+		func(h *adminv1.InstanceHistoryResponse) bool { return len(h.GetChanges()) > 0 })
 	trace := &adminv1.TransactionTrace{}
 	ask(t, p, "/v1/platform/transactions/"+history.GetChanges()[0].GetTxnId(), trace)
 	if trace.GetState() != "committed" || trace.GetSteps()[0].GetKey() != "p0" || trace.GetSteps()[0].GetAfterVersion() != 1 {
@@ -241,10 +249,14 @@ func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	}
 	// The portal also shows the instance's row in each database.
 	view := &adminv1.InstanceView{}
-	await(t, p, "/v1/platform/instances/player/p0", view, func(v *adminv1.InstanceView) bool { return v.GetDatabases()[0].GetVersion() == 1 })
+	await(t, p, "/v1/platform/instances/player/p0", view, func(v *adminv1.InstanceView) bool {
+		return v.GetDatabases()[0].GetVersion() == 1
+	})
 	state := &adminv1.PlatformStatus{}
 	await(t, p, "/v1/platform/status", state, func(s *adminv1.PlatformStatus) bool {
-		return slices.ContainsFunc(s.GetMembers(), func(m *adminv1.Member) bool { return slices.Equal(m.GetRoles(), []string{"portal"}) && m.GetAlive() })
+		return slices.ContainsFunc(s.GetMembers(), func(m *adminv1.Member) bool {
+			return slices.Equal(m.GetRoles(), []string{"portal"}) && m.GetAlive()
+		})
 	})
 }
 
@@ -275,7 +287,9 @@ func TestPortalFallsBackOnlyFromDefaultAddress(t *testing.T) {
 	if err := busy.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), n.PortalAddr()) {
 		t.Errorf("a port in use: %v", err)
 	}
-	for _, bad := range []node.PortalConfig{{HTTP: "nowhere"}, {GRPC: "nowhere"}, {TraceURL: "https://traces.example/"}, {TraceURL: "javascript:{trace_id}"}} {
+	for _, bad := range []node.PortalConfig{
+		{HTTP: "nowhere"}, {GRPC: "nowhere"}, {TraceURL: "https://traces.example/"}, {TraceURL: "javascript:{trace_id}"},
+	} {
 		_, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Portal: true}, Portal: bad})
 		if txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%+v: %v", bad, err)

@@ -33,7 +33,9 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
-	_, stop := startNode(t, node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Storage: true}, Targets: []string{"main"}})
+	_, stop := startNode(t, node.Config{
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Storage: true}, Targets: []string{"main"},
+	})
 	n, stopProcessor := w.start(t, node.Roles{Processor: true, Edge: true})
 	b := newBank(t, client(t, n), 8)
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())

@@ -37,7 +37,8 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := w.admin(version.GetConfig()).Pause(t.Context(), &adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "player"}, Reason: "test"}); err != nil {
+	if _, err := w.admin(version.GetConfig()).Pause(t.Context(),
+		&adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "player"}, Reason: "test"}); err != nil {
 		t.Fatal(err)
 	}
 	state, err := registry.Read(t.Context(), w.stream, names)

@@ -133,7 +133,9 @@ type wsClient struct{ *websocket.Conn }
 
 func openSocket(t *testing.T, n *node.Node) wsClient {
 	t.Helper()
-	ws, _, err := websocket.Dial(t.Context(), "ws://"+n.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolProto}}) //nolint:bodyclose // websocket.Dial closes the response body
+	//nolint:bodyclose // websocket.Dial closes the response body
+	ws, _, err := websocket.Dial(t.Context(), "ws://"+n.HTTPAddr()+edge.SocketPath,
+		&websocket.DialOptions{Subprotocols: []string{frame.SubprotocolProto}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -219,7 +221,8 @@ func TestSubscriptionMissesNoChangeAfterReconnect(t *testing.T) {
 		}
 		for name, next := range from {
 			e, gold := next()
-			if e.GetKind() != edgev1.InstanceEvent_CHANGED || gold != int64(90-10*i) || e.GetVersion() != uint64(i+2) { //nolint:gosec // the value is too small to overflow
+			//nolint:gosec // the value is too small to overflow
+			if e.GetKind() != edgev1.InstanceEvent_CHANGED || gold != int64(90-10*i) || e.GetVersion() != uint64(i+2) {
 				t.Errorf("%s: %v %d", name, e, gold)
 			}
 			if i == 0 {

@@ -14,7 +14,8 @@ func testUnknownQueryParameters(t *testing.T, w *scene, p *peer) {
 		code int
 		text string
 	}{
-		"/v1/platform/transactions?state=delayed":                           {400, `unknown query parameter \"state\" (did you mean \"states\"?)`},
+		"/v1/platform/transactions?state=delayed": {400,
+			`unknown query parameter \"state\" (did you mean \"states\"?)`},
 		"/v1/platform/transactions?states=delayed&older_than_ms=1":          {200, ""},
 		"/v1/platform/transactions?states=delayed&olderThanMs=1":            {200, ""},
 		"/v1/characters/c1?colour=red":                                      {400, "/v1/characters/c1 accepts: none"},
@@ -34,7 +35,9 @@ func testUnknownQueryParameters(t *testing.T, w *scene, p *peer) {
 			t.Errorf("%s: %d, %v: %s", path, res.StatusCode, err, text)
 		}
 	}
-	res, err := http.Post(p.http+"/v1/characters/c1:fund?gold=5", "application/json", strings.NewReader(`{"currency":{"gold":"5"}}`)) //nolint:noctx // the test's own timeout is enough
+	//nolint:noctx // the test's own timeout is enough
+	res, err := http.Post(p.http+"/v1/characters/c1:fund?gold=5",
+		"application/json", strings.NewReader(`{"currency":{"gold":"5"}}`))
 	if err != nil {
 		t.Fatal(err)
 	}

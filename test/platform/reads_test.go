@@ -85,7 +85,8 @@ func TestReadServiceSeesOwnWrites(t *testing.T) {
 						t.Fatal(err)
 					}
 					if got.GetCurrency().GetGold() != want {
-						t.Errorf("after trade %d, %v: %s has %d, want %d", i, in.GetConsistency(), keys[k], got.GetCurrency().GetGold(), want)
+						t.Errorf("after trade %d, %v: %s has %d, want %d",
+							i, in.GetConsistency(), keys[k], got.GetCurrency().GetGold(), want)
 					}
 				}
 			}
@@ -157,7 +158,8 @@ func TestReadServiceRejectsInvalidRequests(t *testing.T) {
 		}
 	}
 	_, err := c.Read(t.Context(), &edgev1.ReadRequest{Concern: "charactr", Keys: []string{"k"}})
-	if text := status.Convert(err).Message(); !strings.Contains(text, `did you mean "character"`) || !strings.Contains(text, "available Concerns: character, character_by_player_id, player") {
+	if text := status.Convert(err).Message(); !strings.Contains(text, `did you mean "character"`) ||
+		!strings.Contains(text, "available Concerns: character, character_by_player_id, player") {
 		t.Errorf("misspelled Concern: %s", text)
 	}
 	for _, consistency := range []edgev1.Consistency{edgev1.Consistency_CONSISTENCY_LINEARIZABLE, edgev1.Consistency_CONSISTENCY_EVENTUAL} {

@@ -32,15 +32,18 @@ func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 	since := time.Now().Add(-time.Hour).UnixMilli()
 	query := url.Values{"since_ms": {fmt.Sprint(since)}, "kinds": {"storage"}, "concern": {"character"}}
 
-	ws, _, err := websocket.Dial(ctx, p.http+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolJSON}}) //nolint:bodyclose // websocket.Dial closes the response body
+	//nolint:bodyclose // websocket.Dial closes the response body
+	ws, _, err := websocket.Dial(ctx, p.http+edge.SocketPath,
+		&websocket.DialOptions{Subprotocols: []string{frame.SubprotocolJSON}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = ws.CloseNow() }()
 	ask := func(id string, once bool) {
 		t.Helper()
-		if err := ws.Write(ctx, websocket.MessageText, fmt.Appendf(nil, `{"requests":[{"request_id":%q,"method":"rkcy.admin.v1.PlatformService/WatchRecords",`+
-			`"body":{"since_ms":"%d","kinds":["storage"],"concern":"character","once":%v}}]}`, id, since, once)); err != nil {
+		if err := ws.Write(ctx, websocket.MessageText,
+			fmt.Appendf(nil, `{"requests":[{"request_id":%q,"method":"rkcy.admin.v1.PlatformService/WatchRecords",`+
+				`"body":{"since_ms":"%d","kinds":["storage"],"concern":"character","once":%v}}]}`, id, since, once)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -113,7 +113,9 @@ VALUES ('character', 'c2', 'Fund', '{"currency": {"gold": 7}}', now(), now(), 'O
 	})
 	state, err := registry.Read(ctx, w.stream, w.cfg.Names())
 	must(nil, err)
-	if state.SchedulePaused("salary") == nil || !slices.ContainsFunc(state.Operations, func(op *rkcyv1.Operation) bool { return op.GetReason() == "frozen" }) {
+	if state.SchedulePaused("salary") == nil || !slices.ContainsFunc(state.Operations, func(op *rkcyv1.Operation) bool {
+		return op.GetReason() == "frozen"
+	}) {
 		t.Errorf("the pause is lost; the pauses are %v, and the audit log is %v", state.Pauses, state.Operations)
 	}
 	if testing.Short() {

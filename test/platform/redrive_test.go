@@ -141,7 +141,9 @@ func TestRedrive(t *testing.T) {
 		}
 	}
 	slices.Reverse(told)
-	if wanted := []string{"fixed: 1 postponed", "fixed?: 1 redriven, 1 postponed", "fixed: 2 redriven", "again: 1 rejected"}; !slices.Equal(told, wanted) {
+	if wanted := []string{
+		"fixed: 1 postponed", "fixed?: 1 redriven, 1 postponed", "fixed: 2 redriven", "again: 1 rejected",
+	}; !slices.Equal(told, wanted) {
 		t.Errorf("the audit log has %q, want %q", told, wanted)
 	}
 }
@@ -181,18 +183,25 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	_, err = o.Redrive(ctx, &adminv1.RedriveRequest{Concern: "character", Offsets: []int64{999}, DryRun: true})
 	wantCode(t, err, codes.NotFound)
 	for name, in := range map[string]*adminv1.RedriveRequest{
-		"no reason": {}, "a Concern that there is not": {Concern: "charakter", DryRun: true}, "offsets of nothing": {Offsets: []int64{1}, DryRun: true},
-		"a limit": {Limit: -1, DryRun: true}, "a rate": {Rate: 10_000, DryRun: true}, "a deadline": {DeadlineMs: 1, DryRun: true}, "an offset": {Concern: "player", Offsets: []int64{-1}, DryRun: true},
+		"no reason":                   {},
+		"a Concern that there is not": {Concern: "charakter", DryRun: true},
+		"offsets of nothing":          {Offsets: []int64{1}, DryRun: true},
+		"a limit":                     {Limit: -1, DryRun: true},
+		"a rate":                      {Rate: 10_000, DryRun: true},
+		"a deadline":                  {DeadlineMs: 1, DryRun: true},
+		"an offset":                   {Concern: "player", Offsets: []int64{-1}, DryRun: true},
 	} {
 		if _, err := o.Redrive(ctx, in); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if code, body := p.ask(t, http.MethodPost, "/v1/platform/dead-letters:redrive"); code != http.StatusBadRequest || !strings.Contains(fmt.Sprint(body), "reason") {
+	if code, body := p.ask(t, http.MethodPost, "/v1/platform/dead-letters:redrive"); code != http.StatusBadRequest ||
+		!strings.Contains(fmt.Sprint(body), "reason") {
 		t.Errorf("%d %v", code, body)
 	}
 	out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed"})
-	if err != nil || len(out.GetItems()) != 2 || out.GetItems()[0].GetOutcome() != "postponed" && out.GetItems()[1].GetOutcome() != "postponed" {
+	if err != nil || len(out.GetItems()) != 2 ||
+		out.GetItems()[0].GetOutcome() != "postponed" && out.GetItems()[1].GetOutcome() != "postponed" {
 		t.Fatal(out, err)
 	}
 	for _, i := range out.GetItems() {
@@ -210,7 +219,9 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 		t.Fatal(out, err)
 	}
 	w.wantGold(p, 107, 100)
-	out, err = o.Discard(ctx, &adminv1.RedriveRequest{Concern: "character", Offsets: []int64{out.GetItems()[0].GetOffset()}, Reason: "too late"})
+	out, err = o.Discard(ctx, &adminv1.RedriveRequest{
+		Concern: "character", Offsets: []int64{out.GetItems()[0].GetOffset()}, Reason: "too late",
+	})
 	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "rejected" {
 		t.Errorf("%v %v", out, err)
 	}
@@ -298,7 +309,8 @@ func TestRedriveInterrupted(t *testing.T) {
 		<-ended
 		for try := range 2 { // the second redrive must find nothing to do
 			out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
-			if err != nil || len(out.GetItems()) != 1-try || try == 0 && out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
+			if err != nil || len(out.GetItems()) != 1-try ||
+				try == 0 && out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 				t.Fatalf("%s: %v, %v", at, out, err)
 			}
 		}
@@ -320,7 +332,8 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	// The transaction locks the character and then stalls, because no processor is serving the
 	// player Concern. A client would start it there, so the test sends the first visit itself.
 	b := function.List(
-		rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}).Step, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p", Active: true}, "active").Step).Step
+		rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}).Step,
+		rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p", Active: true}, "active").Step).Step
 	id := txn.NewID()
 	started, err := protocol.NewTransaction(id, b, time.Now(), time.Now().Add(5*time.Minute))
 	if err != nil {
@@ -396,8 +409,9 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 				t.Fatalf("the process topic has %v (error: %v), want a marker", pr, err)
 			}
 			value, err := proto.Marshal(&rkcyv1.DeadLetter{
-				Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Key: r.Key, Value: r.Value, Reason: "unknown kind of process record",
-				TimeMs: time.Now().UnixMilli(), Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE,
+				Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Key: r.Key, Value: r.Value,
+				Reason: "unknown kind of process record", TimeMs: time.Now().UnixMilli(),
+				Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE,
 			})
 			if err != nil {
 				t.Fatal(err)

@@ -98,7 +98,8 @@ func TestUniqueUsernames(t *testing.T) {
 			t.Errorf("the constraint is called %q: %v", c, errs[1-won])
 		}
 		for _, c := range clients {
-			if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: fmt.Sprintf("p%02d-%d", round, 1-won)}); status.Code(err) != codes.NotFound {
+			if _, err := c.ReadPlayer(t.Context(),
+				&rpgv1.ReadPlayerRequest{Id: fmt.Sprintf("p%02d-%d", round, 1-won)}); status.Code(err) != codes.NotFound {
 				t.Errorf("the player that lost the name exists: %v", err)
 			}
 		}
@@ -114,19 +115,25 @@ func TestUniqueUsernames(t *testing.T) {
 			t.Fatalf("a name that is taken: %v", err)
 		}
 		// Renaming a player frees the old name and reserves the new one.
-		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: players[0], Username: "other"}, UpdateMask: mask("username")}); err != nil {
+		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
+			Player: &rpgv1.Player{Id: players[0], Username: "other"}, UpdateMask: mask("username"),
+		}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := c.CreatePlayer(t.Context(), newPlayer("q", names[0])); err != nil {
 			t.Fatalf("a name that was given up: %v", err)
 		}
-		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "other"}, UpdateMask: mask("username")}); status.Code(err) != codes.AlreadyExists {
+		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
+			Player: &rpgv1.Player{Id: "q", Username: "other"}, UpdateMask: mask("username"),
+		}); status.Code(err) != codes.AlreadyExists {
 			t.Fatalf("a name that is taken: %v", err)
 		}
 		if _, err := c.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "q"}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: players[0], Username: names[0]}, UpdateMask: mask("username")}); err != nil {
+		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
+			Player: &rpgv1.Player{Id: players[0], Username: names[0]}, UpdateMask: mask("username"),
+		}); err != nil {
 			t.Fatalf("name of a deleted player: %v", err)
 		}
 	}
@@ -221,13 +228,18 @@ func TestPlayerListsAndLimitsItsCharacters(t *testing.T) {
 	_, err = a.CreateCharacter(t.Context(), newCharacter(first, "p1"))
 	refused(err, codes.AlreadyExists, first)
 
-	must(a.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{Character: &rpgv1.Character{Id: first, Fullname: "Anna", Active: true, PlayerId: "p1"}, UpdateMask: mask("fullname", "active", "player_id")}))
+	must(a.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{
+		Character:  &rpgv1.Character{Id: first, Fullname: "Anna", Active: true, PlayerId: "p1"},
+		UpdateMask: mask("fullname", "active", "player_id"),
+	}))
 	if got := seen(t, b, "p1"); !strings.HasPrefix(got, first+":Anna:true, ") {
 		t.Errorf("the player knows %q", got)
 	}
 	// A character can move only to a player that exists and is below the character limit.
 	move := func(c rpgv1.RpgServiceClient, id, player string) error {
-		_, err := c.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: player}, UpdateMask: mask("player_id")})
+		_, err := c.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{
+			Character: &rpgv1.Character{Id: id, PlayerId: player}, UpdateMask: mask("player_id"),
+		})
 		return err
 	}
 	refused(move(a, first, "nobody"), codes.FailedPrecondition, `player "nobody" does not exist`)
@@ -257,7 +269,9 @@ func TestPlayerListsAndLimitsItsCharacters(t *testing.T) {
 		}
 	}
 	refused(move(a, second, "p2"), codes.FailedPrecondition, "max_characters_per_player is 1")
-	must(a.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: "p2", LimitsId: "two"}, UpdateMask: mask("limits_id")}))
+	must(a.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
+		Player: &rpgv1.Player{Id: "p2", LimitsId: "two"}, UpdateMask: mask("limits_id"),
+	}))
 	must(nil, move(a, second, "p2"))
 	refused(move(a, strings.SplitN(want[2], ":", 2)[0], "p2"), codes.FailedPrecondition, "max_characters_per_player is 2")
 
@@ -296,13 +310,16 @@ func mask(paths ...string) *fieldmaskpb.FieldMask { return &fieldmaskpb.FieldMas
 func TestUniqueValuesOfExistingRowsAreReserved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.rows(t, "old", `INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time) VALUES ('old', 'Zoe', true, '', 1, now()) RETURNING id`)
+	w.rows(t, "old", `INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time) VALUES ('old', `+
+		`'Zoe', true, '', 1, now()) RETURNING id`)
 	n, _ := w.start(t, node.AllRoles())
 	c := client(t, n)
 	if _, err := c.CreatePlayer(t.Context(), newPlayer("p", "zoe")); status.Code(err) != codes.AlreadyExists {
 		t.Errorf("name of an existing row: %v", err)
 	}
-	if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: "old", Username: "other"}, UpdateMask: mask("username")}); err != nil {
+	if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
+		Player: &rpgv1.Player{Id: "old", Username: "other"}, UpdateMask: mask("username"),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.CreatePlayer(t.Context(), newPlayer("p", "zoe")); err != nil {

@@ -74,7 +74,8 @@ func TestConcernSurvivesRollback(t *testing.T) {
 		t.Helper()
 		eventually(t, "the tables have the balances", func() bool {
 			var got [3]int64
-			err := db.Pool().QueryRow(t.Context(), "SELECT account.balance, vault.balance, bonus.balance FROM account, vault, bonus").Scan(&got[0], &got[1], &got[2])
+			err := db.Pool().QueryRow(t.Context(),
+				"SELECT account.balance, vault.balance, bonus.balance FROM account, vault, bonus").Scan(&got[0], &got[1], &got[2])
 			return err == nil && got == want
 		})
 	}
@@ -114,7 +115,8 @@ func TestConcernSurvivesRollback(t *testing.T) {
 	}
 	version, err := registry.Current(t.Context(), w.log, w.file.Names())
 	w.must(err)
-	status, err := admin.New(admin.Config{Log: w.log, Router: topology.NewRouter(version.GetConfig())}).GetStatus(t.Context(), &adminv1.GetStatusRequest{})
+	status, err := admin.New(admin.Config{Log: w.log, Router: topology.NewRouter(version.GetConfig())}).GetStatus(t.Context(),
+		&adminv1.GetStatusRequest{})
 	if err != nil || len(status.GetProblems()) > 0 {
 		t.Errorf("status: %v, %v", status.GetProblems(), err)
 	}

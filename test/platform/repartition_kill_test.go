@@ -49,7 +49,11 @@ func TestRepartitionChild(t *testing.T) {
 	if err := json.Unmarshal([]byte(text), &c); err != nil {
 		t.Fatal(err)
 	}
-	w := &world{cfg: c.Platform, stream: kafka.Config{Bootstrap: c.Platform.GetKafka().GetBootstrap(), Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+	w := &world{
+		cfg: c.Platform, stream: kafka.Config{
+			Bootstrap: c.Platform.GetKafka().GetBootstrap(), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		},
+	}
 	if c.Deaf {
 		beDeaf(t, w)
 	}
@@ -77,7 +81,8 @@ func beDeaf(t *testing.T, w *world) {
 	t.Helper()
 	_, ended := w.launch(t, node.Roles{Processor: true})
 	failpoint.Set(failpoint.PlatformRead, 1, func() { select {} })
-	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition && strings.Contains(err.Error(), "may have missed versions or pauses") {
+	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition &&
+		strings.Contains(err.Error(), "may have missed versions or pauses") {
 		os.Exit(deafExit)
 	} else {
 		t.Fatal(err)
@@ -217,7 +222,8 @@ func TestRepartitionWithoutStorage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if done.Moved["character"].Changes < b.characters {
-			t.Errorf("%d changes were carried over, although none of %d characters was persisted", done.Moved["character"].Changes, b.characters)
+			t.Errorf("%d changes were carried over, although none of %d characters was persisted",
+				done.Moved["character"].Changes, b.characters)
 		}
 		b.progress(t, 50)
 	}
@@ -235,7 +241,8 @@ func (b *bank) historyOf(t *testing.T, w *world, character int, generations uint
 	if err != nil {
 		t.Fatal(err)
 	}
-	h, err := w.admin(v.GetConfig()).InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "character", Key: b.id(character), PageSize: 1000})
+	h, err := w.admin(v.GetConfig()).InstanceHistory(t.Context(),
+		&adminv1.InstanceHistoryRequest{Concern: "character", Key: b.id(character), PageSize: 1000})
 	if err != nil {
 		t.Fatal(err)
 	}

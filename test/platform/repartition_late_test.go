@@ -35,7 +35,9 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	c, err := txnclient.New(txnclient.Config{Router: router, Sender: producer, ReplyPartition: 3, EdgeID: 4711, DefaultTimeout: 30 * time.Second})
+	c, err := txnclient.New(txnclient.Config{
+		Router: router, Sender: producer, ReplyPartition: 3, EdgeID: 4711, DefaultTimeout: 30 * time.Second,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

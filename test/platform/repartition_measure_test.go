@@ -36,13 +36,16 @@ func TestRepartitionPause(t *testing.T) {
 			for from := next.Add(10) - 9; from <= int64(*repartitionInstances); from = next.Add(10) - 9 {
 				for i := from; i < from+10; i++ {
 					if i%10 == 1 { // ten characters per player
-						if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: fmt.Sprint("p", (i-1)/10), Username: fmt.Sprint("player", i)}}); err != nil {
+						if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{
+							Player: &rpgv1.Player{Id: fmt.Sprint("p", (i-1)/10), Username: fmt.Sprint("player", i)},
+						}); err != nil {
 							t.Error(err)
 							return
 						}
 					}
 					if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-						Id: fmt.Sprint("c", i), PlayerId: fmt.Sprint("p", (i-1)/10), Fullname: "x", Currency: &rpgv1.Currency{Gold: startGold},
+						Id: fmt.Sprint("c", i), PlayerId: fmt.Sprint("p", (i-1)/10), Fullname: "x",
+						Currency: &rpgv1.Currency{Gold: startGold},
 					}}); err != nil {
 						t.Error(err)
 						return
@@ -60,7 +63,8 @@ func TestRepartitionPause(t *testing.T) {
 			for load.Err() == nil {
 				began := time.Now()
 				i := next.Add(7919)%int64(*repartitionInstances) + 1
-				if _, err := c.FundCharacter(context.WithoutCancel(load), &rpgv1.FundCharacterRequest{Id: fmt.Sprint("c", i), Currency: &rpgv1.Currency{Gold: 1}}); err != nil {
+				if _, err := c.FundCharacter(context.WithoutCancel(load),
+					&rpgv1.FundCharacterRequest{Id: fmt.Sprint("c", i), Currency: &rpgv1.Currency{Gold: 1}}); err != nil {
 					t.Error(err)
 				}
 				for took := int64(time.Since(began)); ; {
@@ -80,8 +84,10 @@ func TestRepartitionPause(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)
-		fmt.Printf("%d instances to %d partitions: pause %v, longest wait of a caller %v (before: %v), %+v\n", *repartitionInstances, partitions,
-			done.Pause.Round(time.Millisecond), time.Duration(longest.Load()).Round(time.Millisecond), before.Round(time.Millisecond), done.Moved)
+		fmt.Printf("%d instances to %d partitions: pause %v, longest wait of a caller %v (before: %v), %+v\n",
+			*repartitionInstances, partitions,
+			done.Pause.Round(time.Millisecond), time.Duration(longest.Load()).Round(time.Millisecond),
+			before.Round(time.Millisecond), done.Moved)
 	}
 	stop()
 	wg.Wait()

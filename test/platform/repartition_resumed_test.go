@@ -73,7 +73,8 @@ func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 	if done.Pause <= 0 {
 		t.Errorf("the pause is %v: %q", done.Pause, told)
 	}
-	if _, err := w.admin(done.Version.GetConfig()).Pause(t.Context(), &adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "character"}, Reason: "test"}); err != nil {
+	if _, err := w.admin(done.Version.GetConfig()).Pause(t.Context(),
+		&adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "character"}, Reason: "test"}); err != nil {
 		t.Fatal(err)
 	}
 	done, told = run(3)
@@ -106,7 +107,8 @@ func TestRepartitionPausedPartition(t *testing.T) {
 		}
 	}
 	_, err = w.repartition(t, t.Context(), 1)
-	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
+	if txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
 		t.Errorf("repartition with a paused partition: %v", err)
 	}
 	// A pause can outlive its partition or target, for example if a repartition races with the

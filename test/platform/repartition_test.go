@@ -89,7 +89,9 @@ func newBank(t *testing.T, c rpgv1.RpgServiceClient, characters int) *bank {
 	t.Helper()
 	b := &bank{client: c, characters: characters, funds: make([]atomic.Int64, characters)}
 	for p := range 4 {
-		if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: fmt.Sprint("p", p), Username: fmt.Sprint("player", p)}}); err != nil {
+		if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{
+			Player: &rpgv1.Player{Id: fmt.Sprint("p", p), Username: fmt.Sprint("player", p)},
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -247,8 +249,10 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	old := map[string]bool{} // whether each topic of the Concern "character" outlives the grace period
 	for _, c := range version.GetConfig().GetConcerns() {
 		// A failed attempt skips a number if it got as far as creating topics.
-		if skipped := int(c.GetGeneration()) - 3; skipped < 0 || skipped > w.failedRepartitions || len(c.GetRetired()) != 2 || c.GetPartitions() != 3 {
-			t.Fatalf("Concern %s has generation %d, %d partitions, %d former generations", c.GetName(), c.GetGeneration(), c.GetPartitions(), len(c.GetRetired()))
+		if skipped := int(c.GetGeneration()) - 3; skipped < 0 || skipped > w.failedRepartitions ||
+			len(c.GetRetired()) != 2 || c.GetPartitions() != 3 {
+			t.Fatalf("Concern %s has generation %d, %d partitions, %d former generations",
+				c.GetName(), c.GetGeneration(), c.GetPartitions(), len(c.GetRetired()))
 		}
 		if c.GetName() == "character" {
 			old[fmt.Sprintf("process.%04d", c.GetGeneration())] = true
@@ -268,7 +272,8 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	defer admin.Close()
 	exist := func(after time.Duration, targets ...string) map[string]bool {
 		t.Helper()
-		if err := n.Probe().Maintenance(admin, topology.NewRouter(version.GetConfig())).DeleteRetired(t.Context(), version.GetConfig(), targets, time.Now().Add(after)); err != nil {
+		if err := n.Probe().Maintenance(admin, topology.NewRouter(version.GetConfig())).DeleteRetired(t.Context(),
+			version.GetConfig(), targets, time.Now().Add(after)); err != nil {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())
@@ -334,7 +339,8 @@ func TestUpdateRejectsPartitionChange(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "platform update") {
+	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), "platform update") {
 		t.Errorf("got %v", err)
 	}
 }

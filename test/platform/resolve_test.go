@@ -74,7 +74,8 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 	})
 	w.leader, w.client = nodes[0], client(t, nodes[0])
 	w.payer, w.payee = keyInPartition("a", 0), keyInPartition("b", 1)
-	if _, err := w.client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := w.client.CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	w.createCharacter(w.payer)
@@ -199,7 +200,8 @@ func (w *lossyWorld) resolve(id, choice, want string) {
 	out, err := w.operator.ResolveTransaction(w.t.Context(), &adminv1.ResolveTransactionRequest{
 		Id: id, Commit: choice == "commit", Abort: choice == "abort", DryRun: choice == "dry run", Reason: "test",
 	})
-	if err == nil && out.GetResult() != want || err != nil && (txn.CodeOf(err) != errcode.FailedPrecondition || !strings.HasPrefix(want, "has ") || !strings.Contains(err.Error(), want)) {
+	if err == nil && out.GetResult() != want || err != nil && (txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.HasPrefix(want, "has ") || !strings.Contains(err.Error(), want)) {
 		w.t.Fatalf("resolve with %q: %v, %v; want %q", choice, out, err, want)
 	}
 }
@@ -255,7 +257,8 @@ func TestLostMarkerDoesNotTearDatabase(t *testing.T) {
 	}
 	defer pool.Close()
 	rows := func() (sum, highest int64) {
-		if err := pool.QueryRow(t.Context(), `SELECT coalesce(sum(gold), 0)::bigint, coalesce(max(gold), 0) FROM (SELECT (currency->>'gold')::bigint AS gold FROM "character") c`).Scan(&sum, &highest); err != nil {
+		if err := pool.QueryRow(t.Context(), `SELECT coalesce(sum(gold), 0)::bigint, coalesce(max(gold), 0) `+
+			`FROM (SELECT (currency->>'gold')::bigint AS gold FROM "character") c`).Scan(&sum, &highest); err != nil {
 			t.Fatal(err)
 		}
 		return sum, highest

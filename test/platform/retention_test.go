@@ -92,7 +92,10 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		t.Skip("-short: needs tens of thousands of transactions")
 	}
 	t.Parallel()
-	w := newWorldOn(t, kafka.Config{Bootstrap: cleaningBroker(t), Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))})
+	w := newWorldOn(t, kafka.Config{
+		Bootstrap: cleaningBroker(t),
+		Logger:    slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
+	})
 	w.concerns(func(c *platformv1.Concern) {
 		c.Retention = &platformv1.Retention{Process: new("1h"), Storage: new("1d"), DeadLetter: new("1h")}
 	})
@@ -172,7 +175,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		eventually(t, what, func() bool {
 			// Set this every time, because maintenance reverts it once a minute. It is generous: a response's
 			// age counts from its creation, but on a busy machine it can take seconds to become readable.
-			if err := admin.AlterTopics(t.Context(), map[string]map[string]string{names.ResponseTopic(): {"retention.ms": "10000"}}); err != nil {
+			if err := admin.AlterTopics(t.Context(),
+				map[string]map[string]string{names.ResponseTopic(): {"retention.ms": "10000"}}); err != nil {
 				t.Fatal(err)
 			}
 			trim()
@@ -219,11 +223,14 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 5_000 })
 	eventually(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
 	kept := map[string]int64{}
-	bounded("after a target was stopped", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic(), names.PlatformTopic())
+	bounded("after a target was stopped", names.ProcessTopic("character"), names.StateTopic("character"),
+		names.ResponseTopic(), names.PlatformTopic())
 	eventually(t, "few records are left", func() bool {
 		trim()
 		low, end := lows(), ends()
-		kept = map[string]int64{"process": end[process] - low[process], "state": end[state] - low[state], "changes": end[changes] - low[changes]}
+		kept = map[string]int64{
+			"process": end[process] - low[process], "state": end[state] - low[state], "changes": end[changes] - low[changes],
+		}
 		return kept["process"] < 3_000 && kept["state"] < 3_000 && kept["changes"] < 5_000
 	})
 	t.Logf("offsets that are kept: %v of %v", kept, ends())
@@ -239,7 +246,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	const waiting = 10
 	for i := range waiting {
 		b.wg.Go(func() {
-			if _, err := b.client.FundCharacter(t.Context(), &rpgv1.FundCharacterRequest{Id: b.id(i), Currency: &rpgv1.Currency{Gold: 1}}); err != nil {
+			if _, err := b.client.FundCharacter(t.Context(),
+				&rpgv1.FundCharacterRequest{Id: b.id(i), Currency: &rpgv1.Currency{Gold: 1}}); err != nil {
 				t.Errorf("a request that waited: %v", err)
 				return
 			}
@@ -267,7 +275,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		return n >= waiting
 	})
 	trim()
-	purged, err := w.admin(router.Config()).Purge(t.Context(), &adminv1.PurgeRequest{OlderThanMs: time.Hour.Milliseconds(), Reason: "to see what stays"})
+	purged, err := w.admin(router.Config()).Purge(t.Context(),
+		&adminv1.PurgeRequest{OlderThanMs: time.Hour.Milliseconds(), Reason: "to see what stays"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -310,7 +319,8 @@ func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	for c := range b.characters {
 		eventually(t, "the row of "+b.id(c), func() bool {
 			view, err := s.ShowInstance(t.Context(), &adminv1.ShowInstanceRequest{Concern: "character", Key: b.id(c)})
-			if err != nil || view.GetCommitted() == nil || len(view.GetDatabases()) != len(targets) || len(view.GetHolders())+len(view.GetQueue()) > 0 {
+			if err != nil || view.GetCommitted() == nil || len(view.GetDatabases()) != len(targets) ||
+				len(view.GetHolders())+len(view.GetQueue()) > 0 {
 				t.Fatalf("%v, %v", view, err)
 			}
 			for _, d := range view.GetDatabases() {
@@ -340,7 +350,8 @@ func TestSettingsAreRestored(t *testing.T) {
 	}
 	defer admin.Close()
 	topic := router.Names().StateTopic("character")
-	if err := admin.AlterTopics(t.Context(), map[string]map[string]string{topic: {"retention.ms": "1000", "segment.ms": "60000"}}); err != nil {
+	if err := admin.AlterTopics(t.Context(),
+		map[string]map[string]string{topic: {"retention.ms": "1000", "segment.ms": "60000"}}); err != nil {
 		t.Fatal(err)
 	}
 	drifted := func(want map[string]string) { // poll, because brokers apply a change asynchronously
@@ -361,7 +372,9 @@ func TestSettingsAreRestored(t *testing.T) {
 		t.Errorf("the settings are %v, %v", configs[topic], err)
 	}
 	audit, err := w.admin(router.Config()).ListAudit(t.Context(), &adminv1.ListAuditRequest{})
-	if err != nil || len(audit.GetEntries()) != 2 || audit.GetEntries()[0].GetAction() != "restore settings" || audit.GetEntries()[0].GetOutcome() != "done" || !strings.Contains(audit.GetEntries()[0].GetSubject(), topic+" retention.ms=-1") {
+	if err != nil || len(audit.GetEntries()) != 2 || audit.GetEntries()[0].GetAction() != "restore settings" ||
+		audit.GetEntries()[0].GetOutcome() != "done" ||
+		!strings.Contains(audit.GetEntries()[0].GetSubject(), topic+" retention.ms=-1") {
 		t.Errorf("the audit log has %+v, %v", audit, err)
 	}
 }
@@ -385,7 +398,8 @@ func TestGroupOffsetsExpire(t *testing.T) {
 	}
 	defer admin.Close()
 	changes := names.StorageTopic("character")
-	applied, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"), []record.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
+	applied, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"),
+		[]record.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
 	if err != nil {
 		t.Fatal(err)
 	}

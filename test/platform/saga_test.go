@@ -54,7 +54,8 @@ func TestStuckSagaIsRetried(t *testing.T) {
 	w.cast(p)
 	w.closed.Store(true)
 	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}}
-	b := function.SagaList(rpgv1.CharacterDebitFunds("c1", funds).CompensatedBy("CreditFunds").Step, rpgv1.CharacterCreditFunds("c2", funds).Step).Step
+	b := function.SagaList(rpgv1.CharacterDebitFunds("c1", funds).CompensatedBy("CreditFunds").Step,
+		rpgv1.CharacterCreditFunds("c2", funds).Step).Step
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	_, err := p.runner.Run(ctx, b)
@@ -65,7 +66,8 @@ func TestStuckSagaIsRetried(t *testing.T) {
 	id := e.Details[errdetail.TxnID]
 	// Retry immediately: the request must work even if the saga has not yet been written to the
 	// state topic.
-	if at, err := p.txns.RetryTransaction(ctx, &adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+	if at, err := p.txns.RetryTransaction(ctx,
+		&adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Fatalf("a retry at once: %v, %v", at, err)
 	}
 	w.wantGold(p, 60, 100)
@@ -76,7 +78,8 @@ func TestStuckSagaIsRetried(t *testing.T) {
 		t.Fatalf("%v, %v", at, err)
 	}
 	// A saga that is stuck in a compensation cannot be cancelled.
-	if at, err = p.txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: id}); err != nil || at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+	if at, err = p.txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: id}); err != nil ||
+		at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Errorf("%v, %v", at, err)
 	}
 	w.closed.Store(false)
@@ -123,7 +126,9 @@ func TestCancelledSagaIsStuckAfterIrreversibleStep(t *testing.T) {
 	}
 	w.wantGold(p, 60, 140)
 	s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
-	if !slices.ContainsFunc(s.GetProblems(), func(p string) bool { return strings.Contains(p, "1 saga can neither finish nor be undone") }) {
+	if !slices.ContainsFunc(s.GetProblems(), func(p string) bool {
+		return strings.Contains(p, "1 saga can neither finish nor be undone")
+	}) {
 		t.Errorf("the problems are %q (%v)", s.GetProblems(), err)
 	}
 	_, err = txn.Do(once(), p.runner, give)

@@ -89,7 +89,9 @@ func newScene(t testing.TB) *scene {
 	file := newFile(t, w.stream, db.Migrations(), partitioned("player", 2), partitioned("character", 3))
 	file.Edge.AdminApi = new(true)
 	// The schedule runs only when a test triggers it, and pays c1 one gold.
-	file.Schedules = []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold}}
+	file.Schedules = []*platformv1.Schedule{
+		{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold},
+	}
 	w.cfg = w.application(nil).Complete(file)
 	w.published = publish(t, w.stream, w.cfg).GetConfig()
 	producer, err := kafka.NewProducer(w.stream)
@@ -156,7 +158,8 @@ func (w *scene) startConfig(cfg node.Config) *peer {
 // cast creates two characters with 100 gold each.
 func (w *scene) cast(p *peer) {
 	w.t.Helper()
-	if _, err := audit.Call(w.t.Context(), p.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := audit.Call(w.t.Context(), p.CreatePlayer,
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		w.t.Fatal(err)
 	}
 	for _, id := range []string{"c1", "c2"} {

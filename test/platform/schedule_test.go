@@ -100,7 +100,8 @@ func TestSchedule(t *testing.T) {
 	}
 	pause(o.Pause)
 	clock.Advance(72 * time.Hour)
-	if s := o.await("pause", func(s *adminv1.ScheduleStatus) bool { return s.GetState() == "paused" }); len(s.GetRuns()) != 3 || s.GetNextMs() != 0 {
+	if s := o.await("pause", func(s *adminv1.ScheduleStatus) bool { return s.GetState() == "paused" }); len(s.GetRuns()) != 3 ||
+		s.GetNextMs() != 0 {
 		t.Errorf("paused, and %v", s)
 	}
 	run := func(name string) error {
@@ -144,7 +145,8 @@ func TestScheduleIsTakenOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	begun := o.await("begin", func(s *adminv1.ScheduleStatus) bool { return s.GetState() == "running" }).GetRuns()[0]
-	if _, err := o.RunSchedule(t.Context(), &adminv1.RunScheduleRequest{Schedule: "salary", Reason: "test"}); status.Code(err) != codes.FailedPrecondition {
+	if _, err := o.RunSchedule(t.Context(),
+		&adminv1.RunScheduleRequest{Schedule: "salary", Reason: "test"}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a second run beside the first: %v", err)
 	}
 	first.stop()
@@ -158,11 +160,13 @@ func TestScheduleIsTakenOver(t *testing.T) {
 	// Simulate a run whose process crashed a day ago.
 	old := time.Now().Add(-24 * time.Hour).UnixMilli()
 	dead := &rkcyv1.Member{Id: "dead", Roles: []string{"edge"}, StartedMs: old, Edge: 99}
-	if err := registry.Append(t.Context(), w.stream, w.cfg.Names(), "member", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: dead}}); err != nil {
+	if err := registry.Append(t.Context(), w.stream, w.cfg.Names(),
+		"member", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: dead}}); err != nil {
 		t.Fatal(err)
 	}
 	run := &rkcyv1.ScheduleRun{Schedule: "salary", Id: "old", PlannedMs: time.Now().UnixMilli(), Member: "dead", Attempt: 1, BegunMs: old}
-	if err := registry.Append(t.Context(), w.stream, w.cfg.Names(), "run", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Run{Run: run}}); err != nil {
+	if err := registry.Append(t.Context(), w.stream, w.cfg.Names(),
+		"run", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Run{Run: run}}); err != nil {
 		t.Fatal(err)
 	}
 	s := o.await("end", func(s *adminv1.ScheduleStatus) bool { return len(s.GetRuns()) == 2 && s.GetState() == "failed" })

@@ -50,7 +50,9 @@ var setHolds = txn.NewFunction("test.SetHolds", func(tx txn.Tx, in *account.Acco
 })
 
 func holdApplication() platform.Application {
-	app := platform.Application{Name: "holds", Concerns: []concern.Definition{account.NewAccount(tally{})}, Functions: []txn.Function{setHolds}}
+	app := platform.Application{
+		Name: "holds", Concerns: []concern.Definition{account.NewAccount(tally{})}, Functions: []txn.Function{setHolds},
+	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(app.Mappings()[0]))}}
 	return app
 }
@@ -58,7 +60,8 @@ func holdApplication() platform.Application {
 func promise(t *testing.T, runner txn.Runner, step int, amount int64) {
 	t.Helper()
 	retry(t, func() error {
-		_, err := txn.Do(t.Context(), runner, txn.Invoke[*account.Account](setHolds, &account.Account{Id: strconv.Itoa(step), Balance: amount}))
+		_, err := txn.Do(t.Context(), runner, txn.Invoke[*account.Account](setHolds,
+			&account.Account{Id: strconv.Itoa(step), Balance: amount}))
 		return err
 	})
 }

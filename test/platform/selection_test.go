@@ -28,7 +28,8 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
+	if _, err := c.CreateCharacter(t.Context(),
+		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
 		t.Fatal(err)
 	}
 	// Each processor owns four partitions: two of its Concern, and two of that Concern's index.
@@ -75,11 +76,19 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 
 // A node needs only the servers that its roles use.
 func TestNodeNeedsOnlyServersOfItsRoles(t *testing.T) {
-	cfg := node.Config{Application: application(), Roles: node.Roles{Edge: true}, Platform: application().Complete(platformfile.Config{File: &platformv1.File{
-		Name: new("game"), Kafka: &platformv1.Kafka{Bootstrap: new("127.0.0.1:1")},
-		Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}},
-		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Role: new("primary")}, {Name: new("other"), Role: new("secondary"), Dsn: new("postgres://a@b/c")}}},
-	}})}
+	cfg := node.Config{
+		Application: application(), Roles: node.Roles{Edge: true},
+		Platform: application().Complete(platformfile.Config{File: &platformv1.File{
+			Name: new("game"), Kafka: &platformv1.Kafka{Bootstrap: new("127.0.0.1:1")},
+			Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}},
+			Storage: &platformv1.Storage{
+				Targets: []*platformv1.Target{
+					{Name: new("main"), Role: new("primary")},
+					{Name: new("other"), Role: new("secondary"), Dsn: new("postgres://a@b/c")},
+				},
+			},
+		}}),
+	}
 	if err := cfg.WithDefaults().Validate(); err != nil {
 		t.Errorf("an edge: %v", err)
 	}

@@ -76,7 +76,9 @@ func newSite(t *testing.T, authenticated bool) *site {
 	file.ActiveProcessors, file.Routing = nil, new("log") // the pages show visits
 	file.Storage.TraceCalls = new(true)
 	// The schedule runs only when a test triggers it, and then fails because it names no character.
-	file.Schedules = []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter")}}
+	file.Schedules = []*platformv1.Schedule{
+		{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter")},
+	}
 	w.cfg = app.Complete(file)
 	if *screenshots != "" {
 		w.cfg.Name, w.cfg.Environment = new("rpg"), new("demo")
@@ -90,11 +92,15 @@ func newSite(t *testing.T, authenticated bool) *site {
 	roles := node.AllRoles()
 	roles.Portal = true
 	w.node, _ = startNode(t, node.Config{
-		Application: app, Platform: w.cfg, Roles: roles, Portal: node.PortalConfig{HTTP: "127.0.0.1:0", TraceURL: "https://traces.example/trace/{trace_id}"},
+		Application: app, Platform: w.cfg, Roles: roles,
+		Portal: node.PortalConfig{HTTP: "127.0.0.1:0", TraceURL: "https://traces.example/trace/{trace_id}"},
 		Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	conn := dialEdge(t, w.node,
-		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, in, out any, c *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		grpc.WithUnaryInterceptor(func(
+			ctx context.Context, method string, in, out any, c *grpc.ClientConn, call grpc.UnaryInvoker,
+			opts ...grpc.CallOption,
+		) error {
 			if key := w.keys[auth.Admin]; key != "" {
 				ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+key)
 			}
@@ -132,7 +138,8 @@ func (w *site) characters(ids ...string) {
 	for i, id := range ids {
 		player := fmt.Sprintf("brock-%02d", i/5)
 		if i%5 == 0 {
-			if _, err := audit.Call(w.t.Context(), w.game.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: player, Username: player}}); err != nil {
+			if _, err := audit.Call(w.t.Context(), w.game.CreatePlayer,
+				&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: player, Username: player}}); err != nil {
 				w.t.Fatal(err)
 			}
 		}

@@ -32,7 +32,8 @@ func (w *sourceWorld) require(err error) {
 // owner returns a new client of the system that owns the source's topic.
 func (w *sourceWorld) owner(options ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(w.stream.Bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(w.stream.Bootstrap, ",")...),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 	w.require(err)
 	w.t.Cleanup(client.Close)
 	return client
@@ -121,7 +122,9 @@ func TestSourceStallsAtReplacedLog(t *testing.T) {
 		t.Helper()
 		request, partition := kmsg.NewPtrOffsetCommitRequest(), kmsg.NewOffsetCommitRequestTopicPartition()
 		partition.Offset, partition.Metadata = at.Offset, &at.Metadata
-		request.Group, request.Topics = w.group, []kmsg.OffsetCommitRequestTopic{{Topic: w.tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{partition}}}
+		request.Group, request.Topics = w.group, []kmsg.OffsetCommitRequestTopic{
+			{Topic: w.tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{partition}},
+		}
 		response, err := request.RequestWith(t.Context(), w.owner(kgo.MaxVersions(kversion.V3_0_0()))) // later versions need topic ids
 		w.require(err)
 		w.require(kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode))
@@ -195,7 +198,10 @@ func TestSourceStallsAtUndecodableBatch(t *testing.T) {
 		w.payWith(owner, 0, 10)
 
 		const gzip, lengthEnd, checksumEnd = 1, 12, 21
-		batch := kmsg.RecordBatch{PartitionLeaderEpoch: -1, Magic: 2, Attributes: gzip, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1, NumRecords: 1, Records: []byte("not gzip")}
+		batch := kmsg.RecordBatch{
+			PartitionLeaderEpoch: -1, Magic: 2, Attributes: gzip, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
+			NumRecords: 1, Records: []byte("not gzip"),
+		}
 		batch.MaxTimestamp = time.Now().UnixMilli() // otherwise the batch expires at once
 		raw := batch.AppendTo(nil)
 		binary.BigEndian.PutUint32(raw[lengthEnd-4:], uint32(len(raw)-lengthEnd)) //nolint:gosec // the batch is small

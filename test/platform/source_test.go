@@ -92,7 +92,11 @@ func TestSource(t *testing.T) {
 			missing = e
 		}
 	}
-	for _, want := range []string{`bank.wages c1 aborted: unknown field "gold"`, "bank.wages c2 aborted: the record has no value", "bank.binary  aborted: the schema registry header of the record is truncated", "bank.wages c3 aborted: character \"c3\" does not exist"} {
+	for _, want := range []string{
+		`bank.wages c1 aborted: unknown field "gold"`, "bank.wages c2 aborted: the record has no value",
+		"bank.binary  aborted: the schema registry header of the record is truncated",
+		"bank.wages c3 aborted: character \"c3\" does not exist",
+	} {
 		if !strings.Contains(reasons, want) {
 			t.Errorf("no record with %q\n%s", want, reasons)
 		}
@@ -102,7 +106,8 @@ func TestSource(t *testing.T) {
 	}
 
 	// Create the missing character, and redrive its payment.
-	if _, err := game.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c3", PlayerId: "p", Fullname: "c3"}}); err != nil {
+	if _, err := game.CreateCharacter(t.Context(),
+		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c3", PlayerId: "p", Fullname: "c3"}}); err != nil {
 		t.Fatal(err)
 	}
 	again := &adminv1.RedriveRequest{Concern: missing.GetConcern(), Offsets: []int64{missing.GetOffset()}, Reason: "it exists now"}
@@ -130,8 +135,11 @@ func TestSource(t *testing.T) {
 func (w *scene) source(admin *kafka.Admin, fill func(topic string)) string {
 	w.t.Helper()
 	topic := kafkatest.Name(w.t, "wages")
-	w.cfg.Sources = []*platformv1.Source{{Name: new("wages"), Topic: &topic, Method: new("rpg.v1.RpgService/FundCharacter"), From: new("latest")}}
-	if _, err := rollout.PrepareUpdate(w.t.Context(), w.stream, w.cfg); err == nil || !strings.Contains(err.Error(), "topic "+topic+" of source wages does not exist") {
+	w.cfg.Sources = []*platformv1.Source{
+		{Name: new("wages"), Topic: &topic, Method: new("rpg.v1.RpgService/FundCharacter"), From: new("latest")},
+	}
+	if _, err := rollout.PrepareUpdate(w.t.Context(), w.stream, w.cfg); err == nil ||
+		!strings.Contains(err.Error(), "topic "+topic+" of source wages does not exist") {
 		w.t.Errorf("without the topic: %v", err)
 	}
 	_, err := admin.EnsureTopics(w.t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: 1}})
@@ -233,7 +241,8 @@ func TestSourceIsTakenOver(t *testing.T) {
 	must(o.Resume(t.Context(), source))
 	await("given up", used(4))
 	errs, err := o.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
-	if err != nil || len(errs.GetDeadLetters()) != 1 || errs.GetDeadLetters()[0].GetDisposition() != "uncertain" || !strings.Contains(errs.GetDeadLetters()[0].GetReason(), "its outcome is unknown") {
+	if err != nil || len(errs.GetDeadLetters()) != 1 || errs.GetDeadLetters()[0].GetDisposition() != "uncertain" ||
+		!strings.Contains(errs.GetDeadLetters()[0].GetReason(), "its outcome is unknown") {
 		t.Errorf("%v, %v", errs, err)
 	}
 	out, err := o.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "test"})
@@ -396,7 +405,8 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 		w.await("the group is deleted", func() bool { return w.admin.DeleteGroups(t.Context(), []string{w.group}) == nil })
 	})
 	w.await("the status reports the source", func() bool {
-		return w.reports("source wages[0] is stalled (offset_lost") && w.reports("has expired") && w.reports(`"platform resume --source wages"`)
+		return w.reports("source wages[0] is stalled (offset_lost") && w.reports("has expired") &&
+			w.reports(`"platform resume --source wages"`)
 	})
 	w.wantGold(w.game, 101, 100)
 	w.whilePaused(func() { kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 1) })

@@ -63,7 +63,10 @@ func surface() (out []protoreflect.MethodDescriptor) {
 }
 
 // words lists values for string fields. Many are valid, so that requests get past the first check.
-var words = []string{"", "c1", "c2", "p", "character", "player", "main", "why", "prepared", "dead-letter", "1", "-1", "%", "..", "a/b", strings.Repeat("x", 600), "\u0000", "ü\u202e"}
+var words = []string{
+	"", "c1", "c2", "p", "character", "player", "main", "why", "prepared", "dead-letter", "1", "-1", "%", "..", "a/b",
+	strings.Repeat("x", 600), "\u0000", "ü\u202e",
+}
 
 // anyMessage returns a random message of type d.
 func anyMessage(rng *rand.Rand, d protoreflect.MessageDescriptor, depth int) *dynamicpb.Message {
@@ -142,7 +145,9 @@ func FuzzSurface(f *testing.F) {
 	f.Cleanup(func() { // check that the platform still works after the fuzzing
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if _, err := p.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "last", PlayerId: "p", Fullname: "last"}}); err != nil {
+		if _, err := p.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{
+			Character: &rpgv1.Character{Id: "last", PlayerId: "p", Fullname: "last"},
+		}); err != nil {
 			f.Error(err)
 		}
 	})
@@ -220,7 +225,8 @@ func callHTTP(t *testing.T, at string, m protoreflect.MethodDescriptor, in proto
 	}
 	verb, path := http.MethodGet, rule.GetGet()
 	for v, p := range map[string]string{
-		http.MethodPost: rule.GetPost(), http.MethodPut: rule.GetPut(), http.MethodPatch: rule.GetPatch(), http.MethodDelete: rule.GetDelete(),
+		http.MethodPost: rule.GetPost(), http.MethodPut: rule.GetPut(), http.MethodPatch: rule.GetPatch(),
+		http.MethodDelete: rule.GetDelete(),
 	} {
 		if p != "" {
 			verb, path = v, p
@@ -264,7 +270,8 @@ func callHTTP(t *testing.T, at string, m protoreflect.MethodDescriptor, in proto
 	if err != nil {
 		return // a stream reached its timeout
 	}
-	if resp.StatusCode >= 500 && resp.StatusCode != http.StatusServiceUnavailable && resp.StatusCode != http.StatusGatewayTimeout && resp.StatusCode != http.StatusNotImplemented {
+	if resp.StatusCode >= 500 && resp.StatusCode != http.StatusServiceUnavailable &&
+		resp.StatusCode != http.StatusGatewayTimeout && resp.StatusCode != http.StatusNotImplemented {
 		t.Errorf("%s %s with %s: %d %s", verb, path, body, resp.StatusCode, text)
 	}
 	for line := range bytes.Lines(text) {

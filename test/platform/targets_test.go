@@ -28,7 +28,10 @@ func dump(t *testing.T, dsn string) (string, error) {
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
 	var out strings.Builder
-	for _, table := range []string{"player", "player_username", `"character"`, "character_by_player_id", "character_item", "(SELECT concern, partition, next_offset FROM rkcy_applied_offset WHERE concern NOT LIKE ':%')"} {
+	for _, table := range []string{
+		"player", "player_username", `"character"`, "character_by_player_id", "character_item",
+		"(SELECT concern, partition, next_offset FROM rkcy_applied_offset WHERE concern NOT LIKE ':%')",
+	} {
 		rows, err := conn.Query(ctx, "SELECT t::text FROM "+table+" AS t ORDER BY 1")
 		if err != nil {
 			return "", err
@@ -61,7 +64,8 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		if name == "main" {
 			role = "primary"
 		}
-		w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{Name: new(name), Type: new("postgres"), Role: new(role), Dsn: new(dsn[name])})
+		w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(),
+			&platformv1.Target{Name: new(name), Type: new("postgres"), Role: new(role), Dsn: new(dsn[name])})
 		// Insert a row into the primary only. It is not in the log, so reading it proves that cache
 		// misses are loaded from the primary.
 		conn, err := pgx.Connect(t.Context(), dsn[name])
@@ -69,7 +73,8 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 			t.Fatal(err)
 		}
 		if name == "main" {
-			_, err = conn.Exec(t.Context(), `INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time) VALUES ('only-here', '', true, 'primary', 1, 'epoch')`)
+			_, err = conn.Exec(t.Context(), `INSERT INTO player (id, username, active, limits_id, rkcy_version, `+
+				`rkcy_time) VALUES ('only-here', '', true, 'primary', 1, 'epoch')`)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -90,7 +95,8 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		}
 		for i := range each {
 			if _, err := c.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-				Id: fmt.Sprintf("c%d", each*p+i), PlayerId: id, Fullname: "x", Currency: &rpgv1.Currency{}, Items: []*rpgv1.Item{{Id: "sword"}},
+				Id: fmt.Sprintf("c%d", each*p+i), PlayerId: id, Fullname: "x", Currency: &rpgv1.Currency{},
+				Items: []*rpgv1.Item{{Id: "sword"}},
 			}}); err != nil {
 				t.Fatal(err)
 			}
@@ -102,7 +108,8 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		t.Helper()
 		for range 30 {
 			_, err := c.FundCharacter(ctx, &rpgv1.FundCharacterRequest{
-				Id: fmt.Sprintf("c%d", done%30), Currency: &rpgv1.Currency{Gold: 1}, Items: []*rpgv1.Item{{Id: fmt.Sprintf("mark-%d", done)}},
+				Id: fmt.Sprintf("c%d", done%30), Currency: &rpgv1.Currency{Gold: 1},
+				Items: []*rpgv1.Item{{Id: fmt.Sprintf("mark-%d", done)}},
 			})
 			if err == nil && done%15 == 0 {
 				_, err = c.DeleteCharacter(ctx, &rpgv1.DeleteCharacterRequest{Id: fmt.Sprintf("c%d", players*each-1-done/15)})
@@ -127,7 +134,8 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 	same := func() bool {
 		a, errA := dump(t, dsn["main"])
 		b, errB := dump(t, dsn["copy"])
-		return errA == nil && errB == nil && strings.Replace(a, "(only-here,\"\",t,primary,1,\"1970-01-01 00:00:00+00\",\"\")\n", "", 1) == b
+		return errA == nil && errB == nil &&
+			strings.Replace(a, "(only-here,\"\",t,primary,1,\"1970-01-01 00:00:00+00\",\"\")\n", "", 1) == b
 	}
 	work()
 	eventually(t, "both databases have the same", same)

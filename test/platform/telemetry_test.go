@@ -69,7 +69,8 @@ func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, req
 	spans = tracetest.NewInMemoryExporter()
 	c := w.startConfig(node.Config{
 		Roles: node.AllRoles(), MeterProvider: p.Meter,
-		TracerProvider: sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans), sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.NeverSample()))),
+		TracerProvider: sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans),
+			sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.NeverSample()))),
 	})
 	ctx := t.Context()
 	for _, id := range []string{"secret-one", "secret-two"} {
@@ -82,7 +83,9 @@ func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, req
 	}
 	request = trace.TraceID{0xab, 1}
 	traced := metadata.AppendToOutgoingContext(ctx, txnctx.HeaderTraceparent, "00-"+request.String()+"-0200000000000000-01")
-	if _, err := c.CreateCharacter(traced, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "secret-c", PlayerId: "secret-one", Fullname: "c"}},
+	if _, err := c.CreateCharacter(traced, &rpgv1.CreateCharacterRequest{
+		Character: &rpgv1.Character{Id: "secret-c", PlayerId: "secret-one", Fullname: "c"},
+	},
 		grpc.Header(&answer)); err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +132,9 @@ func TestTelemetry(t *testing.T) {
 
 func checkCatalogue(t *testing.T, families map[string]*dto.MetricFamily) {
 	kinds := map[dto.MetricType]telemetry.Kind{
-		dto.MetricType_COUNTER: telemetry.KindCounter, dto.MetricType_GAUGE: telemetry.KindGauge, dto.MetricType_HISTOGRAM: telemetry.KindHistogram,
+		dto.MetricType_COUNTER:   telemetry.KindCounter,
+		dto.MetricType_GAUGE:     telemetry.KindGauge,
+		dto.MetricType_HISTOGRAM: telemetry.KindHistogram,
 	}
 	known := map[string]telemetry.Metric{}
 	for _, m := range telemetry.Catalogue() {

@@ -56,7 +56,10 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	r := &runner{packages: packages, running: map[versions]*servers{}, start: time.Now(), out: os.Stdout, strict: !todo[0].routine() || os.Getenv("CI") != ""}
+	r := &runner{
+		packages: packages, running: map[versions]*servers{}, start: time.Now(), out: os.Stdout,
+		strict: !todo[0].routine() || os.Getenv("CI") != "",
+	}
 	if r.strict {
 		r.env = append(r.env, "CI=true")
 	}
@@ -135,7 +138,8 @@ func (r *runner) test(ctx context.Context, c call, width int, coarse bool) error
 	}
 	_ = in.Close()
 	if state := cmd.ProcessState; state != nil {
-		r.say("-- %s: %.0fs, with %.0fs of CPU\n", c.title(), time.Since(begun).Seconds(), (state.UserTime() + state.SystemTime()).Seconds())
+		r.say("-- %s: %.0fs, with %.0fs of CPU\n",
+			c.title(), time.Since(begun).Seconds(), (state.UserTime() + state.SystemTime()).Seconds())
 	}
 	if err := errors.Join(<-read, ctx.Err()); err != nil {
 		return err

@@ -30,7 +30,10 @@ FAIL
 		t.Errorf("the output of go test was altered:\n%s", out.String())
 	}
 	const do = "A=1 go run -C test ./kafka run -- go test -C .. -count=1 ./"
-	want := []string{do + "pkg/concern -race -sim.seed=42 -run '^TestWhole$'", do + `pkg/concern -race -sim.seed=42 -run '^TestParts$/^a_\(b\)$/^c$'`, do + "internal/kafka -race"}
+	want := []string{
+		do + "pkg/concern -race -sim.seed=42 -run '^TestWhole$'",
+		do + `pkg/concern -race -sim.seed=42 -run '^TestParts$/^a_\(b\)$/^c$'`, do + "internal/kafka -race",
+	}
 	if !slices.Equal(r.again, want) {
 		t.Errorf("again:\n%s\nwant:\n%s", strings.Join(r.again, "\n"), strings.Join(want, "\n"))
 	}
@@ -49,7 +52,8 @@ func TestPackagesComeFirst(t *testing.T) {
 			}
 			command := c.command([]string{"pkg/concern", "test/faults", "test/isolation"}, 1)
 			for _, flag := range slices.Concat(c.flags, c.choice) {
-				if i := slices.IndexFunc(command, func(word string) bool { return strings.HasPrefix(word, module) }); i > slices.Index(command, flag) {
+				if i := slices.IndexFunc(command,
+					func(word string) bool { return strings.HasPrefix(word, module) }); i > slices.Index(command, flag) {
 					t.Errorf("%s: %s precedes the packages of %q", s.name, flag, command)
 				}
 			}

@@ -43,7 +43,8 @@ type call struct {
 
 // platformPackages lists the packages that the test slice named "race-platform" runs with the race detector.
 var platformPackages = []string{
-	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/control/configset", "internal/portal/...",
+	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...",
+	"internal/admin", "internal/control/configset", "internal/portal/...",
 }
 
 // push and check together test every package with small workloads (-short). Long calls come first
@@ -87,7 +88,8 @@ var check = slice{"check", "programs, browsers, random workloads, the race detec
 	// The tests of these packages need no servers, and so are fast even with the race detector. The
 	// engine starts no goroutines, so it needs none.
 	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
-	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit", "internal/protocol/txnclient", "internal/txnlog"),
+	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit",
+		"internal/protocol/txnclient", "internal/txnlog"),
 }}
 
 // checkedSuites lists the packages that push leaves to check. They run other programs, or random
@@ -146,7 +148,9 @@ var lessGC = []string{"GOGC=400"}
 // all is the full suite, in slices of up to half an hour. Each continuous integration run includes one
 // of them.
 var all = []slice{
-	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "pkg/job", "pkg/rkcyimpl", "internal/engine/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
+	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector",
+		raced("pkg/txn/...", "pkg/concern/...", "pkg/job", "pkg/rkcyimpl", "internal/engine/...", "internal/processor",
+			"pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "pkg/service", "internal/edge/...")},
 	{"race-platform", "command line and portal, with the race detector", raced(platformPackages...)},
 	{"race-nodes", "platforms that run in the process of the test, with the race detector", []call{
@@ -154,14 +158,20 @@ var all = []slice{
 		{packages: []string{"test/platform"}, choice: []string{"-run", browserTests}, flags: []string{"-race"}},
 	}},
 	{"race-other", "the other packages of the main module, with the race detector", []call{{
-		packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages),
+		packages: []string{"..."}, but: slices.Concat([]string{
+			"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...",
+			"internal/storage/...",
+		}, platformPackages),
 		flags: []string{"-race"},
 	}}},
 	{"race-suites", "the guides and the other suites in test/, with the race detector", []call{{
 		packages: []string{"test/..."}, but: []string{"test/access", "test/integration", "test/platform"}, flags: []string{"-race"},
 	}}},
-	{"race-programs", "the example programs, with the race detector", []call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
-	{"race-drill", "the drills, with the race detector", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}, flags: []string{"-race"}}}},
+	{"race-programs", "the example programs, with the race detector",
+		[]call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
+	{"race-drill", "the drills, with the race detector", []call{
+		{packages: []string{"test/integration"}, choice: []string{"-run", drills}, flags: []string{"-race"}},
+	}},
 	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
 		flags:    []string{"-race"}, kafka: true,
@@ -170,16 +180,25 @@ var all = []slice{
 		{packages: []string{"test/platform"}, choice: []string{"-skip", browserTests}, flags: []string{"-race"}, kafka: true},
 	}},
 	{"kafka-programs", "the example programs, on Apache Kafka", []call{
-		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"}, flags: []string{"-race"}, kafka: true, alone: true},
+		{
+			packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"},
+			flags: []string{"-race"}, kafka: true, alone: true,
+		},
 		{packages: []string{"examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
-		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
+		{
+			packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"},
+			flags: []string{"-race"}, kafka: true,
+		},
 	}},
 	{"oldest", "the tests that depend on the servers, on their oldest supported versions", slices.Concat(oldest.calls(), oldest.backups())},
-	{"newest", "the tests that depend on the servers, on their newest supported versions", slices.Concat(newest.calls(), newestDump.backups())},
+	{"newest", "the tests that depend on the servers, on their newest supported versions",
+		slices.Concat(newest.calls(), newestDump.backups())},
 	{"simulation", "10,000 seeds of the simulation, and its negative controls", []call{{
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
-		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting)$"}, flags: []string{"-sim.seeds=2000"},
+		packages: []string{"internal/engine"},
+		choice:   []string{"-run", "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting)$"},
+		flags:    []string{"-sim.seeds=2000"},
 	}, {
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation.*Find"},
 	}}},
@@ -196,9 +215,12 @@ var all = []slice{
 	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
 	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", chaos("embedded", "-run", alerts)},
-	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded, alerts}, "|"))},
-	{"drill", "disasters and operator mistakes with their remedies, and releases with their rollbacks", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
-	{"deployment", "vulnerabilities in dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
+	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip",
+		strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded, alerts}, "|"))},
+	{"drill", "disasters and operator mistakes with their remedies, and releases with their rollbacks",
+		[]call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
+	{"deployment", "vulnerabilities in dependencies, images, manifests and units",
+		[]call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
 }
 
@@ -220,7 +242,12 @@ const (
 )
 
 func chaos(mode, flag, scenarios string, more ...string) []call {
-	return []call{{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode}, flags: append([]string{"-duration=6s"}, more...), choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"}}}
+	return []call{
+		{
+			packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode},
+			flags: append([]string{"-duration=6s"}, more...), choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"},
+		},
+	}
 }
 
 // title describes the call in progress output.
@@ -327,7 +354,8 @@ func matches(name string, patterns []string) bool {
 // packages returns all packages that have tests, relative to the repository root.
 func packages() (names []string, err error) {
 	for _, dir := range []string{".", "test"} {
-		out, err := exec.Command(goTool(), "list", "-C="+dir, "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}", "./...").Output()
+		out, err := exec.Command(goTool(), "list", "-C="+dir,
+			"-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}", "./...").Output()
 		if err != nil {
 			return nil, fmt.Errorf("go list in %s: %w", dir, err)
 		}

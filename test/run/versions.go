@@ -31,11 +31,20 @@ const dumpTests = "^TestDump"
 // calls returns the tests whose results depend on the versions of the servers.
 func (v versions) calls() []call {
 	return v.require(
-		call{packages: []string{"internal/kafka/...", "internal/processor"}, choice: []string{"-skip", "^Test(Simulation|Embedded)"}, kafka: true, alone: true},
-		call{packages: []string{"internal/storage/...", "pkg/storage/...", "internal/tool/importer"}, flags: []string{"-short"}, choice: []string{"-skip", dumpTests}, kafka: true},
+		call{
+			packages: []string{"internal/kafka/...", "internal/processor"},
+			choice:   []string{"-skip", "^Test(Simulation|Embedded)"}, kafka: true, alone: true,
+		},
+		call{
+			packages: []string{"internal/storage/...", "pkg/storage/...", "internal/tool/importer"},
+			flags:    []string{"-short"}, choice: []string{"-skip", dumpTests}, kafka: true,
+		},
 		call{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestACLs$"}, kafka: true},
 		call{packages: []string{"test/platform"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSource"}, kafka: true},
-		call{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$"}, kafka: true},
+		call{
+			packages: []string{"test/integration"},
+			choice:   []string{"-run", "^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$"}, kafka: true,
+		},
 	)
 }
 

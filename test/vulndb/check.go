@@ -67,8 +67,9 @@ func check(out io.Writer, list map[string]acceptance, program, database string, 
 		return err
 	}
 	if bad := judge(out, list, faults); bad > 0 {
-		return fmt.Errorf("%d reachable vulnerabilities; upgrade the affected modules, or add them to test/vulndb/accepted.txt with a reason. "+
-			"All traces: %s -show traces -db %s %s", bad, program, database, strings.Join(patterns, " "))
+		return fmt.Errorf(
+			"%d reachable vulnerabilities; upgrade the affected modules, or add them to test/vulndb/accepted.txt with a reason. "+
+				"All traces: %s -show traces -db %s %s", bad, program, database, strings.Join(patterns, " "))
 	}
 	return nil
 }
@@ -95,7 +96,8 @@ func judge(out io.Writer, list map[string]acceptance, faults []fault) (bad int) 
 	for _, f := range faults {
 		a, known := list[f.id]
 		if known && a.module == f.module && a.fixed == f.fixed {
-			_, _ = fmt.Fprintf(out, "%s in %s@%s, fixed in %s, is accepted: %s (%s)\n", f.id, f.module, f.version, f.fixed, a.why, f.summary)
+			_, _ = fmt.Fprintf(out, "%s in %s@%s, fixed in %s, is accepted: %s (%s)\n",
+				f.id, f.module, f.version, f.fixed, a.why, f.summary)
 			continue
 		}
 		bad++

@@ -34,7 +34,8 @@ func main() {
 
 func run(args []string) error {
 	flags := flag.NewFlagSet("vulndb", flag.ContinueOnError)
-	version := flags.String("version", "", "version of the golang.org/x/vulndb module to use, or \"latest\" (default: the version in pin.txt)")
+	version := flags.String("version", "",
+		"version of the golang.org/x/vulndb module to use, or \"latest\" (default: the version in pin.txt)")
 	if err := flags.Parse(args); errors.Is(err, flag.ErrHelp) {
 		return nil
 	} else if err != nil {

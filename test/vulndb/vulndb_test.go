@@ -17,7 +17,8 @@ const (
 	loud = `{"schema_version": "1.3.1", "id": "GO-2000-0001", "modified": "0001-01-01T00:00:00Z", "summary": "Too loud", "details": "It shouts.",
 "affected": [{"package": {"name": "stdlib", "ecosystem": "Go"}, "ranges": [{"type": "SEMVER", "events": [{"introduced": "0"}]}],
 "ecosystem_specific": {"imports": [{"path": "strings", "symbols": ["ToUpper"]}]}}]}`
-	other = `{"id": "GO-2000-0002", "modified": "2001-02-03T04:05:06Z", "affected": [{"package": {"name": "example.com/b"}}, {"package": {"name": "example.com/a"}}]}`
+	other = `{"id": "GO-2000-0002", "modified": "2001-02-03T04:05:06Z", "affected": [{"package": {"name": ` +
+		`"example.com/b"}}, {"package": {"name": "example.com/a"}}]}`
 )
 
 func source(files map[string]string) fstest.MapFS {
@@ -31,7 +32,9 @@ func source(files map[string]string) fstest.MapFS {
 func TestLayOut(t *testing.T) {
 	folder := filepath.Join(t.TempDir(), "db")
 	taken := time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC)
-	files := map[string]string{"data/osv/GO-2000-0001.json": loud, "data/osv/GO-2000-0002.json": other, "data/reports/GO-2000-0003.yaml": "x"}
+	files := map[string]string{
+		"data/osv/GO-2000-0001.json": loud, "data/osv/GO-2000-0002.json": other, "data/reports/GO-2000-0003.yaml": "x",
+	}
 	for range 2 { // the second call must replace the first one's output
 		n, err := layOut(source(files), taken, folder)
 		if err != nil || n != 2 {
@@ -50,7 +53,8 @@ func TestLayOut(t *testing.T) {
 		}
 	}
 	for name, text := range map[string]string{"GO-2000-0003": other, "GO-2000-0004": "{", "GO-2000-0005": `{"id": "GO-2000-0005"}`} {
-		if _, err := layOut(source(map[string]string{"data/osv/" + name + ".json": text}), taken, folder); err == nil || !strings.Contains(err.Error(), name) {
+		if _, err := layOut(source(map[string]string{"data/osv/" + name + ".json": text}), taken, folder); err == nil ||
+			!strings.Contains(err.Error(), name) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -63,10 +67,12 @@ func TestCheck(t *testing.T) {
 	}
 	dir := t.TempDir()
 	program := filepath.Join(dir, "govulncheck")
-	if out, err := exec.Command("go", "build", "-C", "../../tools", "-o", program, "golang.org/x/vuln/cmd/govulncheck").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-C", "../../tools", "-o", program,
+		"golang.org/x/vuln/cmd/govulncheck").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	if _, err := layOut(source(map[string]string{"data/osv/GO-2000-0001.json": loud, "data/osv/GO-2000-0002.json": other}), time.Now(), filepath.Join(dir, "db")); err != nil {
+	if _, err := layOut(source(map[string]string{"data/osv/GO-2000-0001.json": loud, "data/osv/GO-2000-0002.json": other}),
+		time.Now(), filepath.Join(dir, "db")); err != nil {
 		t.Fatal(err)
 	}
 	database := "file://" + filepath.Join(dir, "db")
@@ -76,7 +82,8 @@ func TestCheck(t *testing.T) {
 			t.Fatal(err)
 		}
 		for name, text := range map[string]string{
-			"go.mod": "module example.com/victim\n\ngo 1.26\n", "main.go": "package main\n\nimport \"strings\"\n\nfunc main() { println(strings." + call + "(\"a\")) }\n",
+			"go.mod":  "module example.com/victim\n\ngo 1.26\n",
+			"main.go": "package main\n\nimport \"strings\"\n\nfunc main() { println(strings." + call + "(\"a\")) }\n",
 		} {
 			if err := os.WriteFile(filepath.Join(module, name), []byte(text), 0o600); err != nil {
 				t.Fatal(err)
@@ -99,14 +106,16 @@ func TestCheck(t *testing.T) {
 // An acceptance applies only to the same ID, module and fixed version.
 func TestJudge(t *testing.T) {
 	for line, want := range map[string]int{
-		"": 1, "GO-1 stdlib v1.2.3 reason": 0, "GO-1 stdlib - reason": 1, "GO-1 stdlib v1.2.2 reason": 1, "GO-1 example.com/a v1.2.3 reason": 1, "GO-2 stdlib v1.2.3 reason": 1,
+		"": 1, "GO-1 stdlib v1.2.3 reason": 0, "GO-1 stdlib - reason": 1, "GO-1 stdlib v1.2.2 reason": 1,
+		"GO-1 example.com/a v1.2.3 reason": 1, "GO-2 stdlib v1.2.3 reason": 1,
 	} {
 		list, err := readAccepted("# a comment\n\n" + line + "\n")
 		if err != nil {
 			t.Fatal(err)
 		}
 		var out strings.Builder
-		if bad := judge(&out, list, []fault{{id: "GO-1", module: "stdlib", version: "v1.2.0", fixed: "v1.2.3"}}); bad != want || !strings.Contains(out.String(), "GO-1 in stdlib@v1.2.0") {
+		if bad := judge(&out, list, []fault{{id: "GO-1", module: "stdlib", version: "v1.2.0", fixed: "v1.2.3"}}); bad != want ||
+			!strings.Contains(out.String(), "GO-1 in stdlib@v1.2.0") {
 			t.Errorf("%q: %d, %s", line, bad, out.String())
 		}
 	}
@@ -132,7 +141,8 @@ func TestAccepted(t *testing.T) {
 // The pin has the format of a go.sum line.
 func TestPin(t *testing.T) {
 	fields := strings.Fields(pin)
-	if len(fields) != 3 || fields[0] != "golang.org/x/vulndb" || !strings.HasPrefix(fields[1], "v0.0.0-") || !strings.HasPrefix(fields[2], "h1:") {
+	if len(fields) != 3 || fields[0] != "golang.org/x/vulndb" || !strings.HasPrefix(fields[1], "v0.0.0-") ||
+		!strings.HasPrefix(fields[2], "h1:") {
 		t.Errorf("pin.txt: %q", pin)
 	}
 	if err := run(nil); err == nil || !strings.Contains(err.Error(), "usage") {

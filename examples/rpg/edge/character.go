@@ -75,7 +75,8 @@ func (Game) UpdateCharacter(tx txn.Tx, in *rpgv1.UpdateCharacterRequest) (*rpgv1
 		character, err = addToPlayer(tx, character)
 		changed = slices.Concat(changed, []string{"owner"})
 	case slices.Contains(changed, "owner"):
-		err = txn.Errorf(errcode.InvalidArgument, "a character has the owner of its player; change player_id instead").With(errdetail.Field, "owner")
+		err = txn.Errorf(errcode.InvalidArgument, "a character has the owner of its player; change player_id instead").
+			With(errdetail.Field, "owner")
 	}
 	if err != nil {
 		return nil, err

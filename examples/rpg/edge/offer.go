@@ -95,7 +95,8 @@ func (g Game) AcceptOffer(tx txn.Tx, in *rpgv1.AcceptOfferRequest) (*rpgv1.Chara
 // stillValid reports whether the characters of an offer belong to its two parties, and lhs has exactly what it offers.
 func stillValid(offer *rpgv1.Offer, lhs, rhs *rpgv1.Character) bool {
 	funds, err := logic.Debit(lhs, gives(offer.GetLhs()))
-	return err == nil && proto.Equal(funds, gives(offer.GetLhs())) && lhs.GetOwner() == offer.GetSender() && rhs.GetOwner() == offer.GetRecipient()
+	return err == nil && proto.Equal(funds, gives(offer.GetLhs())) && lhs.GetOwner() == offer.GetSender() &&
+		rhs.GetOwner() == offer.GetRecipient()
 }
 
 // readSides returns copies of the two characters, including their private fields.

@@ -32,7 +32,9 @@ func (Game) ReadPlayer(tx txn.Tx, in *rpgv1.ReadPlayerRequest) (*rpgv1.PlayerVie
 	if err != nil {
 		return nil, err
 	}
-	view := &rpgv1.PlayerView{Id: p.GetId(), Username: p.GetUsername(), Active: p.GetActive(), LimitsId: p.GetLimitsId(), Owner: p.GetOwner()}
+	view := &rpgv1.PlayerView{
+		Id: p.GetId(), Username: p.GetUsername(), Active: p.GetActive(), LimitsId: p.GetLimitsId(), Owner: p.GetOwner(),
+	}
 	for _, c := range characters {
 		view.Characters = append(view.Characters, &rpgv1.CharacterSummary{Id: c.GetId(), Fullname: c.GetFullname(), Active: c.GetActive()})
 	}

@@ -25,11 +25,14 @@ func wantRefusal(t *testing.T, err error, words string) {
 func TestPlayerShowsCharacters(t *testing.T) {
 	r := tavern(t)
 	p := &rpgv1.Player{Id: "bert", Username: "bert01", Active: true, LimitsId: "l", Owner: "o"}
-	r.Put(p, &rpgv1.Character{Id: "c1", PlayerId: "bert", Fullname: "One", Active: true}, &rpgv1.Character{Id: "c0", PlayerId: "bert", Fullname: "Zero"})
+	r.Put(p, &rpgv1.Character{Id: "c1", PlayerId: "bert", Fullname: "One", Active: true},
+		&rpgv1.Character{Id: "c0", PlayerId: "bert", Fullname: "Zero"})
 	got, err := txn.Do(t.Context(), r, rpgv1.RpgServiceReadPlayer(&rpgv1.ReadPlayerRequest{Id: "bert"}))
-	want := &rpgv1.PlayerView{Id: "bert", Username: "bert01", Active: true, LimitsId: "l", Owner: "o", Characters: []*rpgv1.CharacterSummary{
-		{Id: "c0", Fullname: "Zero"}, {Id: "c1", Fullname: "One", Active: true},
-	}}
+	want := &rpgv1.PlayerView{
+		Id: "bert", Username: "bert01", Active: true, LimitsId: "l", Owner: "o", Characters: []*rpgv1.CharacterSummary{
+			{Id: "c0", Fullname: "Zero"}, {Id: "c1", Fullname: "One", Active: true},
+		},
+	}
 	if err != nil || !proto.Equal(got, want) {
 		t.Errorf("shows %v, %v; want %v", got, err, want)
 	}
@@ -76,11 +79,13 @@ func TestLimitHoldsForNewAndMovedCharacters(t *testing.T) {
 		game := rpgv1.NewRpgServiceClient(conn)
 		move := func(id, player, path string) error {
 			_, err := game.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{
-				Character: &rpgv1.Character{Id: id, PlayerId: player, Fullname: id}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{path}},
+				Character:  &rpgv1.Character{Id: id, PlayerId: player, Fullname: id},
+				UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{path}},
 			})
 			return err
 		}
-		_, err := game.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{PlayerId: "anna", Fullname: "New"}})
+		_, err := game.CreateCharacter(t.Context(),
+			&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{PlayerId: "anna", Fullname: "New"}})
 		wantRefusal(t, err, "max_characters_per_player is 2")
 		for _, path := range []string{"player_id", txn.AllFields} {
 			wantRefusal(t, move("carl", "anna", path), "max_characters_per_player is 2")

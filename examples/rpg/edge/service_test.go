@@ -43,7 +43,9 @@ func TestInvalidRequestsAreRejected(t *testing.T) {
 	}
 	trade := func(lhs, rhs string) func(rpgv1.RpgServiceClient) error {
 		return func(c rpgv1.RpgServiceClient) error {
-			_, err := c.Trade(t.Context(), &rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: lhs}, Rhs: &rpgv1.TradeSide{CharacterId: rhs}})
+			_, err := c.Trade(t.Context(), &rpgv1.TradeRequest{
+				Lhs: &rpgv1.TradeSide{CharacterId: lhs}, Rhs: &rpgv1.TradeSide{CharacterId: rhs},
+			})
 			return err
 		}
 	}
@@ -72,7 +74,8 @@ func TestInvalidRequestsAreRejected(t *testing.T) {
 			game := tavern(t)
 			game.Changes()
 			r := &recorder{Runner: game}
-			if err := c.call(rpgv1.NewRpgServiceClient(serve(t, r).GRPC())); status.Code(err) != c.want || r.submitted.Load() != c.submitted {
+			if err := c.call(rpgv1.NewRpgServiceClient(serve(t, r).GRPC())); status.Code(err) != c.want ||
+				r.submitted.Load() != c.submitted {
 				t.Errorf("%v after %d transactions, want %v after %d", err, r.submitted.Load(), c.want, c.submitted)
 			}
 			if changes := game.Changes(); c.want != codes.OK && len(changes) > 0 {

@@ -38,7 +38,8 @@ func (g Game) TradeSaga(saga txn.Saga, in *rpgv1.TradeRequest) (*rpgv1.TradeResp
 
 // checkSides returns an error unless the sides name two different characters.
 func checkSides(lhs, rhs *rpgv1.TradeSide) error {
-	if err := cmp.Or(service.Require("lhs.character_id", lhs.GetCharacterId()), service.Require("rhs.character_id", rhs.GetCharacterId())); err != nil {
+	if err := cmp.Or(service.Require("lhs.character_id", lhs.GetCharacterId()),
+		service.Require("rhs.character_id", rhs.GetCharacterId())); err != nil {
 		return err
 	}
 	if lhs.GetCharacterId() == rhs.GetCharacterId() {

@@ -57,7 +57,8 @@ func TestTrade(t *testing.T) {
 				t.Fatal(err)
 			}
 			item = nil // it has the sword
-			if rhs := got.GetRhs(); rhs.GetCurrency().GetGold() != had+give-1 || len(rhs.GetItems()) != 1 || rhs.GetItems()[0].GetDescription() != "a long one" {
+			if rhs := got.GetRhs(); rhs.GetCurrency().GetGold() != had+give-1 || len(rhs.GetItems()) != 1 ||
+				rhs.GetItems()[0].GetDescription() != "a long one" {
 				t.Errorf("%v: thora has %v", mode, rhs)
 			}
 			// If one side cannot pay, the other side loses nothing.
@@ -73,7 +74,8 @@ func TestTrade(t *testing.T) {
 				t.Errorf("%v: brock was\n%sand is\n%s", mode, before, after)
 			}
 		})
-		if got, err := txn.Do(t.Context(), r, rpgv1.RpgServiceReadPlayer(&rpgv1.ReadPlayerRequest{Id: "anna"})); len(got.GetCharacters()) != 2 {
+		if got, err := txn.Do(t.Context(), r,
+			rpgv1.RpgServiceReadPlayer(&rpgv1.ReadPlayerRequest{Id: "anna"})); len(got.GetCharacters()) != 2 {
 			t.Errorf("anna is %v, %v", got, err)
 		}
 	}

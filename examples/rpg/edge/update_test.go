@@ -59,7 +59,9 @@ func TestUpdateChangesOnlyNamedFields(t *testing.T) {
 			return send(t, http.MethodPost, url+"/v1/character/update?update_mask=currency.gold", `{"id":"rich","currency":{"gold":7}}`)
 		},
 		"WebSocket": func(t *testing.T, url string) (int, string) {
-			ws, _, err := websocket.Dial(t.Context(), url+"/v1/ws", &websocket.DialOptions{Subprotocols: []string{"rkcy.edge.v1.json"}}) //nolint:bodyclose // by the library
+			//nolint:bodyclose // by the library
+			ws, _, err := websocket.Dial(t.Context(), url+"/v1/ws",
+				&websocket.DialOptions{Subprotocols: []string{"rkcy.edge.v1.json"}})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -76,8 +78,10 @@ func TestUpdateChangesOnlyNamedFields(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := tavern(t)
-			before := &rpgv1.Character{Id: "rich", PlayerId: "anna", Fullname: "Rich", Active: true, Currency: &rpgv1.Currency{Gold: 1, Faction_0: 50},
-				Items: []*rpgv1.Item{{Id: "ring"}}}
+			before := &rpgv1.Character{
+				Id: "rich", PlayerId: "anna", Fullname: "Rich", Active: true, Currency: &rpgv1.Currency{Gold: 1, Faction_0: 50},
+				Items: []*rpgv1.Item{{Id: "ring"}},
+			}
 			r.Put(before)
 			code, answer := update(t, serve(t, r).URL())
 			want := proto.CloneOf(before)

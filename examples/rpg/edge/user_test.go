@@ -99,16 +99,20 @@ func TestEndUserCannotCheat(t *testing.T) {
 		step txn.Step
 		want errcode.Code
 	}{
-		"create with money":            {create(&rpgv1.Character{PlayerId: "mallory", Currency: rich}).Step, errcode.PermissionDenied},
-		"create with items":            {create(&rpgv1.Character{PlayerId: "mallory", Items: loot}).Step, errcode.PermissionDenied},
-		"create for another's player":  {create(&rpgv1.Character{PlayerId: "alice"}).Step, errcode.FailedPrecondition},
-		"set money":                    {update(&rpgv1.Character{Id: "mordred", Currency: rich}, "currency.gold").Step, errcode.PermissionDenied},
-		"set items":                    {update(&rpgv1.Character{Id: "mordred", Items: loot}, "items").Step, errcode.PermissionDenied},
-		"set the owner":                {update(&rpgv1.Character{Id: "mordred", Owner: "alice"}, "owner").Step, errcode.InvalidArgument},
-		"rename another's character":   {update(&rpgv1.Character{Id: "aria", Fullname: "Fool"}, "fullname").Step, errcode.PermissionDenied},
-		"take another's character":     {update(&rpgv1.Character{Id: "aria", PlayerId: "mallory"}, "player_id").Step, errcode.PermissionDenied},
-		"move to another's player":     {update(&rpgv1.Character{Id: "mordred", PlayerId: "alice"}, "player_id").Step, errcode.FailedPrecondition},
-		"the same with all fields":     {update(&rpgv1.Character{Id: "mordred", PlayerId: "alice", Fullname: "M"}, txn.AllFields).Step, errcode.FailedPrecondition},
+		"create with money":           {create(&rpgv1.Character{PlayerId: "mallory", Currency: rich}).Step, errcode.PermissionDenied},
+		"create with items":           {create(&rpgv1.Character{PlayerId: "mallory", Items: loot}).Step, errcode.PermissionDenied},
+		"create for another's player": {create(&rpgv1.Character{PlayerId: "alice"}).Step, errcode.FailedPrecondition},
+		"set money": {update(&rpgv1.Character{Id: "mordred", Currency: rich}, "currency.gold").Step,
+			errcode.PermissionDenied},
+		"set items":                  {update(&rpgv1.Character{Id: "mordred", Items: loot}, "items").Step, errcode.PermissionDenied},
+		"set the owner":              {update(&rpgv1.Character{Id: "mordred", Owner: "alice"}, "owner").Step, errcode.InvalidArgument},
+		"rename another's character": {update(&rpgv1.Character{Id: "aria", Fullname: "Fool"}, "fullname").Step, errcode.PermissionDenied},
+		"take another's character": {update(&rpgv1.Character{Id: "aria", PlayerId: "mallory"}, "player_id").Step,
+			errcode.PermissionDenied},
+		"move to another's player": {update(&rpgv1.Character{Id: "mordred", PlayerId: "alice"}, "player_id").Step,
+			errcode.FailedPrecondition},
+		"the same with all fields": {update(&rpgv1.Character{Id: "mordred", PlayerId: "alice", Fullname: "M"},
+			txn.AllFields).Step, errcode.FailedPrecondition},
 		"offer another's money":        {offer(side("aria", 900), side("mordred", 0)).Step, errcode.PermissionDenied},
 		"offer more than Aria has":     {offer(side("aria", 1001), side("mordred", 0)).Step, errcode.PermissionDenied},
 		"offer more than Mordred has":  {offer(side("mordred", 1), side("aria", 0)).Step, errcode.FailedPrecondition},
@@ -120,7 +124,9 @@ func TestEndUserCannotCheat(t *testing.T) {
 		t.Run(name, func(t *testing.T) { newMarket(t).reject("mallory", c.step, c.want) })
 	}
 	m := newMarket(t)
-	got := do(m, "mallory", update(&rpgv1.Character{Id: "mordred", PlayerId: "mallory", Fullname: "M", Currency: rich, Items: loot}, txn.AllFields))
+	got := do(m, "mallory", update(&rpgv1.Character{
+		Id: "mordred", PlayerId: "mallory", Fullname: "M", Currency: rich, Items: loot,
+	}, txn.AllFields))
 	if got.GetFullname() != "M" || got.GetCurrency().GetGold() != 0 || len(got.GetItems()) != 0 {
 		t.Errorf("an update of all fields made %v", got)
 	}
@@ -136,7 +142,8 @@ func TestCharacterHasTheOwnerOfItsPlayer(t *testing.T) {
 	m.Put(&rpgv1.Player{Id: "second", Username: "second", Owner: "alice"})
 	do(m, "alice", update(&rpgv1.Character{Id: "aria", PlayerId: "second"}, "player_id"))
 	for _, move := range []struct{ to, path string }{{"bob", "player_id"}, {"mallory", txn.AllFields}} {
-		if c := do(m, staff, update(&rpgv1.Character{Id: "aria", PlayerId: move.to, Fullname: "Aria"}, move.path)); c.GetOwner() != move.to {
+		if c := do(m, staff, update(&rpgv1.Character{Id: "aria", PlayerId: move.to, Fullname: "Aria"},
+			move.path)); c.GetOwner() != move.to {
 			t.Errorf("a move with the mask %q made %v", move.path, c)
 		}
 	}
@@ -161,7 +168,8 @@ func TestOfferIsAcceptedOnceByItsRecipient(t *testing.T) {
 	}
 	m.reject("alice", accept(o).Step, errcode.PermissionDenied)
 	hidden := m.reject("mallory", accept(o).Step, errcode.NotFound)
-	if c := do(m, "bob", accept(o)); c.GetId() != "borin" || c.GetCurrency().GetGold() != 41 || len(c.GetItems()) != 1 || goldOf(m.Runner, "aria") != 1029 {
+	if c := do(m, "bob", accept(o)); c.GetId() != "borin" || c.GetCurrency().GetGold() != 41 ||
+		len(c.GetItems()) != 1 || goldOf(m.Runner, "aria") != 1029 {
 		t.Errorf("Bob has %v, and Aria has %d gold", c, goldOf(m.Runner, "aria"))
 	}
 	if missing := m.reject("bob", accept(o).Step, errcode.NotFound); missing != hidden {
@@ -171,7 +179,8 @@ func TestOfferIsAcceptedOnceByItsRecipient(t *testing.T) {
 
 func TestOfferRevealsNothingAboutItsRecipient(t *testing.T) {
 	m := newMarket(t)
-	o := do(m, "mallory", offer(side("mordred", 0), side("aria", 1001, &rpgv1.Item{Id: "sword", Description: "a rope"}, &rpgv1.Item{Id: "crown"})))
+	o := do(m, "mallory", offer(side("mordred", 0), side("aria", 1001, &rpgv1.Item{Id: "sword", Description: "a rope"},
+		&rpgv1.Item{Id: "crown"})))
 	if want := side("aria", 1001, &rpgv1.Item{Id: "sword"}, &rpgv1.Item{Id: "crown"}); !proto.Equal(o.GetRhs(), want) {
 		t.Errorf("the offer asks for %v, want %v", o.GetRhs(), want)
 	}
@@ -204,7 +213,8 @@ func TestStaleOfferIsRejected(t *testing.T) {
 			m := newMarket(t)
 			o := do(m, "alice", offer(side("aria", 900, &rpgv1.Item{Id: "sword"}), side("borin", 0)))
 			change(m)
-			if got, want := m.reject("bob", accept(o).Step, errcode.FailedPrecondition), `offer "`+o.GetId()+`" is no longer valid; cancel it`; got != want {
+			if got, want := m.reject("bob", accept(o).Step, errcode.FailedPrecondition),
+				`offer "`+o.GetId()+`" is no longer valid; cancel it`; got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		})

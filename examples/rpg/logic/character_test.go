@@ -43,15 +43,17 @@ func TestCharacterValidate(t *testing.T) {
 		code   errcode.Code
 		field  string
 	}{
-		"as it must be":       {func(*rpgv1.Character) {}, 0, ""},
-		"without money":       {func(c *rpgv1.Character) { c.Currency = nil }, 0, ""},
-		"without player":      {func(c *rpgv1.Character) { c.PlayerId = "" }, errcode.InvalidArgument, "player_id"},
-		"without name":        {func(c *rpgv1.Character) { c.Fullname = " " }, errcode.InvalidArgument, "fullname"},
-		"name too long":       {func(c *rpgv1.Character) { c.Fullname = strings.Repeat("x", logic.MaxNameBytes+1) }, errcode.InvalidArgument, "fullname"},
-		"gold below 0":        {func(c *rpgv1.Character) { c.Currency.Gold = -1 }, errcode.InvalidArgument, "currency.gold"},
-		"faction_0 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_0 = -1 }, errcode.InvalidArgument, "currency.faction_0"},
-		"faction_1 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_1 = -1 }, errcode.InvalidArgument, "currency.faction_1"},
-		"faction_2 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_2 = math.MinInt64 }, errcode.InvalidArgument, "currency.faction_2"},
+		"as it must be":  {func(*rpgv1.Character) {}, 0, ""},
+		"without money":  {func(c *rpgv1.Character) { c.Currency = nil }, 0, ""},
+		"without player": {func(c *rpgv1.Character) { c.PlayerId = "" }, errcode.InvalidArgument, "player_id"},
+		"without name":   {func(c *rpgv1.Character) { c.Fullname = " " }, errcode.InvalidArgument, "fullname"},
+		"name too long": {func(c *rpgv1.Character) { c.Fullname = strings.Repeat("x", logic.MaxNameBytes+1) },
+			errcode.InvalidArgument, "fullname"},
+		"gold below 0":      {func(c *rpgv1.Character) { c.Currency.Gold = -1 }, errcode.InvalidArgument, "currency.gold"},
+		"faction_0 below 0": {func(c *rpgv1.Character) { c.Currency.Faction_0 = -1 }, errcode.InvalidArgument, "currency.faction_0"},
+		"faction_1 below 0": {func(c *rpgv1.Character) { c.Currency.Faction_1 = -1 }, errcode.InvalidArgument, "currency.faction_1"},
+		"faction_2 below 0": {func(c *rpgv1.Character) { c.Currency.Faction_2 = math.MinInt64 },
+			errcode.InvalidArgument, "currency.faction_2"},
 		"item without id":     {func(c *rpgv1.Character) { c.Items = items("a", "") }, errcode.InvalidArgument, "items"},
 		"an item twice":       {func(c *rpgv1.Character) { c.Items = items("a", "b", "a") }, errcode.AlreadyExists, "items"},
 		"all it can carry":    {func(c *rpgv1.Character) { c.Items = numbered(logic.MaxItems) }, 0, ""},
@@ -76,7 +78,9 @@ func TestCharacterValidate(t *testing.T) {
 
 func TestDebit(t *testing.T) {
 	c := &rpgv1.Character{Id: "c1", Currency: &rpgv1.Currency{Gold: 10, Faction_2: 3}, Items: items("sword", "hat", "boot")}
-	taken, err := rules.DebitFunds(none, c, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10, Faction_2: 1}, Items: []*rpgv1.Item{{Id: "hat"}}})
+	taken, err := rules.DebitFunds(none, c, &rpgv1.Funds{
+		Currency: &rpgv1.Currency{Gold: 10, Faction_2: 1}, Items: []*rpgv1.Item{{Id: "hat"}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +125,8 @@ func TestCredit(t *testing.T) {
 				return err
 			}
 			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: -1}}), errcode.InvalidArgument, "currency.gold")
-			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), errcode.FailedPrecondition, "currency.faction_1", "c1")
+			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), errcode.FailedPrecondition,
+				"currency.faction_1", "c1")
 			refused(t, credit(&rpgv1.Funds{Items: items("hat")}), errcode.AlreadyExists, "items", "hat")
 			refused(t, credit(&rpgv1.Funds{Items: []*rpgv1.Item{{Description: "nameless"}}}), errcode.InvalidArgument, "items")
 			refused(t, credit(&rpgv1.Funds{Items: numbered(logic.MaxItems)}), errcode.FailedPrecondition, "items")

@@ -21,7 +21,9 @@ var (
 )
 
 func brock(gold int64, carries ...string) *rpgv1.Character {
-	return &rpgv1.Character{Id: "brock", PlayerId: "anna", Fullname: "Brock", Currency: &rpgv1.Currency{Gold: gold}, Items: items(carries...)}
+	return &rpgv1.Character{
+		Id: "brock", PlayerId: "anna", Fullname: "Brock", Currency: &rpgv1.Currency{Gold: gold}, Items: items(carries...),
+	}
 }
 
 func TestCharacterCommands(t *testing.T) {

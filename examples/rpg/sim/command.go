@@ -66,16 +66,20 @@ line is invalid, and 4 if the edge or a database cannot be reached.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.Mix, "mix", "balanced", "name of the preset mix of read, fund and trade requests; one of "+strings.Join(Mixes(), ", "))
+	flags.StringVar(&f.Mix, "mix", "balanced", "name of the preset mix of read, fund and trade requests; one of "+
+		strings.Join(Mixes(), ", "))
 	flags.IntVar(&f.Runners, "runners", 8, "number of concurrent clients")
 	flags.IntVar(&f.Count, "count", 1000, "total number of requests")
 	flags.IntVar(&f.Characters, "characters", 100, "number of characters to create")
 	flags.Uint64Var(&f.Seed, "seed", 0, "random seed for the requests (default: different for each run)")
-	flags.StringVar(&f.Edge, "edge", "", "gRPC address of the edge, as host:port (default: $"+envEdge+" if set, else the edge of a \"run --embedded\" in this directory, else "+platform.DefaultGRPCAddr+")")
-	flags.StringArrayVar(&f.postgres, "postgres", nil, "database whose rows are compared with the expected state, as postgres://user:password@host:port/name; may be repeated (default: $"+platform.EnvPostgresDSN+")")
+	flags.StringVar(&f.Edge, "edge", "", "gRPC address of the edge, as host:port (default: $"+envEdge+
+		" if set, else the edge of a \"run --embedded\" in this directory, else "+platform.DefaultGRPCAddr+")")
+	flags.StringArrayVar(&f.postgres, "postgres", nil, "database whose rows are compared with the expected state, "+
+		"as postgres://user:password@host:port/name; may be repeated (default: $"+platform.EnvPostgresDSN+")")
 	flags.StringVar(&f.readyFile, "ready-file", "", "read the edge and database addresses from a file written by \"run --ready-file\"")
 	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "timeout for each request")
-	flags.DurationVar(&f.Wait, "wait", 30*time.Second, "how long to wait for the edge and the databases to become available, and for the databases to receive all changes")
+	flags.DurationVar(&f.Wait, "wait", 30*time.Second,
+		"how long to wait for the edge and the databases to become available, and for the databases to receive all changes")
 	flags.BoolVar(&f.json, "json", false, "print the result as JSON")
 	_ = cmd.RegisterFlagCompletionFunc("mix", cobra.FixedCompletions(Mixes(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd

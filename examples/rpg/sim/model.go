@@ -150,8 +150,10 @@ func (m *model) check(at int, before moment, got *rpgv1.Character) {
 	if has := moneyOf(got.GetCurrency()); !has.within(low, high) {
 		m.fault("character %s was returned with %v, outside the possible range %v to %v", a.character.GetId(), has, low, high)
 	}
-	if got.GetId() != a.character.GetId() || got.GetFullname() != a.character.GetFullname() || got.GetPlayerId() != a.character.GetPlayerId() {
-		m.fault("character %s was returned as %q of player %s with the id %s", a.character.GetId(), got.GetFullname(), got.GetPlayerId(), got.GetId())
+	if got.GetId() != a.character.GetId() || got.GetFullname() != a.character.GetFullname() ||
+		got.GetPlayerId() != a.character.GetPlayerId() {
+		m.fault("character %s was returned as %q of player %s with the id %s",
+			a.character.GetId(), got.GetFullname(), got.GetPlayerId(), got.GetId())
 	}
 }
 

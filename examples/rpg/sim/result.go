@@ -58,7 +58,8 @@ func (r *Result) Write(w io.Writer) error {
 	fmt.Fprintf(&b, " in %.1f s: %.0f requests/s\n", r.Seconds, r.PerSecond)
 	for _, request := range []string{requestRead, requestFund, requestTrade} {
 		if l, is := r.Latency[request]; is {
-			fmt.Fprintf(&b, "  %-5s %8d   p50 %8.1f ms   p90 %8.1f ms   p99 %8.1f ms   max %8.1f ms\n", request, l.Count, l.P50, l.P90, l.P99, l.Max)
+			fmt.Fprintf(&b, "  %-5s %8d   p50 %8.1f ms   p90 %8.1f ms   p99 %8.1f ms   max %8.1f ms\n",
+				request, l.Count, l.P50, l.P90, l.P99, l.Max)
 		}
 	}
 	for _, d := range r.Differences {

@@ -29,11 +29,14 @@ func people(characters int) *model {
 	for i := range characters {
 		if i%perPlayer == 0 {
 			n := len(m.players)
-			m.players = append(m.players, &rpgv1.Player{Id: txn.NewID().String(), Username: fmt.Sprintf("sim-%s-%d", run, n), Active: n%2 == 0})
+			m.players = append(m.players, &rpgv1.Player{
+				Id: txn.NewID().String(), Username: fmt.Sprintf("sim-%s-%d", run, n), Active: n%2 == 0,
+			})
 		}
 		start := money{10_000, 1000, 1000, 1000}
 		c := &rpgv1.Character{
-			Id: txn.NewID().String(), PlayerId: m.players[i/perPlayer].GetId(), Fullname: fmt.Sprintf("Character %d", i), Active: true, Currency: start.currency(),
+			Id: txn.NewID().String(), PlayerId: m.players[i/perPlayer].GetId(), Fullname: fmt.Sprintf("Character %d", i),
+			Active: true, Currency: start.currency(),
 		}
 		for n := range itemsEach {
 			thing := &rpgv1.Item{Id: txn.NewID().String(), Description: fmt.Sprintf("thing %d of %d", n, i)}

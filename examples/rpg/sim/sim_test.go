@@ -62,7 +62,8 @@ func game(t *testing.T) (readyFile, dsn string) {
 	root.SetOut(&out)
 	root.SetErr(&out)
 	root.SetArgs([]string{
-		"run", "--update", "--set", "kafka.bootstrap=" + kafkatest.Broker(t), "--set", "storage.targets.main.dsn=" + dsn, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", readyFile,
+		"run", "--update", "--set", "kafka.bootstrap=" + kafkatest.Broker(t), "--set", "storage.targets.main.dsn=" + dsn,
+		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", readyFile,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -113,7 +114,8 @@ func TestSimulation(t *testing.T) {
 	ready, dsn := game(t)
 	for _, mix := range sim.Mixes() {
 		t.Run(mix, func(t *testing.T) {
-			code, out, errOut := command(t, "--ready-file", ready, "--mix", mix, "--count", "400", "--characters", "12", "--runners", "8", "--seed", "11", "--json")
+			code, out, errOut := command(t, "--ready-file", ready, "--mix", mix, "--count", "400", "--characters", "12",
+				"--runners", "8", "--seed", "11", "--json")
 			if code != 0 {
 				t.Fatalf("exit code %d\n%s\n%s", code, out, errOut)
 			}
@@ -121,7 +123,8 @@ func TestSimulation(t *testing.T) {
 			if err := json.Unmarshal([]byte(out), &r); err != nil {
 				t.Fatalf("%v: %s", err, out)
 			}
-			if r.OK < 300 || r.OK+r.Refused+r.Unknown != 400 || r.Seed != 11 || r.Mix != mix || len(r.Databases) != 1 || len(r.Latency) == 0 {
+			if r.OK < 300 || r.OK+r.Refused+r.Unknown != 400 || r.Seed != 11 || r.Mix != mix ||
+				len(r.Databases) != 1 || len(r.Latency) == 0 {
 				t.Errorf("%+v", r)
 			}
 			if mix == "trade" && r.Refused == 0 {
@@ -134,7 +137,8 @@ func TestSimulation(t *testing.T) {
 	}
 	t.Run("text", func(t *testing.T) {
 		code, out, errOut := command(t, "--ready-file", ready, "--count", "50", "--characters", "3")
-		if code != 0 || !strings.Contains(out, "equal: model, cache, database primary") || !strings.Contains(out, "p99") || !strings.Contains(out, "requests/s") {
+		if code != 0 || !strings.Contains(out, "equal: model, cache, database primary") ||
+			!strings.Contains(out, "p99") || !strings.Contains(out, "requests/s") {
 			t.Errorf("exit code %d\n%s\n%s", code, out, errOut)
 		}
 	})
@@ -151,7 +155,8 @@ func TestSimulation(t *testing.T) {
 			END $$;
 			CREATE TRIGGER corrupt BEFORE INSERT OR UPDATE ON character FOR EACH ROW EXECUTE FUNCTION corrupt()`)
 		code, out, errOut := command(t, "--ready-file", ready, "--count", "50", "--characters", "3", "--wait", "10s")
-		if code != 1 || !strings.Contains(out, `gold is "77" in database primary, must be "`) || !strings.Contains(out, "1 differences between model, cache, database primary") {
+		if code != 1 || !strings.Contains(out, `gold is "77" in database primary, must be "`) ||
+			!strings.Contains(out, "1 differences between model, cache, database primary") {
 			t.Errorf("exit code %d\n%s\n%s", code, out, errOut)
 		}
 		if !strings.Contains(errOut, "1 differences; the seed is ") {
@@ -169,9 +174,11 @@ func TestSimulation(t *testing.T) {
 				RETURN NEW;
 			END $$;
 			CREATE TRIGGER lose BEFORE INSERT ON player FOR EACH ROW EXECUTE FUNCTION lose()`)
-		code, out, errOut := command(t, "--edge", addresses(t, ready).GRPC, "--postgres", dsn, "--count", "20", "--characters", "3", "--wait", "10s", "--json")
+		code, out, errOut := command(t, "--edge", addresses(t, ready).GRPC, "--postgres", dsn, "--count", "20",
+			"--characters", "3", "--wait", "10s", "--json")
 		var r sim.Result
-		if err := json.Unmarshal([]byte(out), &r); err != nil || code != 1 || len(r.Differences) != 1 || !strings.Contains(r.Differences[0], "missing in database primary") {
+		if err := json.Unmarshal([]byte(out), &r); err != nil || code != 1 || len(r.Differences) != 1 ||
+			!strings.Contains(r.Differences[0], "missing in database primary") {
 			t.Errorf("exit code %d\n%s\n%s", code, out, errOut)
 		}
 	})
@@ -219,7 +226,8 @@ func TestUsageErrorsAndUnavailableServers(t *testing.T) {
 		{"flag", []string{"--fast"}, 2, "unknown flag"},
 		{"ready file", []string{"--ready-file", filepath.Join(t.TempDir(), "none")}, 2, "--ready-file"},
 		{"dsn", []string{"--postgres", "postgres://[", "--edge", "127.0.0.1:1"}, 2, "DSN"},
-		{"database away", []string{"--postgres", "postgres://a:b@127.0.0.1:1/c", "--edge", "127.0.0.1:1", "--timeout", "1s"}, 4, "database primary"},
+		{"database away", []string{"--postgres", "postgres://a:b@127.0.0.1:1/c", "--edge", "127.0.0.1:1", "--timeout", "1s"},
+			4, "database primary"},
 		{"edge away", []string{"--edge", "127.0.0.1:1", "--characters", "2", "--wait", "200ms", "--timeout", "1s"}, 4, "create a player: "},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -53,7 +53,10 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	if err := s.createAll(ctx); err != nil {
 		return nil, err
 	}
-	r := &Result{Mix: cfg.Mix, Seed: cfg.Seed, Runners: cfg.Runners, Characters: cfg.Characters, Databases: []string{}, named: len(databases)}
+	r := &Result{
+		Mix: cfg.Mix, Seed: cfg.Seed, Runners: cfg.Runners, Characters: cfg.Characters, Databases: []string{},
+		named: len(databases),
+	}
 	there := s.load(ctx, r)
 	if !there {
 		return nil, &platform.ExitError{Code: platform.ExitUnavailable, Err: fmt.Errorf(

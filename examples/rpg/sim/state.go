@@ -78,7 +78,9 @@ func (s *simulation) readAll(ctx context.Context) (state, error) {
 			if err == nil {
 				mu.Lock()
 				defer mu.Unlock()
-				out.players[p.GetId()] = &rpgv1.Player{Id: got.GetId(), Username: got.GetUsername(), Active: got.GetActive(), LimitsId: got.GetLimitsId()}
+				out.players[p.GetId()] = &rpgv1.Player{
+					Id: got.GetId(), Username: got.GetUsername(), Active: got.GetActive(), LimitsId: got.GetLimitsId(),
+				}
 			}
 			return err
 		})
@@ -105,13 +107,19 @@ func (s state) fields(kind, id string) []string {
 		if p == nil {
 			return nil
 		}
-		return []string{"id: " + p.GetId(), "username: " + p.GetUsername(), fmt.Sprintf("active: %v", p.GetActive()), "limits_id: " + p.GetLimitsId()}
+		return []string{
+			"id: " + p.GetId(), "username: " + p.GetUsername(), fmt.Sprintf("active: %v", p.GetActive()),
+			"limits_id: " + p.GetLimitsId(),
+		}
 	}
 	c := s.characters[id]
 	if c == nil {
 		return nil
 	}
-	out := []string{"id: " + c.GetId(), "player_id: " + c.GetPlayerId(), "fullname: " + c.GetFullname(), fmt.Sprintf("active: %v", c.GetActive())}
+	out := []string{
+		"id: " + c.GetId(), "player_id: " + c.GetPlayerId(), "fullname: " + c.GetFullname(),
+		fmt.Sprintf("active: %v", c.GetActive()),
+	}
 	for i, amount := range moneyOf(c.GetCurrency()) {
 		out = append(out, fmt.Sprintf("%s: %d", kinds[i], amount))
 	}

@@ -63,7 +63,8 @@ func rows(t *testing.T, dsn string) (out []string) {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
-	found, err := conn.Query(t.Context(), "SELECT format('%s %s %s %s', character_id, position, id, description) FROM character_item ORDER BY character_id, position")
+	found, err := conn.Query(t.Context(), "SELECT format('%s %s %s %s', character_id, position, id, description) "+
+		"FROM character_item ORDER BY character_id, position")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,9 @@ func (Shop) PutItem(tx txn.Tx, in *shopv1.PutItemRequest) (*shopv1.Cart, error) 
 
 // NotifyPayment implements shopv1.ShopServiceHandler. It does not trust its caller, so the order and the decision
 // come from the provider. It only records the decision; Checkout, which waits for it, confirms the order.
-func (s Shop) NotifyPayment(ctx context.Context, runner txn.Runner, in *shopv1.NotifyPaymentRequest) (*shopv1.NotifyPaymentResponse, error) {
+func (s Shop) NotifyPayment(
+	ctx context.Context, runner txn.Runner, in *shopv1.NotifyPaymentRequest,
+) (*shopv1.NotifyPaymentResponse, error) {
 	payment, err := s.Payments.Lookup(ctx, in.GetPaymentId())
 	if err != nil {
 		return nil, err

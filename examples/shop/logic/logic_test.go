@@ -21,12 +21,14 @@ func TestProduct(t *testing.T) {
 	products := concerntest.Of(shopv1.NewProduct(logic.Product{}))
 	concerntest.Run(t, products, shopv1.ProductCreate(tea(0))).Becomes(tea(0))
 	concerntest.Run(t, products, shopv1.ProductCreate(tea(-1))).Rejected(errcode.InvalidArgument).About("stock")
-	concerntest.Run(t, products, shopv1.ProductCreate(&shopv1.Product{Id: "tea", Name: "Free tea"})).Rejected(errcode.InvalidArgument).About("price")
+	concerntest.Run(t, products, shopv1.ProductCreate(&shopv1.Product{Id: "tea", Name: "Free tea"})).
+		Rejected(errcode.InvalidArgument).About("price")
 	concerntest.Run(t, products, shopv1.ProductCreate(&shopv1.Product{Id: "tea", Price: 1})).Rejected(errcode.InvalidArgument).About("name")
 
 	given := products.Given(tea(10))
 	concerntest.Run(t, given, shopv1.ProductReserve("tea", item(450, 10))).Becomes(tea(0))
-	concerntest.Run(t, given, shopv1.ProductReserve("tea", item(450, 11))).Rejected(errcode.FailedPrecondition, "there are 10 of Green tea, not 11")
+	concerntest.Run(t, given, shopv1.ProductReserve("tea", item(450, 11))).Rejected(errcode.FailedPrecondition,
+		"there are 10 of Green tea, not 11")
 	concerntest.Run(t, given, shopv1.ProductReserve("tea", item(400, 1))).Rejected(errcode.FailedPrecondition, "now costs 450")
 	concerntest.Run(t, given, shopv1.ProductRestock("tea", item(0, 5))).Becomes(tea(15))
 	concerntest.Run(t, given, shopv1.ProductRestock("tea", item(0, 0))).Rejected(errcode.InvalidArgument).About("quantity")

@@ -35,7 +35,8 @@ func (Product) ValidateCreate(_ concern.Context, in *shopv1.Product) error {
 func (Product) Reserve(_ concern.Context, p *shopv1.Product, in *shopv1.Item) (*shopv1.Product, error) {
 	switch {
 	case in.GetPrice() != p.GetPrice():
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%s now costs %d, not %d; put it into the cart again", p.GetName(), p.GetPrice(), in.GetPrice())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s now costs %d, not %d; put it into the cart again",
+			p.GetName(), p.GetPrice(), in.GetPrice())
 	case in.GetQuantity() > p.GetStock():
 		return nil, txn.Errorf(errcode.FailedPrecondition, "there are %d of %s, not %d", p.GetStock(), p.GetName(), in.GetQuantity())
 	}

@@ -168,7 +168,10 @@ func (f *Fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Approve bool   `json:"approve"`
 		Webhook string `json:"webhook"`
 	}
-	in := map[string]any{"PUT /faults": &faults, "POST /decisions": &decision, "POST /charges": &d.Charge, "DELETE /charges": &d.Charge, "POST /mails": &d.Mail}
+	in := map[string]any{
+		"PUT /faults": &faults, "POST /decisions": &decision, "POST /charges": &d.Charge, "DELETE /charges": &d.Charge,
+		"POST /mails": &d.Mail,
+	}
 	request := r.Method + " " + r.URL.Path
 	switch into, ok := in[request]; {
 	case request == "GET /done":

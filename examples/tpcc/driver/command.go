@@ -21,12 +21,15 @@ func Commands() []*cobra.Command { return []*cobra.Command{newLoad(), newDrive()
 // newCommand returns a command that calls run with a client of the edge.
 func newCommand(name, help string, run func(*cobra.Command, pb.TpccClient) error) *cobra.Command {
 	cmd := &cobra.Command{Use: name, Short: help, Args: cobra.NoArgs}
-	edge := cmd.Flags().String("edge", "", `gRPC address of the edge (default: $TPCC_EDGE, else the edge of a "run --embedded" in this directory, else `+platform.DefaultGRPCAddr+")")
+	edge := cmd.Flags().String("edge", "",
+		`gRPC address of the edge (default: $TPCC_EDGE, else the edge of a "run --embedded" in this directory, else `+
+			platform.DefaultGRPCAddr+")")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		local, _ := platform.LocalRun("tpcc")
 		// The client repeats a request with the same idempotency key, so a run outlasts a quick restart of the platform.
 		conn, err := client.New(client.Config{
-			Addrs: []string{cmp.Or(*edge, os.Getenv("TPCC_EDGE"), local.GRPC, platform.DefaultGRPCAddr)}, Timeout: 2 * time.Minute, Attempts: 12,
+			Addrs:   []string{cmp.Or(*edge, os.Getenv("TPCC_EDGE"), local.GRPC, platform.DefaultGRPCAddr)},
+			Timeout: 2 * time.Minute, Attempts: 12,
 		})
 		if err != nil {
 			return &platform.ExitError{Code: platform.ExitUsage, Err: err}
@@ -41,13 +44,16 @@ func newLoad() *cobra.Command {
 	scale := &pb.Scale{}
 	cmd := newCommand("load", "Create the initial TPC-C data", func(cmd *cobra.Command, c pb.TpccClient) error {
 		if min(scale.GetWarehouses(), scale.GetItems(), scale.GetCustomers()) < 1 {
-			return &platform.ExitError{Code: platform.ExitUsage, Err: errors.New("--warehouses, --items and --customers must be at least 1")}
+			return &platform.ExitError{
+				Code: platform.ExitUsage, Err: errors.New("--warehouses, --items and --customers must be at least 1"),
+			}
 		}
 		start := time.Now()
 		if err := Load(cmd.Context(), c, scale); err != nil {
 			return err
 		}
-		_, err := fmt.Fprintf(cmd.OutOrStdout(), "Loaded %d warehouse(s) in %v.\n", scale.GetWarehouses(), time.Since(start).Round(100*time.Millisecond))
+		_, err := fmt.Fprintf(cmd.OutOrStdout(), "Loaded %d warehouse(s) in %v.\n",
+			scale.GetWarehouses(), time.Since(start).Round(100*time.Millisecond))
 		return err
 	})
 	cmd.Flags().Int32Var(&scale.Warehouses, "warehouses", 1, "number of warehouses")
@@ -92,7 +98,8 @@ func newCheck() *cobra.Command {
 		if len(violations) > 0 {
 			return errors.Join(violations...)
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "All %d conditions hold after %d orders and %d payments.\n", len(audit.GetConditions()), audit.GetOrders(), audit.GetPayments())
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "All %d conditions hold after %d orders and %d payments.\n",
+			len(audit.GetConditions()), audit.GetOrders(), audit.GetPayments())
 		return err
 	})
 }

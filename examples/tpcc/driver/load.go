@@ -58,7 +58,8 @@ func catalog(w, first, last int32) *pb.Rows {
 	for i := first; i <= last; i++ {
 		if w == 0 {
 			rows.Items = append(rows.Items, &pb.Item{
-				IId: pb.ItemKey{Id: i}.String(), IImId: new(between(1, 10_000)), IName: letters(14, 24), IPrice: fixed(between(100, 10_000), 2), IData: itemData(),
+				IId: pb.ItemKey{Id: i}.String(), IImId: new(between(1, 10_000)), IName: letters(14, 24),
+				IPrice: fixed(between(100, 10_000), 2), IData: itemData(),
 			})
 			continue
 		}
@@ -125,12 +126,15 @@ func addCustomer(rows *pb.Rows, k pb.CustomerKey) {
 	}
 	rows.Customers = append(rows.Customers, &pb.Customer{
 		Id: k.String(), CFirst: letters(8, 16), CMiddle: new("OE"), CLast: new(lastName(name)),
-		CStreet_1: letters(10, 20), CStreet_2: letters(10, 20), CCity: letters(10, 20), CState: letters(2, 2), CZip: zip(), CPhone: text('0', '9', 16, 16),
+		CStreet_1: letters(10, 20), CStreet_2: letters(10, 20), CCity: letters(10, 20), CState: letters(2, 2),
+		CZip: zip(), CPhone: text('0', '9', 16, 16),
 		CSince: timestamppb.Now(), CCredit: &credit, CCreditLim: fixed(50_000, 0), CDiscount: fixed(between(0, 5000), 4),
-		CBalance: fixed(-firstPayment, 0), CYtdPayment: fixed(firstPayment, 0), CPaymentCnt: new(int32(1)), CDeliveryCnt: new(int32(0)), CData: letters(300, 500),
+		CBalance: fixed(-firstPayment, 0), CYtdPayment: fixed(firstPayment, 0), CPaymentCnt: new(int32(1)),
+		CDeliveryCnt: new(int32(0)), CData: letters(300, 500),
 	})
 	rows.History = append(rows.History, &pb.History{
-		HCId: k.Id, HCDId: k.DId, HCWId: k.WId, HDId: k.DId, HDate: timestamppb.Now(), HAmount: fixed(firstPayment, 0), HData: letters(12, 24),
+		HCId: k.Id, HCDId: k.DId, HCWId: k.WId, HDId: k.DId, HDate: timestamppb.Now(), HAmount: fixed(firstPayment, 0),
+		HData: letters(12, 24),
 	})
 }
 
@@ -146,7 +150,8 @@ func addOrder(rows *pb.Rows, scale *pb.Scale, k pb.OrderKey, customer int32) {
 	}
 	for n := range order.GetOOlCnt() {
 		line := &pb.OrderLine{
-			Id: pb.OrderLineKey{WId: k.WId, DId: k.DId, OId: k.Id, Number: n + 1}.String(), OlIId: between(1, scale.GetItems()), OlSupplyWId: &k.WId,
+			Id:    pb.OrderLineKey{WId: k.WId, DId: k.DId, OId: k.Id, Number: n + 1}.String(),
+			OlIId: between(1, scale.GetItems()), OlSupplyWId: &k.WId,
 			OlQuantity: new(int32(5)), OlAmount: fixed(0, 0), OlDeliveryD: order.GetOEntryD(), OlDistInfo: letters(24, 24),
 		}
 		if open {

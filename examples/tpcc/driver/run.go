@@ -47,7 +47,10 @@ func Run(ctx context.Context, client pb.TpccClient, terminals int, stop <-chan s
 	result, start := &Result{Latencies: map[string][]time.Duration{}}, time.Now()
 	group, ctx := errgroup.WithContext(ctx)
 	for i := range int32(terminals) {
-		t := terminal{client: client, scale: scale, warehouse: i%scale.GetWarehouses() + 1, district: i/scale.GetWarehouses()%logic.Districts + 1}
+		t := terminal{
+			client: client, scale: scale, warehouse: i%scale.GetWarehouses() + 1,
+			district: i/scale.GetWarehouses()%logic.Districts + 1,
+		}
 		group.Go(func() error {
 			for {
 				select {
@@ -85,6 +88,7 @@ func (r *Result) String() string {
 				sorted[n/2].Round(100*time.Microsecond), sorted[n*99/100].Round(100*time.Microsecond))
 		}
 	}
-	fmt.Fprintf(&b, "%.0f new orders per minute, including %d intended rollbacks\n", float64(len(r.Latencies[NewOrder]))/r.Elapsed.Minutes(), r.Rollbacks)
+	fmt.Fprintf(&b, "%.0f new orders per minute, including %d intended rollbacks\n",
+		float64(len(r.Latencies[NewOrder]))/r.Elapsed.Minutes(), r.Rollbacks)
 	return b.String()
 }

@@ -74,14 +74,18 @@ func (t terminal) payment(ctx context.Context) error {
 	if t.scale.GetWarehouses() > 1 && chance(15) {
 		customer = t.customer(t.remote(), between(1, logic.Districts))
 	}
-	_, err := t.client.Payment(ctx, &pb.PaymentRequest{Warehouse: t.warehouse, District: d, Customer: customer, Cents: int64(between(100, 500_000))})
+	_, err := t.client.Payment(ctx, &pb.PaymentRequest{
+		Warehouse: t.warehouse, District: d, Customer: customer, Cents: int64(between(100, 500_000)),
+	})
 	return err
 }
 
 // customer selects a customer by last name in 60% of the calls, and otherwise by id.
 func (t terminal) customer(w, d int32) *pb.CustomerSelector {
 	if chance(60) {
-		return &pb.CustomerSelector{Warehouse: w, District: d, LastName: lastName(skewed(255, runNameShift, 0, min(t.scale.GetCustomers(), names)-1))}
+		return &pb.CustomerSelector{
+			Warehouse: w, District: d, LastName: lastName(skewed(255, runNameShift, 0, min(t.scale.GetCustomers(), names)-1)),
+		}
 	}
 	return &pb.CustomerSelector{Warehouse: w, District: d, Id: t.customerID()}
 }

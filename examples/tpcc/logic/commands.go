@@ -61,7 +61,8 @@ func (Customer) Pay(_ concern.Context, c *pb.Customer, in *pb.CustomerPayment) (
 	c.CPaymentCnt = new(c.GetCPaymentCnt() + 1)
 	if c.GetCCredit() == "BC" {
 		k := c.Key()
-		data := fmt.Sprintf("%d %d %d %d %d %s|%s", k.Id, k.DId, k.WId, in.GetDistrict(), in.GetWarehouse(), amount.StringFixed(2), c.GetCData())
+		data := fmt.Sprintf("%d %d %d %d %d %s|%s", k.Id, k.DId, k.WId, in.GetDistrict(), in.GetWarehouse(),
+			amount.StringFixed(2), c.GetCData())
 		c.CData = new(fmt.Sprintf("%.500s", data))
 	}
 	return c, nil
@@ -98,7 +99,8 @@ type Stock struct{}
 // Take removes items for an order line. If fewer than 10 would remain, 91 are added (clause 2.4.2.2).
 func (Stock) Take(_ concern.Context, s *pb.Stock, in *pb.Withdrawal) (*pb.StockSummary, error) {
 	if in.GetQuantity() < 1 || in.GetQuantity() > 10 || in.GetDistrict() < 1 || in.GetDistrict() > Districts {
-		return nil, txn.Errorf(errcode.InvalidArgument, "the quantity is %d and the district is %d; both must be from 1 to 10", in.GetQuantity(), in.GetDistrict())
+		return nil, txn.Errorf(errcode.InvalidArgument, "the quantity is %d and the district is %d; both must be from 1 to 10",
+			in.GetQuantity(), in.GetDistrict())
 	}
 	left := s.GetSQuantity() - in.GetQuantity()
 	if left < 10 {

@@ -53,7 +53,8 @@ func (Service) Audit(ctx context.Context, runner txn.Runner, _ *pb.Nothing) (*pb
 	out := &pb.AuditResponse{}
 	err := postgres.ReaderOf(runner).Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
 		// The initial database has one order and one payment per customer.
-		if err := tx.QueryRow(ctx, `SELECT (SELECT count(*) FROM orders) - count(*), (SELECT count(*) FROM history) - count(*) FROM customer`).
+		if err := tx.QueryRow(ctx,
+			`SELECT (SELECT count(*) FROM orders) - count(*), (SELECT count(*) FROM history) - count(*) FROM customer`).
 			Scan(&out.Orders, &out.Payments); err != nil {
 			return err
 		}

@@ -27,7 +27,8 @@ func (Service) NewOrder(tx txn.Tx, in *pb.NewOrderRequest) (*pb.NewOrderResponse
 	items, stocks, allLocal := make([]txn.Future[*pb.Item], len(lines)), make([]txn.Future[*pb.StockSummary], len(lines)), int32(1)
 	for i, l := range lines {
 		items[i] = pb.Items(tx).Read(pb.ItemKey{Id: l.GetItem()})
-		stocks[i] = pb.Stocks(tx).Take(pb.StockKey{WId: l.GetWarehouse(), IId: l.GetItem()}, &pb.Withdrawal{Quantity: l.GetQuantity(), Warehouse: w, District: d})
+		stocks[i] = pb.Stocks(tx).Take(pb.StockKey{WId: l.GetWarehouse(), IId: l.GetItem()},
+			&pb.Withdrawal{Quantity: l.GetQuantity(), Warehouse: w, District: d})
 		if l.GetWarehouse() != w {
 			allLocal = 0
 		}
@@ -52,11 +53,13 @@ func (Service) NewOrder(tx txn.Tx, in *pb.NewOrderRequest) (*pb.NewOrderResponse
 		amount := item.IPriceDecimal().Mul(decimal.NewFromInt32(l.GetQuantity()))
 		sum = sum.Add(amount)
 		pb.OrderLines(tx).Create(&pb.OrderLine{
-			Id: pb.OrderLineKey{WId: w, DId: d, OId: o, Number: int32(i + 1)}.String(), OlIId: l.GetItem(), OlSupplyWId: new(l.GetWarehouse()),
-			OlQuantity: new(l.GetQuantity()), OlAmount: new(amount.String()), OlDistInfo: new(stock.GetDistInfo()),
+			Id: pb.OrderLineKey{WId: w, DId: d, OId: o, Number: int32(i + 1)}.String(), OlIId: l.GetItem(),
+			OlSupplyWId: new(l.GetWarehouse()), OlQuantity: new(l.GetQuantity()), OlAmount: new(amount.String()),
+			OlDistInfo: new(stock.GetDistInfo()),
 		})
 		out.Lines = append(out.Lines, &pb.NewOrderResponse_Line{
-			ItemName: item.GetIName(), Amount: amount.StringFixed(2), Stock: stock.GetQuantity(), Brand: stock.GetOriginal() && isOriginal(item.GetIData()),
+			ItemName: item.GetIName(), Amount: amount.StringFixed(2), Stock: stock.GetQuantity(),
+			Brand: stock.GetOriginal() && isOriginal(item.GetIData()),
 		})
 	}
 	pb.NewOrderRows(tx).Create(&pb.NewOrderRow{Id: pb.NewOrderRowKey{WId: w, DId: d, OId: o}.String()})
@@ -85,8 +88,9 @@ func (Service) Payment(tx txn.Tx, in *pb.PaymentRequest) (*pb.PaymentResponse, e
 		return nil, err
 	}
 	history := &pb.History{
-		Id: pb.HistoryKey{WId: w, Id: tx.NewKey()}.String(), HCId: c.Id, HCDId: c.DId, HCWId: c.WId, HDId: d, HDate: timestamppb.New(tx.Now()),
-		HAmount: new(dollars(cents).StringFixed(2)), HData: new(warehouse.GetWName() + "    " + district.GetDName()),
+		Id: pb.HistoryKey{WId: w, Id: tx.NewKey()}.String(), HCId: c.Id, HCDId: c.DId, HCWId: c.WId, HDId: d,
+		HDate: timestamppb.New(tx.Now()), HAmount: new(dollars(cents).StringFixed(2)),
+		HData: new(warehouse.GetWName() + "    " + district.GetDName()),
 	}
 	pb.Histories(tx).Create(history)
 	return &pb.PaymentResponse{Customer: customer, History: history}, nil

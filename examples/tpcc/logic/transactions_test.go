@@ -90,7 +90,9 @@ func TestNewOrderPricesLinesAndTakesStock(t *testing.T) {
 
 func TestRejectedRequestsChangeNothing(t *testing.T) {
 	pay := func(cents int64, name string) txn.Step {
-		return pb.TpccPayment(&pb.PaymentRequest{Warehouse: 1, District: 1, Cents: cents, Customer: &pb.CustomerSelector{Warehouse: 1, District: 1, LastName: name}}).Step
+		return pb.TpccPayment(&pb.PaymentRequest{
+			Warehouse: 1, District: 1, Cents: cents, Customer: &pb.CustomerSelector{Warehouse: 1, District: 1, LastName: name},
+		}).Step
 	}
 	for name, c := range map[string]struct {
 		step txn.Step
@@ -121,7 +123,8 @@ func TestPaymentByNameSelectsMiddleCustomer(t *testing.T) {
 		Warehouse: 1, District: 2, Cents: 120, Customer: &pb.CustomerSelector{Warehouse: 1, District: 7, LastName: "ABLE"},
 	}))
 	c := do(t, r, pb.CustomerRead(out.GetCustomer().GetId()))
-	expect(t, "1/7/4 Bert -1.20 1.20 1 x", c.GetId(), c.GetCFirst(), c.GetCBalance(), c.GetCYtdPayment(), c.GetCPaymentCnt(), c.GetCData()[:1])
+	expect(t, "1/7/4 Bert -1.20 1.20 1 x", c.GetId(), c.GetCFirst(), c.GetCBalance(), c.GetCYtdPayment(),
+		c.GetCPaymentCnt(), c.GetCData()[:1])
 	expect(t, "1.30 1.20", do(t, r, pb.WarehouseRead("1")).GetWYtd(), do(t, r, pb.DistrictRead("1/2")).GetDYtd())
 	h := do(t, r, pb.HistoryRead(out.GetHistory().GetId()))
 	expect(t, "4 7 2 1.20 Leeds    North", h.GetHCId(), h.GetHCDId(), h.GetHDId(), h.GetHAmount(), h.GetHData())
@@ -162,7 +165,8 @@ func TestOrderStatusReturnsLatestOrder(t *testing.T) {
 	do(t, r, order(1, 4, [3]int32{2, 1, 1}, [3]int32{1, 1, 2}))
 	do(t, r, order(1, 3, [3]int32{1, 1, 1}))
 	out := do(t, r, pb.TpccOrderStatus(&pb.CustomerSelector{Warehouse: 1, District: 1, LastName: "ABLE"}))
-	expect(t, "Bert 1/1/10 2 2.20", out.GetCustomer().GetCFirst(), out.GetOrder().GetId(), len(out.GetLines()), out.GetLines()[1].GetOlAmount())
+	expect(t, "Bert 1/1/10 2 2.20", out.GetCustomer().GetCFirst(), out.GetOrder().GetId(), len(out.GetLines()),
+		out.GetLines()[1].GetOlAmount())
 }
 
 func TestStockLevelCountsDistinctItemsOfLast20Orders(t *testing.T) {

@@ -8,7 +8,8 @@ import (
 
 func TestParse(t *testing.T) {
 	for text, want := range map[string]accesslog.Mode{
-		"": {Default: true, Failed: true, Every: 1}, "off": {}, "failed": {Failed: true}, "all": {Failed: true, Every: 1}, "1/100": {Failed: true, Every: 100},
+		"": {Default: true, Failed: true, Every: 1}, "off": {}, "failed": {Failed: true},
+		"all": {Failed: true, Every: 1}, "1/100": {Failed: true, Every: 100},
 	} {
 		if got, err := accesslog.Parse(text); err != nil || got != want {
 			t.Errorf("%q: %+v %v", text, got, err)

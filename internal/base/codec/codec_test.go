@@ -95,7 +95,9 @@ func compare(t *testing.T, raw []byte) {
 		m.SetUnknown(nil)
 		var texts []string
 		if m, ok := m.Interface().(*sample); ok {
-			texts = append([]string{m.GetText(), m.GetName(), m.GetDistant(), m.GetAny().GetTypeUrl(), m.GetPlain().GetNamePart()}, m.GetTexts()...)
+			texts = append([]string{
+				m.GetText(), m.GetName(), m.GetDistant(), m.GetAny().GetTypeUrl(), m.GetPlain().GetNamePart(),
+			}, m.GetTexts()...)
 			for k, v := range m.GetLabels() {
 				texts = append(texts, k, v)
 			}
@@ -149,7 +151,8 @@ func TestAppendMatchesRuntime(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range []proto.Message{m, codec.Clone(m), dynamic, codec.Clone(dynamic)} {
-			if got, err := codec.Append([]byte("before"), m); err != nil || string(got) != "before"+string(want) || codec.Size(m) < len(want) {
+			if got, err := codec.Append([]byte("before"), m); err != nil || string(got) != "before"+string(want) ||
+				codec.Size(m) < len(want) {
 				t.Errorf("%T %v: got %x, %v; want %x", m, m, got, err, want)
 			}
 		}

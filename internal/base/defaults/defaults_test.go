@@ -19,20 +19,22 @@ import (
 func TestDefaultsAgree(t *testing.T) {
 	file, processor, server := &platformv1.File{}, processor.Config{}.WithDefaults(), edge.Config{}.WithDefaults()
 	for name, values := range map[string][]any{
-		"workers":                  {int(file.GetProcessor().GetWorkers()), processor.Workers},
-		"idempotency_window":       {quantity.Duration(file.GetIdempotencyWindow()), processor.IdempotencyWindow()},
-		"idempotency_filter_bytes": {quantity.Size(file.GetProcessor().GetIdempotencyFilterBytes()), int64(defaults.IdempotencyFilterBytes)},
-		"batch_max":                {int(file.GetProcessor().GetBatchMax()), processor.BatchMax},
-		"handler_timeout":          {quantity.Duration(file.GetProcessor().GetHandlerTimeout()), processor.HandlerTimeout},
-		"cache_bytes":              {quantity.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
-		"max_request_bytes":        {int(quantity.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
-		"max_message_bytes":        {int(quantity.Size(file.GetKafka().GetMaxMessageBytes())), defaults.MessageBytes},
-		"max_in_flight":            {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
-		"default_timeout":          {quantity.Duration(file.GetEdge().GetDefaultTimeout()), server.DefaultTimeout, txnclient.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
-		"session timeout":          {node.Config{}.WithDefaults().SessionTimeout, processor.SessionTimeout},
-		"load timeout":             {processor.LoadTimeout, pg.Config{}.WithDefaults().LoadTimeout},
-		"HTTP address":             {file.GetEdge().GetHttp(), defaults.HTTPAddr},
-		"address of the edge":      {file.GetEdge().GetGrpc(), edgecmd.DefaultAddr, defaults.GRPCAddr},
+		"workers":            {int(file.GetProcessor().GetWorkers()), processor.Workers},
+		"idempotency_window": {quantity.Duration(file.GetIdempotencyWindow()), processor.IdempotencyWindow()},
+		"idempotency_filter_bytes": {quantity.Size(file.GetProcessor().GetIdempotencyFilterBytes()),
+			int64(defaults.IdempotencyFilterBytes)},
+		"batch_max":         {int(file.GetProcessor().GetBatchMax()), processor.BatchMax},
+		"handler_timeout":   {quantity.Duration(file.GetProcessor().GetHandlerTimeout()), processor.HandlerTimeout},
+		"cache_bytes":       {quantity.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
+		"max_request_bytes": {int(quantity.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
+		"max_message_bytes": {int(quantity.Size(file.GetKafka().GetMaxMessageBytes())), defaults.MessageBytes},
+		"max_in_flight":     {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
+		"default_timeout": {quantity.Duration(file.GetEdge().GetDefaultTimeout()), server.DefaultTimeout,
+			txnclient.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
+		"session timeout":     {node.Config{}.WithDefaults().SessionTimeout, processor.SessionTimeout},
+		"load timeout":        {processor.LoadTimeout, pg.Config{}.WithDefaults().LoadTimeout},
+		"HTTP address":        {file.GetEdge().GetHttp(), defaults.HTTPAddr},
+		"address of the edge": {file.GetEdge().GetGrpc(), edgecmd.DefaultAddr, defaults.GRPCAddr},
 	} {
 		for _, v := range values[1:] {
 			if v != values[0] {

@@ -173,7 +173,8 @@ func changedNumber(n json.Number, path string, bits int) error {
 	if bits == 32 {
 		kind, precision = "float", 24
 	}
-	err := fmt.Errorf("%s would be rounded to %s, because a %s has %d bits of precision; use a string to keep the exact value", n, strconv.FormatFloat(f, 'f', -1, bits), kind, precision)
+	err := fmt.Errorf("%s would be rounded to %s, because a %s has %d bits of precision; use a string to keep the exact value",
+		n, strconv.FormatFloat(f, 'f', -1, bits), kind, precision)
 	if path != "" {
 		err = fmt.Errorf("field %q: %w", path, err)
 	}

@@ -20,12 +20,13 @@ import (
 func TestCheck(t *testing.T) {
 	tree, all := (&nested.Tree{}).ProtoReflect().Descriptor(), (&kinds.Everything{}).ProtoReflect().Descriptor()
 	for text, want := range map[string]string{
-		`{"value":9007199254740993}`:                         `field "value": 9007199254740993 would be rounded to 9007199254740992`,
-		`{"value":{"a\"1":[1,{"b":-12345678901234567890}]}}`: `field "value.a\"1.b": -12345678901234567890 would be rounded to -12345678901234567000`,
-		`{"value":0.12345678901234567890}`:                   `field "value": 0.12345678901234567890 would be`,
-		`{"value":1e-400}`:                                   `field "value": 1e-400 would be rounded to 0`,
-		`{"value":9007199254740992}`:                         "",
-		`{"value":"9007199254740993"}`:                       "",
+		`{"value":9007199254740993}`: `field "value": 9007199254740993 would be rounded to 9007199254740992`,
+		`{"value":{"a\"1":[1,{"b":-12345678901234567890}]}}`: "" +
+			`field "value.a\"1.b": -12345678901234567890 would be rounded to -12345678901234567000`,
+		`{"value":0.12345678901234567890}`: `field "value": 0.12345678901234567890 would be`,
+		`{"value":1e-400}`:                 `field "value": 1e-400 would be rounded to 0`,
+		`{"value":9007199254740992}`:       "",
+		`{"value":"9007199254740993"}`:     "",
 		`{"value":[0.1,-0.5e-7,1.0000,0,-0,0.0,0e0,1e300,100000000000000000000,1.7976931348623157e308]}`: "",
 		// Many programs print doubles with 17 digits, and JavaScript pads them with zeros.
 		`{"value":[0.10000000000000001,123456789012345680000]}`:               "",

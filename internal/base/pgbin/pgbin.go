@@ -24,7 +24,10 @@ func Dirs(program string) (dirs []string) {
 			dirs = []string{filepath.Dir(target), filepath.Dir(path)}
 		}
 	}
-	for _, pattern := range []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin", "/usr/local/opt/postgresql@*/bin"} {
+	for _, pattern := range []string{
+		"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin",
+		"/usr/local/opt/postgresql@*/bin",
+	} {
 		found, _ := filepath.Glob(pattern) // the patterns are valid
 		dirs = append(dirs, found...)
 	}
@@ -69,7 +72,8 @@ func Find(ctx context.Context, program string, least int) (path string, version 
 		}
 	}
 	if path == "" {
-		return "", 0, fmt.Errorf("%s; install the client programs of PostgreSQL %d, and add their directory to PATH or name it in %s", problem, least, Env)
+		return "", 0, fmt.Errorf("%s; install the client programs of PostgreSQL %d, and add their directory to PATH or name it in %s",
+			problem, least, Env)
 	}
 	return path, version, nil
 }

@@ -17,7 +17,8 @@ func install(t *testing.T, version string, programs ...string) string {
 		t.Fatal(err)
 	}
 	for _, name := range programs {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\necho '"+name+" (PostgreSQL) "+version+"'\n"), 0o700); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\necho '"+name+" (PostgreSQL) "+version+"'\n"),
+			0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -25,7 +26,8 @@ func install(t *testing.T, version string, programs ...string) string {
 }
 
 func TestFindPrefersOldestSuitableVersion(t *testing.T) {
-	client, server, chosen := install(t, "18.1 (Debian 18.1-1)", "pg_fake"), install(t, "16beta2", "pg_fake", "postgres"), install(t, "19.0", "pg_fake")
+	client, server, chosen := install(t, "18.1 (Debian 18.1-1)", "pg_fake"), install(t, "16beta2", "pg_fake", "postgres"),
+		install(t, "19.0", "pg_fake")
 	t.Setenv("PATH", client+string(os.PathListSeparator)+server)
 	for _, c := range []struct {
 		env   string
@@ -42,7 +44,8 @@ func TestFindPrefersOldestSuitableVersion(t *testing.T) {
 func TestFindNamesVersionToInstall(t *testing.T) {
 	t.Setenv("PATH", install(t, "15.4", "pg_fake"))
 	for program, want := range map[string]string{"pg_fake": "version 15, which is too old", "pg_absent": "pg_absent is not installed"} {
-		if _, _, err := pgbin.Find(t.Context(), program, 17); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "PostgreSQL 17") {
+		if _, _, err := pgbin.Find(t.Context(), program, 17); err == nil || !strings.Contains(err.Error(), want) ||
+			!strings.Contains(err.Error(), "PostgreSQL 17") {
 			t.Errorf("%s: error %v, want %q and the version to install", program, err, want)
 		}
 	}

@@ -29,13 +29,14 @@ func TestGetReloadsChangedFiles(t *testing.T) {
 	now := time.Unix(1000, 0)
 	var log bytes.Buffer
 	open := func() (*reload.Files[string], error) {
-		return reload.Open([]string{one, two}, func() time.Time { return now }, slog.New(slog.NewTextHandler(&log, nil)), func(c [][]byte) (string, error) {
-			text := string(c[0]) + string(c[1])
-			if strings.Contains(text, "bad") {
-				return "", errors.New("it is bad")
-			}
-			return text, nil
-		})
+		return reload.Open([]string{one, two}, func() time.Time { return now }, slog.New(slog.NewTextHandler(&log, nil)),
+			func(c [][]byte) (string, error) {
+				text := string(c[0]) + string(c[1])
+				if strings.Contains(text, "bad") {
+					return "", errors.New("it is bad")
+				}
+				return text, nil
+			})
 	}
 	if _, err := open(); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no files: %v", err)

@@ -26,7 +26,8 @@ func TestArgumentsAddNoLines(t *testing.T) {
 		want   string
 	}{
 		{"%s\t%d\n", []any{hostile, 7}, harmless + "\t7\n"},
-		{"%v|%v|%s\n", []any{errors.New(hostile), []string{hostile}, named(hostile)}, harmless + "|[" + harmless + "]|<" + harmless + ">\n"},
+		{"%v|%v|%s\n", []any{errors.New(hostile), []string{hostile}, named(hostile)},
+			harmless + "|[" + harmless + "]|<" + harmless + ">\n"},
 		{"%q %-5s|%-*s|%04d", []any{"a\nb", "x", 3, "y", uint32(5)}, `"a\nb" x    |y  |0005`},
 		{"%+v", []any{struct{ A string }{hostile}}, "{A:" + harmless + "}"},
 		{"Zoë 日本 \x1b[0m", nil, "Zoë 日本 \x1b[0m"}, // the format string is trusted

@@ -112,10 +112,15 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 		},
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "file with one JSON request per line, or - for standard input")
-	cmd.Flags().StringVarP(&output, "output", "o", "", "write the results to this file instead of standard output, and also report failed requests on standard error")
-	cmd.Flags().BoolVar(&resume, "resume", false, "continue an interrupted run, skipping the requests that already have a result in the --output file.\nEach remaining request needs an idempotency key, because the interrupted run may already have sent it")
-	cmd.Flags().StringVar(&prefix, "key-prefix", "", "if a request has no idempotency key, use PREFIX-N as its key, where N is its line number in the file")
-	cmd.Flags().StringVar(&mode, "mode", "ordered", "how to run the requests: ordered (one at a time, in file order), parallel (concurrently), or stop (like ordered, but stop at the first failure)")
+	cmd.Flags().StringVarP(&output, "output", "o", "",
+		"write the results to this file instead of standard output, and also report failed requests on standard error")
+	cmd.Flags().BoolVar(&resume, "resume", false,
+		"continue an interrupted run, skipping the requests that already have a result in the --output file.\n"+
+			"Each remaining request needs an idempotency key, because the interrupted run may already have sent it")
+	cmd.Flags().StringVar(&prefix, "key-prefix", "",
+		"if a request has no idempotency key, use PREFIX-N as its key, where N is its line number in the file")
+	cmd.Flags().StringVar(&mode, "mode", "ordered", "how to run the requests: ordered (one at a time, in file order), "+
+		"parallel (concurrently), or stop (like ordered, but stop at the first failure)")
 	cmd.Flags().Uint32Var(&parallel, "max-parallel", 0, "maximum number of concurrent requests with --mode parallel (default 16)")
 	return cmd
 }

@@ -77,10 +77,12 @@ func (b *batch) resumeFrom(f *os.File) error {
 		case b.done >= len(b.items):
 			return usagef("--output: there are more results than requests; is the output from a different request file?")
 		case json.Unmarshal(bytes.TrimSpace(text), &one) != nil || one.RequestID != b.items[b.done].GetRequestId():
-			return usagef("--output: line %d is not the result of the request on line %d; is the output from a different request file?", b.done+1, b.lines[b.done])
+			return usagef("--output: line %d is not the result of the request on line %d; "+
+				"is the output from a different request file?", b.done+1, b.lines[b.done])
 		}
 		if one.Error != nil && b.first == nil && b.stop { // the remaining requests must not run
-			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message) //nolint:gosec // an earlier run wrote this status code
+			//nolint:gosec // an earlier run wrote this status code
+			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message)
 		}
 		whole += int64(len(text))
 		b.done++
@@ -99,7 +101,8 @@ func (b *batch) resumeFrom(f *os.File) error {
 	var failures []error
 	for i := b.done; i < len(b.items); i++ {
 		if b.items[i].GetIdempotencyKey() == "" {
-			failures = append(failures, fmt.Errorf("line %d has no idempotency_key: it may have taken effect already; use the same --key-prefix for the first run and for --resume", b.lines[i]))
+			failures = append(failures, fmt.Errorf("line %d has no idempotency_key: it may have taken effect already; "+
+				"use the same --key-prefix for the first run and for --resume", b.lines[i]))
 			if len(failures) == maxListedFailures {
 				break
 			}

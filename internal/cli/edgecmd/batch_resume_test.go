@@ -66,7 +66,8 @@ func TestBatchResume(t *testing.T) {
 	if o := s.run(t, rpg(), args...); o.code != 2 || !strings.Contains(o.err, "--resume") {
 		t.Errorf("previous results would be lost: exit %d %s", o.code, o.err)
 	}
-	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 51 has no idempotency_key") {
+	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 ||
+		!strings.Contains(o.err, "line 51 has no idempotency_key") {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
 	o := s.run(t, rpg(), append(args, "--resume")...)
@@ -86,11 +87,13 @@ func TestBatchResume(t *testing.T) {
 	}
 	// Resuming a finished run sends nothing, and a different request file is detected.
 	before := sent.Load()
-	if o := s.run(t, rpg(), append(args, "--resume")...); o.code != 0 || sent.Load() != before || !strings.Contains(o.out+o.err, "nothing is left to send") {
+	if o := s.run(t, rpg(), append(args, "--resume")...); o.code != 0 || sent.Load() != before ||
+		!strings.Contains(o.out+o.err, "nothing is left to send") {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
 	for _, other := range []string{fileOf(t, lines[1:]...), fileOf(t, lines[:10]...)} {
-		if o := s.run(t, rpg(), "batch", "-f", other, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "from a different request file") {
+		if o := s.run(t, rpg(), "batch", "-f", other, "-o", results, "--resume"); o.code != 2 ||
+			!strings.Contains(o.err, "from a different request file") {
 			t.Errorf("exit %d %s", o.code, o.err)
 		}
 	}
@@ -120,7 +123,8 @@ func TestBatchResumeWithoutResults(t *testing.T) {
 		t.Fatalf("there are results: %q %v", text, err)
 	}
 	lost = false
-	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 1 has no idempotency_key") || sent.Load() != 1 {
+	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 ||
+		!strings.Contains(o.err, "line 1 has no idempotency_key") || sent.Load() != 1 {
 		t.Errorf("exit %d %s, sent %d", o.code, o.err, sent.Load())
 	}
 	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results+".new", "--resume"); o.code != 0 || sent.Load() != 3 {
@@ -148,7 +152,8 @@ func TestBatchOutput(t *testing.T) {
 	sent.Store(0)
 	o = s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--mode", "stop", "--resume")
 	text, err = os.ReadFile(results)
-	if got := linesOf(t, string(text)); err != nil || o.code != 3 || sent.Load() != 0 || len(got) != 3 || got[2].Error.Code != int(codes.Aborted) {
+	if got := linesOf(t, string(text)); err != nil || o.code != 3 || sent.Load() != 0 || len(got) != 3 ||
+		got[2].Error.Code != int(codes.Aborted) {
 		t.Errorf("exit %d %s, sent %d\n%s", o.code, o.err, sent.Load(), text)
 	}
 }

@@ -68,12 +68,14 @@ func TestBatch(t *testing.T) {
 	file := fileOf(t, readLine(0, "p"), "", `{"method":"/rpg.v1.RpgService/ReadPlayer","body":{"id":"bad"}}`, readLine(2, "q"))
 	o := s.run(t, rpg(), "batch", "-f", file, "--mode", "parallel", "--max-parallel", "7")
 	got := linesOf(t, o.out)
-	if o.code != 3 || o.err != "1 of 3 requests failed" || len(got) != 3 || got[0].Body.Username != "a\x1b" || got[1].Error.Code != int(codes.NotFound) || got[2].ID != "2" {
+	if o.code != 3 || o.err != "1 of 3 requests failed" || len(got) != 3 || got[0].Body.Username != "a\x1b" ||
+		got[1].Error.Code != int(codes.NotFound) || got[2].ID != "2" {
 		t.Errorf("exit %d %s\n%s", o.code, o.err, o.out)
 	}
 	o = s.run(t, rpg(), "batch", "-f", fileOf(t, readLine(2, "p")))
 	method, _ := s.last()
-	if o.code != 0 || sent.Load() != 4 || method != rpgv1.RpgService_ReadPlayer_FullMethodName || !slices.Equal(s.header.Get("idempotency-key"), []string{"k2"}) {
+	if o.code != 0 || sent.Load() != 4 || method != rpgv1.RpgService_ReadPlayer_FullMethodName ||
+		!slices.Equal(s.header.Get("idempotency-key"), []string{"k2"}) {
 		t.Errorf("exit %d %s after %d calls; the last was %s with %v", o.code, o.err, sent.Load(), method, s.header)
 	}
 }
@@ -135,7 +137,8 @@ func TestBatchResultsAreInOrder(t *testing.T) {
 		sent.Store(0)
 		o := s.run(t, rpg(), "batch", "-f", fileOf(t, lines...), "--mode", mode)
 		got := linesOf(t, o.out)
-		if o.code != 3 || len(got) != len(lines) || sent.Load() != want.sent || o.err != fmt.Sprintf("%d of 103 requests failed", want.failed) {
+		if o.code != 3 || len(got) != len(lines) || sent.Load() != want.sent ||
+			o.err != fmt.Sprintf("%d of 103 requests failed", want.failed) {
 			t.Fatalf("%s: exit %d %s, %d lines, %d calls", mode, o.code, o.err, len(got), sent.Load())
 		}
 		for i, l := range got {
@@ -150,15 +153,19 @@ func TestBatchResultsAreInOrder(t *testing.T) {
 func TestBatchUsage(t *testing.T) {
 	s, sent := batchServer(t)
 	good := fileOf(t, readLine(0, "p"))
-	bad := fileOf(t, `{"method":"ReadPlayr"}`, readLine(1, "p"), `{`, `{"method":"ReadPlayer","body":{"ide":"1"}}`, `{"method":"other.v1.S/Do"}`, `{"mthod":""}`)
+	bad := fileOf(t, `{"method":"ReadPlayr"}`, readLine(1, "p"), `{`, `{"method":"ReadPlayer","body":{"ide":"1"}}`,
+		`{"method":"other.v1.S/Do"}`, `{"mthod":""}`)
 	o := s.run(t, rpg(), "batch", "-f", bad)
-	for _, want := range []string{`line 1: "ReadPlayr"`, `did you mean "ReadPlayer"`, "line 3: ", "line 4: body: ", "line 5: ", "line 6: unknown field"} {
+	for _, want := range []string{
+		`line 1: "ReadPlayr"`, `did you mean "ReadPlayer"`, "line 3: ", "line 4: body: ", "line 5: ", "line 6: unknown field",
+	} {
 		if o.code != 2 || !strings.Contains(o.err, want) {
 			t.Errorf("exit %d, %q is not in %s", o.code, want, o.err)
 		}
 	}
 	for _, args := range [][]string{
-		{}, {"-f", filepath.Join(t.TempDir(), "none")}, {"-f", fileOf(t)}, {"-f", good, "--mode", "atomic"}, {"-f", good, "--max-parallel", "2"},
+		{}, {"-f", filepath.Join(t.TempDir(), "none")}, {"-f", fileOf(t)}, {"-f", good, "--mode", "atomic"},
+		{"-f", good, "--max-parallel", "2"},
 		{"-f", good, "x"}, {"-f", good, "--idempotency-key", "k"}, {"-f", good, "--timeout", "0s"},
 	} {
 		if o := s.run(t, rpg(), append([]string{"batch"}, args...)...); o.code != 2 {

@@ -54,7 +54,10 @@ func notInHost(r rune) bool {
 }
 
 // call sends the request, with any outgoing metadata in ctx, and waits for the response.
-func call(ctx context.Context, addr string, m protoreflect.MethodDescriptor, request proto.Message, opts *options, cfg Config, more ...grpc.CallOption) (proto.Message, error) {
+func call(
+	ctx context.Context, addr string, m protoreflect.MethodDescriptor, request proto.Message, opts *options, cfg Config,
+	more ...grpc.CallOption,
+) (proto.Message, error) {
 	if opts.timeout <= 0 {
 		return nil, usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
 	}
@@ -77,7 +80,9 @@ func call(ctx context.Context, addr string, m protoreflect.MethodDescriptor, req
 }
 
 // reportDoubt is the interceptor that says so if a request may have taken effect although no edge has responded.
-func reportDoubt(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func reportDoubt(
+	ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
 	var to peer.Peer
 	err := invoke(ctx, method, in, out, conn, append(opts, grpc.Peer(&to))...)
 	if err == nil || to.Addr == nil { // without a peer, nothing was sent
@@ -101,9 +106,11 @@ func callError(err error, addr string, opts *options, cfg Config) error {
 	case st.Code() == codes.Unauthenticated:
 		e.hint = "Add credentials with --token-file or --api-key-file."
 	case st.Code() == codes.Unimplemented && strings.HasPrefix(st.Message(), `"rkcy.admin.`):
-		e.hint = "This is a method of the admin API. Give the portal's gRPC address with --edge, or start the edge with --set edge.admin_api=true."
+		e.hint = "This is a method of the admin API. Give the portal's gRPC address with --edge, " +
+			"or start the edge with --set edge.admin_api=true."
 	case st.Code() == codes.Unimplemented && strings.Contains(st.Message(), "is not a method of this edge"):
-		e.hint = fmt.Sprintf("The edge at %s runs another program, or another version of this one. If you have rebuilt the program, restart the edge.", addr)
+		e.hint = fmt.Sprintf("The edge at %s runs another program, or another version of this one. "+
+			"If you have rebuilt the program, restart the edge.", addr)
 	case own && st.Code() == codes.DeadlineExceeded:
 		e.hint = fmt.Sprintf("%s did not respond within %v.", addr, opts.timeout)
 	}

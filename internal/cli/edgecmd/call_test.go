@@ -13,7 +13,8 @@ func TestUnknownMethodHasHint(t *testing.T) {
 		`"ledger.v1.LedgerService/CreateBank" is not a method of this edge`:  "restart the edge",
 		`"rkcy.admin.v1.PlatformService/Pause" is not a method of this edge`: "edge.admin_api",
 	} {
-		if err := callError(status.Error(codes.Unimplemented, message), "127.0.0.1:9", &options{}, Config{}); !strings.Contains(err.Error(), want) {
+		if err := callError(status.Error(codes.Unimplemented, message), "127.0.0.1:9", &options{},
+			Config{}); !strings.Contains(err.Error(), want) {
 			t.Errorf("got %q, want a hint with %q", err, want)
 		}
 	}

@@ -99,7 +99,9 @@ type options struct {
 // add adds the connection and output flags to cmd as persistent flags.
 func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 	flags, s := cmd.PersistentFlags(), &secure{}
-	flags.StringVar(&o.addr, "edge", "", fmt.Sprintf("address of the edge, as host:port; separate several addresses with commas (default: $%s if set, else %s%s)", cfg.env(), cfg.nearby(), cfg.DefaultAddr))
+	flags.StringVar(&o.addr, "edge", "", fmt.Sprintf(
+		"address of the edge, as host:port; separate several addresses with commas (default: $%s if set, else %s%s)",
+		cfg.env(), cfg.nearby(), cfg.DefaultAddr))
 	flags.BoolVar(&o.json, "json", false, "print the response or error as JSON")
 	flags.DurationVar(&o.timeout, "timeout", protocol.DefaultTimeout, "how long to wait for the response")
 	s.add(cmd, cfg)
@@ -131,7 +133,8 @@ Exit codes: 0 success, %d usage error, %d rejected by the server, %d unavailable
 	}
 	cfg.secure = opts.add(root, cfg)
 	root.PersistentFlags().StringVar(&opts.idempotencyKey, "idempotency-key", "",
-		"key of your choice that makes retries safe: a request that is repeated with the same key takes effect only once and gets the same response")
+		"key of your choice that makes retries safe: a request that is repeated with the same key takes effect only "+
+			"once and gets the same response")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usagef("%s; see %s --help", terminal.Escape(err.Error()), cmd.CommandPath())
 	})
@@ -272,7 +275,8 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 		header := metadata.MD{}
 		answer, err := call(ctx, target, m, request, opts, cfg, grpc.Header(&header))
 		if plan, ok := planOf(err); ok && opts.json {
-			return show(cmd.OutOrStdout(), &structpb.Struct{Fields: map[string]*structpb.Value{"explanation": structpb.NewStringValue(plan)}}, opts)
+			return show(cmd.OutOrStdout(),
+				&structpb.Struct{Fields: map[string]*structpb.Value{"explanation": structpb.NewStringValue(plan)}}, opts)
 		} else if ok {
 			_, err := io.WriteString(cmd.OutOrStdout(), plan)
 			return err

@@ -158,7 +158,8 @@ type outcome struct {
 func command(ctx context.Context, service protoreflect.ServiceDescriptor, env map[string]string, args ...string) outcome {
 	root := &cobra.Command{Use: "my-app", SilenceErrors: true, SilenceUsage: true}
 	root.AddCommand(edgecmd.New(edgecmd.Config{App: "my-app", Service: service, Getenv: func(k string) string { return env[k] },
-		Examples: map[string]string{"CreatePlayer": "username=brock01"}, OpenAPI: []byte(`{"paths":{"/x":{"post":{"operationId":"RpgService_CreatePlayer","summary":"Creates a player."}}}}`)}))
+		Examples: map[string]string{"CreatePlayer": "username=brock01"},
+		OpenAPI:  []byte(`{"paths":{"/x":{"post":{"operationId":"RpgService_CreatePlayer","summary":"Creates a player."}}}}`)}))
 	var out bytes.Buffer
 	root.SetOut(&out)
 	root.SetErr(&out)

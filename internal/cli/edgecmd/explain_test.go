@@ -24,7 +24,8 @@ func TestExplanationIsPrintedAsTextOrJSON(t *testing.T) {
 		t.Errorf("got %+v, want %q", o, text)
 	}
 	var got map[string]string
-	if o := s.run(t, rpg(), "delete", "player", "id=p", "--json"); o.code != 0 || json.Unmarshal([]byte(o.out), &got) != nil || got["explanation"] != text {
+	if o := s.run(t, rpg(), "delete", "player", "id=p", "--json"); o.code != 0 ||
+		json.Unmarshal([]byte(o.out), &got) != nil || got["explanation"] != text {
 		t.Errorf("got %+v, want JSON with the explanation %q", o, text)
 	}
 }

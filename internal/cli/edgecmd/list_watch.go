@@ -69,7 +69,8 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 
 // receiveList applies the updates of one stream to list, and passes them to show.
 func receiveList(
-	ctx context.Context, c edgev1.PushServiceClient, in *edgev1.SubscribeListRequest, list *listcopy.List, show func(*edgev1.ListEvent) error,
+	ctx context.Context, c edgev1.PushServiceClient, in *edgev1.SubscribeListRequest, list *listcopy.List,
+	show func(*edgev1.ListEvent) error,
 ) (received bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -31,8 +31,10 @@ var consistencies = map[string]edgev1.Consistency{
 
 func (f *readFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.consistency, "consistency", "",
-		"how current the result must be: linearizable (reflects every acknowledged transaction; the read goes through Kafka), session (reflects at least the transactions given with --after) or eventual (may be slightly stale)")
-	cmd.Flags().StringSliceVar(&f.after, "after", nil, "ID of a transaction that the read must see (requires --consistency session); may be repeated")
+		"how current the result must be: linearizable (reflects every acknowledged transaction; the read goes through "+
+			"Kafka), session (reflects at least the transactions given with --after) or eventual (may be slightly stale)")
+	cmd.Flags().StringSliceVar(&f.after, "after", nil,
+		"ID of a transaction that the read must see (requires --consistency session); may be repeated")
 	_ = cmd.RegisterFlagCompletionFunc("consistency",
 		cobra.FixedCompletions([]string{"linearizable", "session", "eventual"}, cobra.ShellCompDirectiveNoFileComp))
 }
@@ -47,7 +49,8 @@ func (f *readFlags) wanted() (bool, error) {
 		return false, nil
 	case !known:
 		names := []string{"linearizable", "session", "eventual"}
-		return false, usagef("--consistency: %q is not one of %s%s", f.consistency, strings.Join(names, ", "), suggest.Hint(f.consistency, names))
+		return false, usagef("--consistency: %q is not one of %s%s",
+			f.consistency, strings.Join(names, ", "), suggest.Hint(f.consistency, names))
 	case len(f.after) > 0 && f.consistency != "session":
 		return false, usagef("--after requires --consistency session")
 	}
@@ -55,7 +58,9 @@ func (f *readFlags) wanted() (bool, error) {
 }
 
 // read uses ReadService to read the instance that a Read<Concern> request identifies.
-func (f *readFlags) read(ctx context.Context, addr, object string, request proto.Message, opts *options, cfg Config) (proto.Message, error) {
+func (f *readFlags) read(
+	ctx context.Context, addr, object string, request proto.Message, opts *options, cfg Config,
+) (proto.Message, error) {
 	key := ""
 	request.ProtoReflect().Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		if fd.Kind() == protoreflect.StringKind && !fd.IsList() && !fd.IsMap() {
@@ -127,12 +132,14 @@ printed as a JSON object on its own line.`
 	in, reading := &edgev1.ListRequest{}, &readFlags{}
 	flags := cmd.Flags()
 	flags.StringVar(&in.Filter, "filter", "", "list only instances that match this expression")
-	flags.StringVar(&in.OrderBy, "order-by", "", "comma-separated fields to sort by; add desc after a field for descending order (default: sort by the instance's key)")
+	flags.StringVar(&in.OrderBy, "order-by", "",
+		"comma-separated fields to sort by; add desc after a field for descending order (default: sort by the instance's key)")
 	flags.Int32Var(&in.PageSize, "page-size", 0, "number of instances per page, at most 1000 (default 50)")
 	flags.StringVar(&in.PageToken, "page-token", "", "fetch the next page, using the token from the previous page")
 	watch := flags.Bool("watch", false, "keep running, and print each change to the list")
 	reading.add(cmd)
-	flags.Lookup("consistency").Usage = "which transactions must reach the database before it is read: linearizable (all acknowledged transactions), session (those given with --after) or eventual (none; the default)"
+	flags.Lookup("consistency").Usage = "which transactions must reach the database before it is read: " +
+		"linearizable (all acknowledged transactions), session (those given with --after) or eventual (none; the default)"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 {
 			return usagef("%s needs the name of one Concern", cmd.CommandPath())
@@ -147,7 +154,9 @@ printed as a JSON object on its own line.`
 		}
 		if *watch {
 			limit := uint32(in.GetPageSize()) //nolint:gosec // the edge rejects what a negative number becomes
-			return watchList(cmd, addr, &edgev1.SubscribeListRequest{Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), Limit: limit}, opts, cfg)
+			return watchList(cmd, addr, &edgev1.SubscribeListRequest{
+				Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), Limit: limit,
+			}, opts, cfg)
 		}
 		out, err := list(cmd.Context(), addr, in, opts, cfg)
 		if err != nil {
@@ -191,7 +200,8 @@ func showList(cmd *cobra.Command, out *edgev1.ListResponse, opts *options) error
 		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "nothing was found\n")
 	}
 	if out.GetMissingSqlIndex() != "" {
-		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "this list reads most of a large table; it needs an index: %s\n", out.GetMissingSqlIndex())
+		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "this list reads most of a large table; it needs an index: %s\n",
+			out.GetMissingSqlIndex())
 	}
 	if out.GetNextPageToken() != "" {
 		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "there are more: --page-token %s\n", out.GetNextPageToken())

@@ -79,21 +79,25 @@ func serveReads(t *testing.T, r *reader) func(args ...string) outcome {
 func TestList(t *testing.T) {
 	r := &reader{}
 	run := serveReads(t, r)
-	got := run("list", "character", "--filter", "active = true", "--order-by", "id desc", "--page-size", "2", "--page-token", "x", "--after", "one", "--consistency", "session")
+	got := run("list", "character", "--filter", "active = true", "--order-by", "id desc", "--page-size", "2",
+		"--page-token", "x", "--after", "one", "--consistency", "session")
 	if got.code != 0 || !strings.HasPrefix(got.out, "- id:        c1\n  player_id:") || strings.Count(got.out, "\n- ") != 1 ||
 		!strings.Contains(got.out, "--page-token more") || !strings.Contains(got.out, "CREATE INDEX") {
 		t.Errorf("%+v", got)
 	}
 	want := &edgev1.ListRequest{
-		Concern: "character", Filter: "active = true", OrderBy: "id desc", PageSize: 2, PageToken: "x", After: []string{"one"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION,
+		Concern: "character", Filter: "active = true", OrderBy: "id desc", PageSize: 2, PageToken: "x",
+		After: []string{"one"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION,
 	}
 	if !proto.Equal(r.listed, want) {
 		t.Errorf("asked for %v", r.listed)
 	}
-	if got := run("list", "character", "--filter", "x", "--json"); got.code != 0 || !strings.Contains(got.out, `"next_page_token": "more"`) {
+	if got := run("list", "character", "--filter", "x", "--json"); got.code != 0 ||
+		!strings.Contains(got.out, `"next_page_token": "more"`) {
 		t.Errorf("%+v", got)
 	}
-	if got := run("list", "player-username"); got.code != 0 || got.out != "nothing was found\n" || r.listed.GetConcern() != "player_username" {
+	if got := run("list", "player-username"); got.code != 0 || got.out != "nothing was found\n" ||
+		r.listed.GetConcern() != "player_username" {
 		t.Errorf("%+v", got)
 	}
 	for _, args := range [][]string{{"list"}, {"list", "a", "b"}, {"list", "a", "--after", "one"}, {"list", "a", "--consistency", "x"}} {
@@ -111,7 +115,8 @@ func TestReadWithConsistency(t *testing.T) {
 	if got.code != 0 || !strings.Contains(got.out, "Brock") {
 		t.Errorf("%+v", got)
 	}
-	if in := r.asked; in.GetConcern() != "character" || in.GetConsistency() != edgev1.Consistency_CONSISTENCY_SESSION || strings.Join(in.GetAfter(), " ") != "one two" {
+	if in := r.asked; in.GetConcern() != "character" || in.GetConsistency() != edgev1.Consistency_CONSISTENCY_SESSION ||
+		strings.Join(in.GetAfter(), " ") != "one two" {
 		t.Errorf("asked for %v", in)
 	}
 	if got := run("id=c1", "--consistency", "eventual", "--json"); got.code != 0 || !strings.Contains(got.out, `"fullname"`) {

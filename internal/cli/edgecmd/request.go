@@ -31,11 +31,15 @@ type requestOptions struct {
 
 func (w *requestOptions) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&w.match, "if-match", "", "run the request only if the instance has this version (such as 3) or this ETag (as printed by --show-etag); use * to require only that the instance exists")
-	f.StringVar(&w.none, "if-none-match", "", "run the request only if the instance does not have this version or ETag; use * to require that the instance does not exist")
+	f.StringVar(&w.match, "if-match", "", "run the request only if the instance has this version (such as 3) or this "+
+		"ETag (as printed by --show-etag); use * to require only that the instance exists")
+	f.StringVar(&w.none, "if-none-match", "", "run the request only if the instance does not have this version or ETag; "+
+		"use * to require that the instance does not exist")
 	f.BoolVar(&w.async, "async", false, "print the transaction id instead of waiting for the result")
-	f.DurationVar(&w.wait, "wait", 0, "with --async, wait up to this long for the result, and print the transaction id only if the result has not arrived; must be whole seconds")
-	f.BoolVar(&w.showTag, "show-etag", false, "also print the instance's ETag to standard error; the ETag identifies its version, for use with --if-match")
+	f.DurationVar(&w.wait, "wait", 0, "with --async, wait up to this long for the result, "+
+		"and print the transaction id only if the result has not arrived; must be whole seconds")
+	f.BoolVar(&w.showTag, "show-etag", false,
+		"also print the instance's ETag to standard error; the ETag identifies its version, for use with --if-match")
 }
 
 // into validates the flags and adds them to the outgoing metadata of ctx.
@@ -82,7 +86,8 @@ func (w *requestOptions) report(out, errs io.Writer, header metadata.MD, opts *o
 	if opts.json {
 		_, err = terminal.Fprintf(out, "{\"txn_id\":%q,\"location\":%q}\n", id[0], at[0])
 	} else {
-		_, err = terminal.Fprintf(out, "accepted: %s\nFor the result, run \"%s txn show %s --status\" or GET %s.\n", id[0], app, id[0], at[0])
+		_, err = terminal.Fprintf(out, "accepted: %s\nFor the result, run \"%s txn show %s --status\" or GET %s.\n",
+			id[0], app, id[0], at[0])
 	}
 	return true, err
 }

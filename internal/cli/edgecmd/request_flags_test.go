@@ -30,7 +30,10 @@ func TestRequestFlagsBecomeMetadata(t *testing.T) {
 			}
 		}
 	}
-	for _, args := range [][]string{{"--if-match", "x"}, {"--if-none-match", "-1"}, {"--wait", "5s"}, {"--async", "--wait", "1500ms"}, {"--async", "--wait", "-1s"}} {
+	for _, args := range [][]string{
+		{"--if-match", "x"}, {"--if-none-match", "-1"}, {"--wait", "5s"}, {"--async", "--wait", "1500ms"},
+		{"--async", "--wait", "-1s"},
+	} {
 		if o := s.run(t, rpg(), append([]string{"update", "player", "id=p", "username=x"}, args...)...); o.code != 2 {
 			t.Errorf("%v: exit %d %s", args, o.code, o.err)
 		}

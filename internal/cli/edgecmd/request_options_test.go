@@ -25,7 +25,8 @@ func TestRequestOptionsReportHeaders(t *testing.T) {
 	} {
 		var out, errs bytes.Buffer
 		pending, err := c.requestOptions.report(&out, &errs, c.header, &options{json: c.json}, "rpg")
-		if err != nil || pending != c.pending || !strings.HasPrefix(out.String(), c.out) || (c.out == "") != (out.Len() == 0) || errs.String() != c.errs {
+		if err != nil || pending != c.pending || !strings.HasPrefix(out.String(), c.out) ||
+			(c.out == "") != (out.Len() == 0) || errs.String() != c.errs {
 			t.Errorf("%s: %v %v %q %q", name, pending, err, &out, &errs)
 		}
 	}

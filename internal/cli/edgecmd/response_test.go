@@ -31,7 +31,10 @@ func TestResponseOutputIsEscaped(t *testing.T) {
 		if method == "ReadPlayer" {
 			return &rpgv1.PlayerView{Id: "p", Username: "a\x1b[31mb\u009b\u202e\n\u0085<é>"}, nil
 		}
-		return &rpgv1.Character{Id: "c", Fullname: ` "x"`, Active: true, Currency: &rpgv1.Currency{Gold: -5}, Items: []*rpgv1.Item{{Id: "i1", Description: "sword"}, {Id: "i2"}}}, nil
+		return &rpgv1.Character{
+			Id: "c", Fullname: ` "x"`, Active: true, Currency: &rpgv1.Currency{Gold: -5},
+			Items: []*rpgv1.Item{{Id: "i1", Description: "sword"}, {Id: "i2"}},
+		}, nil
 	}
 	o := s.run(t, rpg(), "read", "character", "id=c")
 	want := `id:        c
@@ -54,7 +57,8 @@ owner:     ""
 		t.Errorf("exit %d %s\n%s", o.code, o.err, o.out)
 	}
 	o = s.run(t, rpg(), "read", "player", "id=p")
-	if want := "id:         p\nusername:   \"a\\x1b[31mb\\u009b\\u202e\\n\\u0085<é>\"\nactive:     false\nlimits_id:  \"\"\nowner:      \"\"\ncharacters: []\n"; o.out != want {
+	if want := "id:         p\nusername:   \"a\\x1b[31mb\\u009b\\u202e\\n\\u0085<é>\"\nactive:     false\n" +
+		"limits_id:  \"\"\nowner:      \"\"\ncharacters: []\n"; o.out != want {
 		t.Errorf("got  %q\nwant %q", o.out, want)
 	}
 	// JSON output round-trips and is also safe for a terminal.
@@ -88,8 +92,10 @@ func TestResponseOutputCoversAllFieldTypes(t *testing.T) {
 			return in, nil
 		}
 		out := dynamicpb.NewMessage(md)
-		return out, protojson.Unmarshal([]byte(`{"id":"t","color":"RED","tags":["a","b c"],"points":[{"x":1,"y":2}],"labels":{"b":"2","a\u001b":"1"},
-			"spots":{"3":{"x":1}},"ratio":"NaN","raw":"AQI=","on":true,"right":0,"at":"2030-01-02T15:04:05Z","note":"\u009b","colors":[7]}`), out)
+		return out, protojson.Unmarshal(
+			[]byte(`{"id":"t","color":"RED","tags":["a","b c"],"points":[{"x":1,"y":2}],"labels":{"b":"2","a\u001b":"1"},
+			"spots":{"3":{"x":1}},"ratio":"NaN","raw":"AQI=","on":true,"right":0,"at":"2030-01-02T15:04:05Z","note":"\u009b","colors":[7]}`),
+			out)
 	}
 	want := `id:     t
 color:  RED
@@ -197,7 +203,8 @@ func TestErrorOutputShowsDetails(t *testing.T) {
 			Reason: "TOO_POOR", Metadata: map[string]string{"txn_id": "7\u009b", "concern": "Character"}})
 	}
 	o := s.run(t, rpg(), "fund", "character", "id=c", "gold=-7")
-	if want := "FAILED_PRECONDITION: \"gold: 5 < 7\\x1b[2J\"\n  reason: TOO_POOR\n  concern: Character\n  txn_id: \"7\\u009b\""; o.err != want {
+	if want := "FAILED_PRECONDITION: \"gold: 5 < 7\\x1b[2J\"\n  reason: TOO_POOR\n  concern: Character\n" +
+		"  txn_id: \"7\\u009b\""; o.err != want {
 		t.Errorf("got  %q\nwant %q", o.err, want)
 	}
 	o = s.run(t, rpg(), "fund", "character", "id=c", "gold=-7", "--json")
@@ -224,7 +231,8 @@ func TestAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	try := func(variable string, flags ...string) outcome {
-		return command(t.Context(), rpg(), map[string]string{"MY_APP_EDGE": variable}, append([]string{"edge", "read", "player", "id=p"}, flags...)...)
+		return command(t.Context(), rpg(), map[string]string{"MY_APP_EDGE": variable},
+			append([]string{"edge", "read", "player", "id=p"}, flags...)...)
 	}
 	for _, good := range []string{s.addr, "localhost:" + port, ":" + port} {
 		if o := try(good); o.code != 0 {
@@ -272,7 +280,8 @@ func TestUnreachableServerExitsUnavailable(t *testing.T) {
 		!strings.HasSuffix(o.err, "\nIs the edge running at "+addr+"? Set another address with --edge or MY_APP_EDGE.") {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
-	if o := command(t.Context(), rpg(), nil, "edge", "read", "player", "id=p", "--edge", addr, "--json"); o.code != 4 || !json.Valid([]byte(o.err)) {
+	if o := command(t.Context(), rpg(), nil, "edge", "read", "player", "id=p", "--edge", addr, "--json"); o.code != 4 ||
+		!json.Valid([]byte(o.err)) {
 		t.Errorf("JSON: exit %d %s", o.code, o.err)
 	}
 
@@ -350,12 +359,16 @@ func TestInterruptCancelsCall(t *testing.T) {
 
 func TestHelp(t *testing.T) {
 	o := command(t.Context(), rpg(), nil, "edge", "create", "player", "--help")
-	for _, want := range []string{"Creates a player.\n\nFields:\n  id         text\n  username   text\n  active     true or false\n  limits_id  text\n", "  my-app edge create player username=brock01\n"} {
+	for _, want := range []string{
+		"Creates a player.\n\nFields:\n  id         text\n  username   text\n  active     true or false\n  limits_id  text\n",
+		"  my-app edge create player username=brock01\n",
+	} {
 		if o.code != 0 || !strings.Contains(o.out, want) {
 			t.Errorf("exit %d %s\n%q is not in\n%s", o.code, o.err, want, o.out)
 		}
 	}
-	if o := command(t.Context(), rpg(), nil, "edge"); o.code != 0 || !strings.Contains(o.out, "Exit codes: 0 success, 2 usage error, 3 rejected by the server, 4 unavailable, 1 other errors.") {
+	if o := command(t.Context(), rpg(), nil, "edge"); o.code != 0 || !strings.Contains(o.out,
+		"Exit codes: 0 success, 2 usage error, 3 rejected by the server, 4 unavailable, 1 other errors.") {
 		t.Errorf("exit %d %s", o.code, o.out)
 	}
 	// Streaming RPCs get no command.
@@ -377,7 +390,8 @@ func TestCompletion(t *testing.T) {
 		{[]string{"create", "player", "active="}, "active=true active=false"},
 		{[]string{"create", "player", "active=t"}, "active=true"},
 		{[]string{"create", "player", "nope="}, ""},
-		{[]string{"trade", "lhs.c"}, "lhs.character_id= lhs.currency.gold= lhs.currency.faction_0= lhs.currency.faction_1= lhs.currency.faction_2="},
+		{[]string{"trade", "lhs.c"},
+			"lhs.character_id= lhs.currency.gold= lhs.currency.faction_0= lhs.currency.faction_1= lhs.currency.faction_2="},
 		{[]string{"fund", "character", "items={}", "it"}, "items="},
 		{[]string{"make", "thing", "color="}, "color=COLOR_UNSPECIFIED color=RED color=GREEN"},
 		{[]string{"make", "thing", "lab"}, "labels."},
@@ -389,7 +403,8 @@ func TestCompletion(t *testing.T) {
 		o := command(t.Context(), service, nil, append([]string{"__complete", "edge"}, c.args...)...)
 		var got []string
 		for line := range strings.SplitSeq(o.out, "\n") {
-			if word, _, _ := strings.Cut(line, "\t"); word != "" && !strings.HasPrefix(word, ":") && !strings.HasPrefix(word, "Completion ended") {
+			if word, _, _ := strings.Cut(line, "\t"); word != "" && !strings.HasPrefix(word, ":") &&
+				!strings.HasPrefix(word, "Completion ended") {
 				got = append(got, word)
 			}
 		}

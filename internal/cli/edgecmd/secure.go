@@ -30,12 +30,18 @@ type secure struct {
 
 func (s *secure) add(cmd *cobra.Command, cfg Config) {
 	flags := cmd.PersistentFlags()
-	flags.StringVar(&s.ca, "tls-ca", "", "use TLS, and verify the edge's certificate with the CA certificates in this file; pass \""+systemCAs+"\" to use the operating system's CA certificates (default: $"+cfg.variable("TLS_CA")+")")
-	flags.StringVar(&s.cert, "tls-cert", "", "file with the TLS client certificate to present to the edge (default: $"+cfg.variable("TLS_CERT")+")")
+	flags.StringVar(&s.ca, "tls-ca", "",
+		"use TLS, and verify the edge's certificate with the CA certificates in this file; pass \""+systemCAs+
+			"\" to use the operating system's CA certificates (default: $"+cfg.variable("TLS_CA")+")")
+	flags.StringVar(&s.cert, "tls-cert", "", "file with the TLS client certificate to present to the edge (default: $"+
+		cfg.variable("TLS_CERT")+")")
 	flags.StringVar(&s.key, "tls-key", "", "private key file for --tls-cert (default: $"+cfg.variable("TLS_KEY")+")")
-	flags.StringVar(&s.serverName, "tls-server-name", "", "host name for which the edge's certificate must be valid (default: the host in --edge)")
-	flags.StringVar(&s.tokenFile, "token-file", "", "file containing a bearer token (default: $"+cfg.variable("TOKEN_FILE")+", or the token itself in $"+cfg.variable("TOKEN")+")")
-	flags.StringVar(&s.keyFile, "api-key-file", "", "file containing an API key (default: $"+cfg.variable("API_KEY_FILE")+", or the key itself in $"+cfg.variable("API_KEY")+")")
+	flags.StringVar(&s.serverName, "tls-server-name", "",
+		"host name for which the edge's certificate must be valid (default: the host in --edge)")
+	flags.StringVar(&s.tokenFile, "token-file", "", "file containing a bearer token (default: $"+
+		cfg.variable("TOKEN_FILE")+", or the token itself in $"+cfg.variable("TOKEN")+")")
+	flags.StringVar(&s.keyFile, "api-key-file", "", "file containing an API key (default: $"+
+		cfg.variable("API_KEY_FILE")+", or the key itself in $"+cfg.variable("API_KEY")+")")
 }
 
 // secureFrom reads the flags that secure.add defined.

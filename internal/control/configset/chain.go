@@ -32,7 +32,8 @@ func (c *chain) next(r record.Record) *rkcyv1.ConfigVersion {
 		return nil
 	}
 	if v.GetVersion() != c.latest+1 {
-		c.logger.Debug("ignoring a config version that lost a concurrent update", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+		c.logger.Debug("ignoring a config version that lost a concurrent update", "topic", r.Topic, "offset", r.Offset,
+			"version", v.GetVersion())
 		return nil
 	}
 	c.latest = v.GetVersion()
@@ -129,7 +130,8 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 	for _, i := range v.GetInstances() {
 		m := d.New()
 		if err := proto.Unmarshal(i.GetValue(), m); err != nil {
-			return Set{}, txn.Errorf(errcode.DataLoss, "version %d: instance %q of %s cannot be decoded: %w", v.GetVersion(), i.GetKey(), d.Name, err)
+			return Set{}, txn.Errorf(errcode.DataLoss, "version %d: instance %q of %s cannot be decoded: %w",
+				v.GetVersion(), i.GetKey(), d.Name, err)
 		}
 		if key := d.KeyOf(m); key != i.GetKey() {
 			return Set{}, txn.Errorf(errcode.DataLoss,

@@ -86,7 +86,12 @@ func parse(t *testing.T, d configset.Definition, text string) []proto.Message {
 func world(t *testing.T) (kafka.Config, topology.Names) {
 	t.Helper()
 	log := kafkatest.Config(t)
-	cfg := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name(t, "configset")), Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(1))}}}}
+	cfg := platformfile.Config{
+		File: &platformv1.File{
+			Name:     new(kafkatest.Name(t, "configset")),
+			Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(1))}},
+		},
+	}
 	update, err := rollout.PrepareUpdate(t.Context(), log, cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "test")
@@ -113,10 +118,12 @@ func replace(t *testing.T, log kafka.Config, names topology.Names, d configset.D
 func TestReplace(t *testing.T) {
 	log, names := world(t)
 	d := limits(t)
-	if v := replace(t, log, names, d, "- {id: low, max_characters: 3}\n- {id: high, max_characters: 9, gold: {low: 1}}\n", "anna"); v.GetVersion() != 1 {
+	if v := replace(t, log, names, d, "- {id: low, max_characters: 3}\n- {id: high, max_characters: 9, gold: {low: 1}}\n",
+		"anna"); v.GetVersion() != 1 {
 		t.Errorf("version %d, want 1", v.GetVersion())
 	}
-	r, err := configset.PrepareReplace(t.Context(), log, names, d, parse(t, d, "- {id: low, max_characters: 5, one: a, factor: 0.5}\n- {id: new}\n"))
+	r, err := configset.PrepareReplace(t.Context(), log, names, d,
+		parse(t, d, "- {id: low, max_characters: 5, one: a, factor: 0.5}\n- {id: new}\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,7 +141,8 @@ add new: {"id":"new"}`
 		t.Errorf("current: %v", r.Current)
 	}
 	// PrepareReplace changed nothing, and republishing the same set creates no version.
-	if v := replace(t, log, names, d, "- {id: high, gold: {low: 1}, max_characters: 9}\n- {id: low, max_characters: 3}\n", "ben"); v.GetVersion() != 1 || v.GetAuthor() != "anna" {
+	if v := replace(t, log, names, d, "- {id: high, gold: {low: 1}, max_characters: 9}\n- {id: low, max_characters: 3}\n",
+		"ben"); v.GetVersion() != 1 || v.GetAuthor() != "anna" {
 		t.Errorf("the same set made version %v", v)
 	}
 	if v, err := r.Apply(t.Context(), "ben"); err != nil || v.GetVersion() != 2 {
@@ -257,7 +265,9 @@ func TestFollow(t *testing.T) {
 	send(t, log, names, []byte{0xff, 0xff})
 	send(t, log, names, nil)
 	send(t, log, names, marshal(&rkcyv1.ConfigVersion{Version: 2, Concern: "limits"}))
-	send(t, log, names, marshal(&rkcyv1.ConfigVersion{Version: 3, Concern: "limits", Author: "vandal", Instances: []*rkcyv1.ConfigInstance{{Key: "a", Value: []byte{0xff}}}}))
+	send(t, log, names, marshal(&rkcyv1.ConfigVersion{
+		Version: 3, Concern: "limits", Author: "vandal", Instances: []*rkcyv1.ConfigInstance{{Key: "a", Value: []byte{0xff}}},
+	}))
 	send(t, log, names, marshal(&rkcyv1.ConfigVersion{Version: 4, Concern: "limits", Instances: []*rkcyv1.ConfigInstance{{Key: "a"}}}))
 	send(t, log, names, marshal(&rkcyv1.ConfigVersion{Version: 5, Concern: "not ours"}))
 	late, lateDone := follow()
@@ -314,7 +324,8 @@ func (l *lockedBuffer) String() string {
 
 func TestSetMustFitMessageLimit(t *testing.T) {
 	log, d := kafkatest.Config(t), limits(t)
-	_, v := registrytest.Update(t, log, "name: "+kafkatest.Name(t, "configset")+"\nkafka: {max_message_bytes: 1MiB}\nconcerns: [{name: player}]\n")
+	_, v := registrytest.Update(t, log, "name: "+kafkatest.Name(t, "configset")+
+		"\nkafka: {max_message_bytes: 1MiB}\nconcerns: [{name: player}]\n")
 	names := topology.NewNames(v.GetConfig())
 	replace(t, log, names, d, "- id: a\n  one: "+strings.Repeat("x", 400_000), "test")
 	_, err := configset.PrepareReplace(t.Context(), log, names, d, parse(t, d, "- id: a\n  one: "+strings.Repeat("x", 420_000)))

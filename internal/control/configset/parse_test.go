@@ -117,7 +117,8 @@ func TestParseReportsEveryError(t *testing.T) {
 - {id: t, gold: 3}
 - {id: s, max_characters: 3000000000}
 `, []string{
-			"l.yaml:1: [0].id: ", "l.yaml:2: [1].tags: found text, expected a list", "l.yaml:3: [2].by_name: found a list, expected a mapping",
+			"l.yaml:1: [0].id: ", "l.yaml:2: [1].tags: found text, expected a list",
+			"l.yaml:3: [2].by_name: found a list, expected a mapping",
 			`l.yaml:4: [3].by_name.n: "x" is not a whole number`, "l.yaml:5: [4].other: conflicts with one", "l.yaml:6: [5].since: ",
 			"l.yaml:7: [6].id: found a mapping, expected text", "l.yaml:8: [7].gold: found a number, expected the fields low, high",
 			"l.yaml:9: [8].max_characters: 3000000000 is not a whole number of type int32",
@@ -156,7 +157,10 @@ func TestParseReportsEveryError(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, text := range []string{"- id: a\n", "[{\"id\":\"a\",\"tiers\":[{}]}]", "- &a {id: x, gold: *a}\n", "- ? [a]\n  : b\n", "- <<: {id: a}\n", "? ", "- {by_name: {? a}}", "- {since: &a [*a, *a]}"} {
+	for _, text := range []string{
+		"- id: a\n", "[{\"id\":\"a\",\"tiers\":[{}]}]", "- &a {id: x, gold: *a}\n", "- ? [a]\n  : b\n",
+		"- <<: {id: a}\n", "? ", "- {by_name: {? a}}", "- {since: &a [*a, *a]}",
+	} {
 		f.Add([]byte(text))
 	}
 	d := limits(f)

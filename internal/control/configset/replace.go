@@ -37,7 +37,9 @@ type Replacement struct {
 // PrepareReplace validates the instances and compares them with the published set, without changing anything.
 // If an instance is invalid, the error has type protofile.Faults. It also fails if the config topic or the
 // platform topic cannot be read, or if the set is too large for the platform's message size limit.
-func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names, d Definition, instances []proto.Message) (*Replacement, error) {
+func PrepareReplace(
+	ctx context.Context, log kafka.Config, names topology.Names, d Definition, instances []proto.Message,
+) (*Replacement, error) {
 	if faults := d.check(instances, numbered); len(faults) > 0 {
 		return nil, faults
 	}
@@ -99,7 +101,10 @@ func CheckSize(d Definition, instances []proto.Message, messageBytes int) error 
 
 func checkSize(v *rkcyv1.ConfigVersion, messageBytes int) error {
 	if size, limit := proto.Size(v), txnlimit.RecordBytes(messageBytes); size > limit {
-		return protofile.Faults{{Message: fmt.Sprintf("the set has %d bytes; at most %d are allowed while kafka.max_message_bytes is %d", size, limit, messageBytes)}}
+		return protofile.Faults{{
+			Message: fmt.Sprintf("the set has %d bytes; at most %d are allowed while kafka.max_message_bytes is %d",
+				size, limit, messageBytes),
+		}}
 	}
 	return nil
 }
@@ -131,10 +136,12 @@ func (r *Replacement) Apply(ctx context.Context, author string) (*rkcyv1.ConfigV
 			won = v
 		}
 	}); err != nil {
-		return nil, fmt.Errorf("version %d of %s was sent, but it is unknown whether it took effect: %w", version.GetVersion(), version.GetConcern(), err)
+		return nil, fmt.Errorf("version %d of %s was sent, but it is unknown whether it took effect: %w",
+			version.GetVersion(), version.GetConcern(), err)
 	}
 	if !proto.Equal(won, version) {
-		return nil, txn.Errorf(errcode.Aborted, "%s published version %d (%s) at the same time; nothing was changed; review the differences and try again",
+		return nil, txn.Errorf(errcode.Aborted,
+			"%s published version %d (%s) at the same time; nothing was changed; review the differences and try again",
 			won.GetAuthor(), won.GetVersion(), won.GetConcern())
 	}
 	return version, nil

@@ -126,7 +126,9 @@ func (f *Follower) read(ctx context.Context, config *rkcyv1.PlatformConfig, gene
 	return runUntil(ctx, func(ctx context.Context) error { return f.Read(ctx, topic) }, until)
 }
 
-func (f *Follower) passed(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration) (passed bool, err error) {
+func (f *Follower) passed(
+	ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration,
+) (passed bool, err error) {
 	err = withProgress(ctx, f.Log, config, f.State(), func(p *Progress) error {
 		passed, err = p.Passed(ctx, c, r, f.Name)
 		return err
@@ -189,7 +191,9 @@ func (f *Follower) recommit(ctx context.Context, config *rkcyv1.PlatformConfig, 
 
 // uncommitted returns the given retired generations that, according to the group offsets, the
 // reader has not finished. It ignores errors, because recommitting is not urgent.
-func (f *Follower) uncommitted(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, retired ...*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
+func (f *Follower) uncommitted(
+	ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, retired ...*rkcyv1.RetiredGeneration,
+) (out []*rkcyv1.RetiredGeneration) {
 	if len(retired) == 0 {
 		return nil
 	}

@@ -32,7 +32,9 @@ func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.Platfor
 }
 
 // withProgress calls fn with a Progress on a temporary connection.
-func withProgress(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, state *registry.State, fn func(*Progress) error) error {
+func withProgress(
+	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, state *registry.State, fn func(*Progress) error,
+) error {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
 		return err
@@ -87,7 +89,9 @@ func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv
 // its offsets in r must be ignored, because the brokers expire the offsets of a topic without subscribers.
 // An offset in a later generation that an operator has set with an offset-reset tool does not prove that
 // the handler has started to read it.
-func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, handler *rkcyv1.ChangeHandlerConfig) (bool, error) {
+func (p *Progress) startedAfter(
+	ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, handler *rkcyv1.ChangeHandlerConfig,
+) (bool, error) {
 	if !handler.GetAll() && handler.GetSinceMs() > r.GetTimeMs() {
 		return true, nil
 	}
@@ -102,7 +106,8 @@ func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r 
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(later, func(tp record.TopicPartition) bool { return positions[tp].IsGenuine() || p.state.HasStarted(group, tp) }), nil
+	return slices.ContainsFunc(later,
+		func(tp record.TopicPartition) bool { return positions[tp].IsGenuine() || p.state.HasStarted(group, tp) }), nil
 }
 
 // Forwarded reports whether the processors have forwarded every request in a retired process topic

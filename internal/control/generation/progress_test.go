@@ -56,7 +56,10 @@ func TestResetOffsetDoesNotPassRetiredGeneration(t *testing.T) {
 	if passed() {
 		t.Error("the handler has passed the retired generation, although it has never started the current one")
 	}
-	guard := registry.OffsetGuard{Log: log, Names: names, State: func() *registry.State { return nil }, Reader: &rkcyv1.PauseScope{Target: "mails"}, Group: group}
+	guard := registry.OffsetGuard{
+		Log: log, Names: names, State: func() *registry.State { return nil },
+		Reader: &rkcyv1.PauseScope{Target: "mails"}, Group: group,
+	}
 	if err := guard.RecordStart(t.Context(), current, []int32{0}); err != nil {
 		t.Fatal(err)
 	}

@@ -112,7 +112,8 @@ func (t *Tracker) Run(ctx context.Context, logger *slog.Logger, process func(con
 			}
 			continue
 		}
-		err := runUntil(ctx, func(ctx context.Context) error { return process(ctx, v) }, func(ctx context.Context) { t.awaitRepartition(ctx, v) })
+		err := runUntil(ctx, func(ctx context.Context) error { return process(ctx, v) },
+			func(ctx context.Context) { t.awaitRepartition(ctx, v) })
 		if err != nil {
 			return err
 		}
@@ -157,5 +158,7 @@ func Same(a, b *rkcyv1.PlatformConfig) bool {
 	for _, c := range b.GetConcerns() {
 		generations[c.GetName()] = c.GetGeneration()
 	}
-	return !slices.ContainsFunc(a.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return generations[c.GetName()] != c.GetGeneration() })
+	return !slices.ContainsFunc(a.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool {
+		return generations[c.GetName()] != c.GetGeneration()
+	})
 }

@@ -72,7 +72,9 @@ func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
 			remedy = `grant the permissions that "platform acls" lists, and run an admin process if the roles have separate principals`
 		}
 		w.denied = &rkcyv1.Stall{
-			Reason: registry.StallDeleteDenied, Cause: "transactions continue, but the topics grow without bound, because " + cause, Remedy: remedy, SinceMs: time.Now().UnixMilli(),
+			Reason: registry.StallDeleteDenied,
+			Cause:  "transactions continue, but the topics grow without bound, because " + cause, Remedy: remedy,
+			SinceMs: time.Now().UnixMilli(),
 		}
 	case err == nil && known && w.denied != nil:
 		w.cfg.Logger.Info("the deletion of old records is no longer denied")

@@ -24,7 +24,9 @@ func TestDenialChangesOnlyOnEvidence(t *testing.T) {
 	defer admin.Close()
 	var stall *rkcyv1.Stall
 	router := topology.NewRouter(v.GetConfig())
-	w := New(Config{Router: router, Processor: true, Logger: slog.New(slog.DiscardHandler), Report: func(s *rkcyv1.Stall) { stall = s }}, admin)
+	w := New(Config{
+		Router: router, Processor: true, Logger: slog.New(slog.DiscardHandler), Report: func(s *rkcyv1.Stall) { stall = s },
+	}, admin)
 	own, shared, denied := router.Names().StateTopic("player"), router.Names().CutTopic(), kerr.TopicAuthorizationFailed
 	for _, step := range []struct {
 		name, topic         string

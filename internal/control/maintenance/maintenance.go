@@ -143,7 +143,8 @@ func (w *Worker) Round(ctx context.Context, round int) {
 func (w *Worker) try(ctx context.Context, action string, task func(context.Context) error) {
 	limited, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	if err := task(limited); err != nil && ctx.Err() == nil && (w.denied == nil && !w.deniedAsLeader || !errors.Is(err, kafka.ErrDeleteDenied)) {
+	if err := task(limited); err != nil && ctx.Err() == nil &&
+		(w.denied == nil && !w.deniedAsLeader || !errors.Is(err, kafka.ErrDeleteDenied)) {
 		w.cfg.Logger.Warn("cannot "+action+"; retrying in a later round", "error", err)
 	}
 }
@@ -179,7 +180,9 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 				continue
 			}
 			for _, p := range s.GetPartitions() {
-				if tp := (record.TopicPartition{Topic: w.cfg.Router.Names().ProcessTopic(s.GetConcern()), Partition: p}); !slices.Contains(overdue, tp) {
+				if tp := (record.TopicPartition{
+					Topic: w.cfg.Router.Names().ProcessTopic(s.GetConcern()), Partition: p,
+				}); !slices.Contains(overdue, tp) {
 					overdue = append(overdue, tp)
 				}
 			}

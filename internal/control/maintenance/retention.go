@@ -46,7 +46,9 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 	}
 	names := w.cfg.Router.Names()
 	for _, c := range w.cfg.Router.Config().GetConcerns() {
-		trim(kafka.Retention{Topic: names.ProcessTopic(c.GetName()), Partitions: c.GetPartitions(), Groups: []string{names.ProcessGroup()}}, c.GetProcessRetentionMs())
+		trim(kafka.Retention{
+			Topic: names.ProcessTopic(c.GetName()), Partitions: c.GetPartitions(), Groups: []string{names.ProcessGroup()},
+		}, c.GetProcessRetentionMs())
 		changes := kafka.Retention{Topic: names.StorageTopic(c.GetName()), Partitions: c.GetPartitions()}
 		for _, reader := range readers(w.targets(), c) {
 			changes.Groups = append(changes.Groups, names.ReaderGroup(c, reader))
@@ -161,7 +163,8 @@ func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfi
 }
 
 func (w *Worker) deleteGeneration(
-	ctx context.Context, progress *generation.Progress, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string, now time.Time,
+	ctx context.Context, progress *generation.Progress, names topology.Names, c *rkcyv1.ConcernConfig,
+	r *rkcyv1.RetiredGeneration, targets []string, now time.Time,
 ) error {
 	var topics []string
 	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState} {
@@ -169,7 +172,9 @@ func (w *Worker) deleteGeneration(
 			topics = append(topics, topic)
 		}
 	}
-	changes := kafka.Retention{Topic: names.Of(c.GetName(), topology.KindStorage, r.GetGeneration()), Partitions: r.GetPartitions(), NoReaders: true}
+	changes := kafka.Retention{
+		Topic: names.Of(c.GetName(), topology.KindStorage, r.GetGeneration()), Partitions: r.GetPartitions(), NoReaders: true,
+	}
 	expires := progress.Exists(changes.Topic) && c.GetStorageRetentionMs() > 0
 	if len(topics) == 0 && !expires {
 		return nil

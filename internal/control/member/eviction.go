@@ -22,8 +22,9 @@ func errFenced() error {
 }
 
 func errLagging(offset int64, lag time.Duration) error {
-	return txn.Errorf(errcode.FailedPrecondition, "this process has failed for %v to read the platform topic up to offset %d, although the brokers are reachable, "+
-		"so it may have missed versions or pauses; restart it", lag.Round(time.Second), offset)
+	return txn.Errorf(errcode.FailedPrecondition,
+		"this process has failed for %v to read the platform topic up to offset %d, although the brokers are reachable, "+
+			"so it may have missed versions or pauses; restart it", lag.Round(time.Second), offset)
 }
 
 // Evicted is closed when the process must stop working. Err then returns the reason.

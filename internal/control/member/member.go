@@ -73,7 +73,8 @@ type Member struct {
 func New(cfg Config) *Member {
 	return &Member{
 		cfg: cfg, membership: registry.NewMembership(cfg.Log, cfg.Names, cfg.Self, cfg.SessionTimeout),
-		announced: make(chan struct{}), unacknowledged: make(chan *registry.State, 1), evicted: make(chan struct{}), pausesChanged: make(chan struct{}),
+		announced: make(chan struct{}), unacknowledged: make(chan *registry.State, 1), evicted: make(chan struct{}),
+		pausesChanged: make(chan struct{}),
 	}
 }
 

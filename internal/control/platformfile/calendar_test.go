@@ -22,7 +22,8 @@ func TestCalendar(t *testing.T) {
 		{"a time that comes twice", "30 2 * * *", "2026-10-24T12:00+02:00", "2026-10-25T02:30+02:00 2026-10-26T02:30+01:00"},
 		{"from its second coming", "30 2 * * *", "2026-10-25T02:10+01:00", "2026-10-26T02:30+01:00"},
 		{"the day of the change, later", "0 20 * * *", "2026-10-25T12:00+01:00", "2026-10-25T20:00+01:00"},
-		{"each hour, forward", "0 * * * *", "2026-03-29T00:30+01:00", "2026-03-29T01:00+01:00 2026-03-29T03:00+02:00 2026-03-29T04:00+02:00"},
+		{"each hour, forward", "0 * * * *", "2026-03-29T00:30+01:00",
+			"2026-03-29T01:00+01:00 2026-03-29T03:00+02:00 2026-03-29T04:00+02:00"},
 		{"each hour, back", "@hourly", "2026-10-25T01:30+02:00", "2026-10-25T02:00+02:00 2026-10-25T02:00+01:00 2026-10-25T03:00+01:00"},
 		{"midnight", "@daily", "2026-03-28T12:00+01:00", "2026-03-29T00:00+01:00 2026-03-30T00:00+02:00"},
 	} {
@@ -144,7 +145,9 @@ func TestCalendarAgreesWithBruteForce(t *testing.T) {
 			"0 0 * * *":                                 func(c clock) bool { return c.minute == 0 && c.hour == 0 },
 			"59 23 * * *":                               func(c clock) bool { return c.minute == 59 && c.hour == 23 },
 			"*/20 0-3,23 * * *":                         func(c clock) bool { return c.minute%20 == 0 && (c.hour <= 3 || c.hour == 23) },
-			fmt.Sprint("30 */2 * * ", after.weekday):    func(c clock) bool { return c.minute == 30 && c.hour%2 == 0 && c.weekday == after.weekday },
+			fmt.Sprint("30 */2 * * ", after.weekday): func(c clock) bool {
+				return c.minute == 30 && c.hour%2 == 0 && c.weekday == after.weekday
+			},
 		} {
 			var want []time.Time
 			for n, shown := 1, walls[0]; n < len(walls); n++ {

@@ -141,7 +141,9 @@ const FromBeginning = "beginning"
 // unchanged if the handler already exists or the Concern does not.
 func (c Config) WithChangeHandler(concern string, more *platformv1.ChangeHandler) Config {
 	for i, k := range c.GetConcerns() {
-		if k.GetName() == concern && !slices.ContainsFunc(k.GetChangeHandlers(), func(own *platformv1.ChangeHandler) bool { return own.GetName() == more.GetName() }) {
+		if k.GetName() == concern && !slices.ContainsFunc(k.GetChangeHandlers(), func(own *platformv1.ChangeHandler) bool {
+			return own.GetName() == more.GetName()
+		}) {
 			c = c.Clone()
 			c.Concerns[i].ChangeHandlers = append(c.Concerns[i].ChangeHandlers, more)
 		}
@@ -198,7 +200,8 @@ func (c Config) Security() kafka.Security {
 func (c Config) Proto() *rkcyv1.PlatformConfig {
 	p := &rkcyv1.PlatformConfig{
 		Name: c.GetName(), Environment: c.GetEnvironment(), ResponsePartitions: c.GetEdge().GetResponsePartitions(),
-		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(), Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
+		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(),
+		Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
 		Callers: c.GetEdge().GetCallers(), IdempotencyWindowMs: quantity.RetentionMs(c.GetIdempotencyWindow()),
 		MaxMessageBytes: quantity.Size(c.GetKafka().GetMaxMessageBytes()), ActiveProcessors: c.activeProcessors(),
 		LogRouting: c.GetRouting() == topology.RoutingLog,
@@ -206,14 +209,19 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 	for _, k := range c.GetConcerns() {
 		r := k.GetRetention()
 		published := &rkcyv1.ConcernConfig{
-			Name: k.GetName(), Partitions: k.GetPartitions(), Generation: topology.FirstGeneration, IndexOf: k.GetIndexOf(), IndexLayout: k.GetIndexLayout(),
+			Name: k.GetName(), Partitions: k.GetPartitions(), Generation: topology.FirstGeneration,
+			IndexOf: k.GetIndexOf(), IndexLayout: k.GetIndexLayout(),
 			PartitionKey: k.GetPartitionKey(), Visibility: c.visibility[k.GetName()],
-			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()), DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
+			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()),
+			DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
 		}
 		for _, own := range k.GetChangeHandlers() {
-			published.ChangeHandlers = append(published.ChangeHandlers, &rkcyv1.ChangeHandlerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
+			published.ChangeHandlers = append(published.ChangeHandlers,
+				&rkcyv1.ChangeHandlerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
 		}
-		slices.SortFunc(published.GetChangeHandlers(), func(a, b *rkcyv1.ChangeHandlerConfig) int { return strings.Compare(a.GetName(), b.GetName()) })
+		slices.SortFunc(published.GetChangeHandlers(), func(a, b *rkcyv1.ChangeHandlerConfig) int {
+			return strings.Compare(a.GetName(), b.GetName())
+		})
 		p.Concerns = append(p.Concerns, published)
 	}
 	for _, t := range c.GetStorage().GetTargets() {

@@ -47,7 +47,10 @@ func TestParse(t *testing.T) {
 					"security.protocol": "SASL_SSL", "socket.keepalive.enable": "true",
 				}},
 				Concerns: []*platformv1.Concern{
-					{Name: new("player"), Partitions: new(int32(8)), Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), DeadLetter: new("90m")}},
+					{
+						Name: new("player"), Partitions: new(int32(8)),
+						Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), DeadLetter: new("90m")},
+					},
 					{Name: new("character")},
 				},
 				Storage: &platformv1.Storage{Targets: []*platformv1.Target{
@@ -55,7 +58,8 @@ func TestParse(t *testing.T) {
 					{Name: new("report"), Type: new("postgres"), Role: new("secondary"), Dsn: new("host=other dbname=rpg")},
 				}},
 				Edge: &platformv1.Edge{
-					ResponsePartitions: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"), MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
+					ResponsePartitions: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"),
+					MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
 					DefaultTimeout: new("2s"), AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
 					Keepalive: &platformv1.Keepalive{HttpIdle: new("1m"), MaxAge: new("1h")}, TrustedProxies: []string{"10.0.0.0/8", "::1"},
 					Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{},
@@ -210,13 +214,15 @@ processor: 7
 
 // A duplicate key is reported along with the file's other errors.
 func TestParseReportsDuplicateKeyWithOtherErrors(t *testing.T) {
-	_, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - {name: a, partitions: -2, partitions: 3, nope: 1}\n  - {name: A}\nname: y\n"), "x.yaml")
+	_, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - {name: a, partitions: -2, partitions: 3, nope: 1}\n"+
+		"  - {name: A}\nname: y\n"), "x.yaml")
 	faults, ok := errors.AsType[protofile.Faults](err)
 	if !ok || len(faults) != 5 {
 		t.Fatalf("%d faults: %v", len(faults), err)
 	}
 	for _, want := range []string{
-		"x.yaml:3: partitions: duplicate key, first defined on line 3", `x.yaml:3: concerns[0].nope: unknown field`, `x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not valid`,
+		"x.yaml:3: partitions: duplicate key, first defined on line 3", `x.yaml:3: concerns[0].nope: unknown field`,
+		`x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not valid`,
 		"x.yaml:5: name: duplicate key, first defined on line 1",
 	} {
 		if !strings.Contains(err.Error(), want) {
@@ -224,7 +230,8 @@ func TestParseReportsDuplicateKeyWithOtherErrors(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"-2", "4097"} {
-		if _, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: a, partitions: "+n+"}]\n"), "x.yaml"); err == nil || !strings.Contains(err.Error(), "x.yaml:2: concerns[0].partitions: "+n+" is out of range; expected 1 to 4096") {
+		if _, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: a, partitions: "+n+"}]\n"), "x.yaml"); err == nil ||
+			!strings.Contains(err.Error(), "x.yaml:2: concerns[0].partitions: "+n+" is out of range; expected 1 to 4096") {
 			t.Errorf("%s partitions: %v", n, err)
 		}
 	}
@@ -232,13 +239,15 @@ func TestParseReportsDuplicateKeyWithOtherErrors(t *testing.T) {
 
 func TestUnreadableFiles(t *testing.T) {
 	for name, c := range map[string]struct{ file, text, want string }{
-		"empty":         {"x.yaml", "", "the file is empty"},
-		"only comment":  {"x.yaml", "# nothing\n", "the file is empty"},
-		"syntax":        {"x.yaml", "name: x\nconcerns: [\n", "x.yaml:2:"},
-		"tab":           {"x.yaml", "name: x\nkafka:\n\tbootstrap: y\n", "x.yaml:3:"},
-		"twice":         {"x.yaml", "name: x\nname: y\n", "x.yaml:2:"},
-		"no processors": {"x.yaml", "name: x\nconcerns: [{name: a}]\nactive_processors: 0\n", `x.yaml:3: active_processors: "0" is not valid; expected a number from 1`},
-		"too many":      {"x.yaml", "name: x\nconcerns: [{name: a}]\nactive_processors: 5\n", `x.yaml:3: active_processors: 5 is more than the largest partition count, 4`},
+		"empty":        {"x.yaml", "", "the file is empty"},
+		"only comment": {"x.yaml", "# nothing\n", "the file is empty"},
+		"syntax":       {"x.yaml", "name: x\nconcerns: [\n", "x.yaml:2:"},
+		"tab":          {"x.yaml", "name: x\nkafka:\n\tbootstrap: y\n", "x.yaml:3:"},
+		"twice":        {"x.yaml", "name: x\nname: y\n", "x.yaml:2:"},
+		"no processors": {"x.yaml", "name: x\nconcerns: [{name: a}]\nactive_processors: 0\n",
+			`x.yaml:3: active_processors: "0" is not valid; expected a number from 1`},
+		"too many": {"x.yaml", "name: x\nconcerns: [{name: a}]\nactive_processors: 5\n",
+			`x.yaml:3: active_processors: 5 is more than the largest partition count, 4`},
 		"two documents": {"x.yaml", "name: x\nconcerns: [{name: a}]\n---\nname: y\n", "a second document starts here"},
 		"a list":        {"x.yaml", "- a\n", "found a list, expected the fields name, environment"},
 		"text":          {"x.yaml", "hello\n", "found text, expected the fields name, environment"},
@@ -260,7 +269,8 @@ func TestUnreadableFiles(t *testing.T) {
 }
 
 func TestAnchors(t *testing.T) {
-	c, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - name: a\n    retention: &r {process: 1d}\n  - name: b\n    retention: *r\n"), "x.yaml")
+	c, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - name: a\n    retention: &r {process: 1d}\n"+
+		"  - name: b\n    retention: *r\n"), "x.yaml")
 	if err != nil || c.GetConcerns()[1].GetRetention().GetProcess() != "1d" {
 		t.Errorf("%+v %v", c.Concerns, err)
 	}
@@ -280,7 +290,8 @@ func TestEnvironmentOverrides(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	env[0] = platformfile.EnvKafkaBootstrap + "=bad"
-	if _, err = platformfile.Load(file, platformfile.FromEnvironment(env)...); err == nil || !strings.HasPrefix(err.Error(), "RKCY_KAFKA_BOOTSTRAP: kafka.bootstrap:") {
+	if _, err = platformfile.Load(file, platformfile.FromEnvironment(env)...); err == nil ||
+		!strings.HasPrefix(err.Error(), "RKCY_KAFKA_BOOTSTRAP: kafka.bootstrap:") {
 		t.Errorf("bad value from the environment: %v", err)
 	}
 }
@@ -375,7 +386,8 @@ func TestIssuersAreChecked(t *testing.T) {
 		issuers + ", callers: [{caller: 'jwt:https://b.example|x'}]":                          "matches no caller",
 		issuers + ", callers: [{caller: 'user:b|x'}, {caller: 'user:*'}, {caller: 'key:ci'}]": "",
 	} {
-		_, err := platformfile.Parse([]byte("name: rpg\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\nedge: {"+edge+"}"), "platform.yaml")
+		_, err := platformfile.Parse([]byte("name: rpg\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\nedge: {"+
+			edge+"}"), "platform.yaml")
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", edge, err, want)
 		}

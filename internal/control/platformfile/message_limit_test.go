@@ -12,7 +12,8 @@ import (
 )
 
 func TestMessageLimitIsValidated(t *testing.T) {
-	const few, many = "[{name: a}]", "[{name: a, partitions: 4096}, {name: b, partitions: 4096}, {name: c, partitions: 4096}, {name: d, partitions: 4096}]"
+	const few, many = "[{name: a}]",
+		"[{name: a, partitions: 4096}, {name: b, partitions: 4096}, {name: c, partitions: 4096}, {name: d, partitions: 4096}]"
 	for _, c := range []struct{ kafka, concerns, want string }{
 		{"max_message_bytes: 1000000", few, ""},
 		{"max_message_bytes: 999999", few, "out of range"},

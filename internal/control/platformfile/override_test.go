@@ -67,15 +67,16 @@ func TestPasswordComesFromEnvironment(t *testing.T) {
 
 func TestInvalidOverrideNamesItsOrigin(t *testing.T) {
 	for setting, want := range map[string]string{
-		"egde.http=x":                     `--set: the platform file has no key "egde" (did you mean "edge"?)`,
-		"=x":                              `--set: the platform file has no key ""`,
-		"edge.tls=x":                      "--set: edge.tls is not a single value; set one of its keys: cert, key, client_ca",
-		"edge.http.port=1":                `--set: edge.http has no key "port"`,
-		"edge.admin_api=yes":              `--set: edge.admin_api: "yes" is not true or false`,
-		"edge.allowed_origins=[":          "--set: edge.allowed_origins: ",
-		"edge.allowed_origins=x":          "--set: edge.allowed_origins: found text, expected a list",
-		"edge.http=\xff":                  "--set: the text is not valid UTF-8",
-		"concerns.playr.partitions=1":     `--set: concerns has no element "playr" (did you mean "player"?); use player, player_name, 0, 1, or 2 to add one`,
+		"egde.http=x":            `--set: the platform file has no key "egde" (did you mean "edge"?)`,
+		"=x":                     `--set: the platform file has no key ""`,
+		"edge.tls=x":             "--set: edge.tls is not a single value; set one of its keys: cert, key, client_ca",
+		"edge.http.port=1":       `--set: edge.http has no key "port"`,
+		"edge.admin_api=yes":     `--set: edge.admin_api: "yes" is not true or false`,
+		"edge.allowed_origins=[": "--set: edge.allowed_origins: ",
+		"edge.allowed_origins=x": "--set: edge.allowed_origins: found text, expected a list",
+		"edge.http=\xff":         "--set: the text is not valid UTF-8",
+		"concerns.playr.partitions=1": `--set: concerns has no element "playr" (did you mean "player"?); ` +
+			`use player, player_name, 0, 1, or 2 to add one`,
 		"concerns.0.partitions=0":         "--set: concerns[0].partitions: 0 is out of range",
 		"concerns.2.partitions=1":         "--set: concerns[2].name: is missing",
 		"concerns.0.retention.process=x":  "--set: concerns[0].retention.process: ",

@@ -26,7 +26,8 @@ func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
 	}
 	for _, c := range p.GetConcerns() {
 		own := &platformv1.Concern{Name: new(c.GetName()), Partitions: new(c.GetPartitions()), Retention: &platformv1.Retention{
-			Process: duration(c.GetProcessRetentionMs()), Storage: duration(c.GetStorageRetentionMs()), DeadLetter: duration(c.GetDeadLetterRetentionMs()),
+			Process: duration(c.GetProcessRetentionMs()), Storage: duration(c.GetStorageRetentionMs()),
+			DeadLetter: duration(c.GetDeadLetterRetentionMs()),
 		}}
 		if c.GetIndexOf() != "" {
 			own.IndexOf = new(c.GetIndexOf())

@@ -42,7 +42,8 @@ events: {topics: [{name: orders}]}
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
-	if !proto.Equal(exported.Proto(), original.Proto()) || exported.Primary().GetName() != "main" || strings.Contains(string(text), "secret") {
+	if !proto.Equal(exported.Proto(), original.Proto()) || exported.Primary().GetName() != "main" ||
+		strings.Contains(string(text), "secret") {
 		t.Errorf("the exported file publishes\n%v\nwant\n%v\n%s", exported.Proto(), original.Proto(), text)
 	}
 }

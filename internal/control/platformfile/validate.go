@@ -188,7 +188,8 @@ func (k *checker) activeProcessors(c Config) {
 		most = max(most, own.GetPartitions())
 	}
 	if n := c.activeProcessors(); n > most {
-		k.errorf("active_processors", "%d is more than the largest partition count, %d, so some would own nothing; lower it, or add partitions", n, most)
+		k.errorf("active_processors",
+			"%d is more than the largest partition count, %d, so some would own nothing; lower it, or add partitions", n, most)
 	}
 }
 
@@ -204,7 +205,9 @@ func (k *checker) cutReport(c Config) {
 	}
 	limit := int(quantity.Size(c.GetKafka().GetMaxMessageBytes()))
 	if limit >= kafka.MinMessageBytes && size > kafka.PayloadBytes(limit) {
-		k.errorf("concerns", "a report on %d partitions can have %d bytes, which does not fit in kafka.max_message_bytes; use fewer partitions", partitions, size)
+		k.errorf("concerns",
+			"a report on %d partitions can have %d bytes, which does not fit in kafka.max_message_bytes; use fewer partitions",
+			partitions, size)
 	}
 }
 
@@ -298,7 +301,8 @@ func (k *checker) changeHandlers(c Config) {
 		for j, own := range concern.GetChangeHandlers() {
 			names = append(names, own.GetName())
 			if slices.ContainsFunc(c.GetStorage().GetTargets(), func(t *platformv1.Target) bool { return t.GetName() == own.GetName() }) {
-				k.errorf(fmt.Sprintf("concerns[%d].change_handlers[%d].name", i, j), "%s is the name of a storage target; choose another", own.GetName())
+				k.errorf(fmt.Sprintf("concerns[%d].change_handlers[%d].name", i, j),
+					"%s is the name of a storage target; choose another", own.GetName())
 			}
 		}
 		k.unique(fmt.Sprintf("concerns[%d].change_handlers", i), names)
@@ -333,7 +337,8 @@ func (k *checker) targets(targets []*platformv1.Target) {
 		if t.GetRole() == RolePrimary {
 			primaries++
 			if primaries == 2 {
-				k.errorf(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; exactly one target is the primary, so set role: secondary on the others")
+				k.errorf(fmt.Sprintf("storage.targets[%d].role", i),
+					"is a second primary; exactly one target is the primary, so set role: secondary on the others")
 			}
 		}
 	}
@@ -422,7 +427,8 @@ func (k *checker) edge(e *platformv1.Edge) {
 		}
 		if from, ok := strings.CutPrefix(callers[i], "address:"); ok && from != "*" {
 			a, notAddr := netip.ParseAddr(from)
-			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) && (err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {
+			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) &&
+				(err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {
 				k.errorf(path+".caller", "%q is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64", from)
 			}
 		}

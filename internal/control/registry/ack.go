@@ -124,7 +124,9 @@ func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[s
 // FenceMembers appends a fence for members that have not acknowledged a version. A fenced member
 // exits when it reads the fence, and processors reject a fenced edge's transactions once they have
 // read it.
-func FenceMembers(ctx context.Context, log kafka.Config, names topology.Names, version uint64, author string, members []*rkcyv1.Member) error {
+func FenceMembers(
+	ctx context.Context, log kafka.Config, names topology.Names, version uint64, author string, members []*rkcyv1.Member,
+) error {
 	if len(members) == 0 {
 		return nil
 	}

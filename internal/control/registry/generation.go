@@ -49,7 +49,8 @@ func (s *State) isDecided(announcement int64) bool { return announcement <= s.de
 // whether the version was published.
 func AbortRepartition(ctx context.Context, log kafka.Config, names topology.Names, announcement int64) (*State, error) {
 	abort := &rkcyv1.RepartitionAbort{Announcement: announcement}
-	offset, err := appendRecord(ctx, log, names, "abort", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_RepartitionAbort{RepartitionAbort: abort}})
+	offset, err := appendRecord(ctx, log, names,
+		"abort", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_RepartitionAbort{RepartitionAbort: abort}})
 	if err != nil {
 		return nil, err
 	}

@@ -26,7 +26,9 @@ func TestAbortAndVersionExcludeEachOther(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		versions = append(versions, &rkcyv1.PlatformVersion{Version: 2, Config: before.Current.GetConfig(), Author: id, Announcement: offset})
+		versions = append(versions, &rkcyv1.PlatformVersion{
+			Version: 2, Config: before.Current.GetConfig(), Author: id, Announcement: offset,
+		})
 	}
 	// The fence sees only the outdated state from before the repartitioning.
 	fence := &registry.RepartitionFence{Log: log, Names: names, State: func() *registry.State { return before }}

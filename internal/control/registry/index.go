@@ -82,9 +82,11 @@ func Lacks(m *rkcyv1.Member, x *rkcyv1.IndexState) bool {
 // CheckUnique returns an error if a program that has the given Concerns and indexes lacks an active unique field.
 func (s *State) CheckUnique(concerns, indexes []string) error {
 	for _, x := range s.Indexes() {
-		if x.GetUnique() && x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && Lacks(&rkcyv1.Member{Concerns: concerns, Indexes: indexes}, x) {
+		if x.GetUnique() && x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE &&
+			Lacks(&rkcyv1.Member{Concerns: concerns, Indexes: indexes}, x) {
 			c, _ := topology.ConcernOf(s.Current.GetConfig(), x.GetName()) // cannot fail: x is published
-			return txn.Errorf(errcode.FailedPrecondition, "the unique index %s is active, so there is no way back to a release that lacks it%s",
+			return txn.Errorf(errcode.FailedPrecondition,
+				"the unique index %s is active, so there is no way back to a release that lacks it%s",
 				x.GetName(), topology.IndexRemedy(c))
 		}
 	}

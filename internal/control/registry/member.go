@@ -71,7 +71,9 @@ func (m *Membership) Run(ctx context.Context) error {
 	log := m.log
 	log.ClientID += MemberMark + m.ID()
 	var group joiner
-	g, err := kafka.NewGroup(log, kafka.GroupConfig{Group: m.names.MembersGroup(), Topics: []string{m.names.PlatformTopic()}, SessionTimeout: m.session}, &group)
+	g, err := kafka.NewGroup(log, kafka.GroupConfig{
+		Group: m.names.MembersGroup(), Topics: []string{m.names.PlatformTopic()}, SessionTimeout: m.session,
+	}, &group)
 	if err != nil {
 		return fmt.Errorf("member: %w", err)
 	}

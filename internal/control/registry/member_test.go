@@ -11,7 +11,8 @@ func TestMaintenanceLeaderIsOldestLiveAdmin(t *testing.T) {
 	s := &State{members: map[string]*rkcyv1.Member{}}
 	for i, m := range []*rkcyv1.Member{
 		{Id: "edge", Roles: []string{"edge"}}, {Id: "dead", Roles: []string{"process"}}, {Id: "old", Roles: []string{"storage"}},
-		{Id: "young", Roles: []string{"edge", "process"}}, {Id: "admin", Roles: []string{RoleAdmin}}, {Id: "admin 2", Roles: []string{RoleAdmin}},
+		{Id: "young", Roles: []string{"edge", "process"}}, {Id: "admin", Roles: []string{RoleAdmin}},
+		{Id: "admin 2", Roles: []string{RoleAdmin}},
 	} {
 		m.StartedMs = int64(i)
 		s.members[m.Id] = m

@@ -31,7 +31,8 @@ func TestMismatchesOutlastAuditLog(t *testing.T) {
 		{Concern: "player", Target: "main", Count: 3, Keys: []string{"a", "b"}},
 		{Concern: "player", Target: "copy", Count: 1, Keys: []string{"a"}},
 	}})
-	if did, err := registry.Compact(t.Context(), log, names, 1, time.Now()); !did || err != nil || len(state(t, log, names).Operations) > 0 {
+	if did, err := registry.Compact(t.Context(), log, names, 1, time.Now()); !did || err != nil ||
+		len(state(t, log, names).Operations) > 0 {
 		t.Fatalf("the operation has not expired: %v, %v", did, err)
 	}
 	operation(t, log, names, &rkcyv1.Operation{Id: "2", Repaired: &rkcyv1.InstanceName{Concern: "other", Key: "a"}})

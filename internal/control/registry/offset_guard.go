@@ -36,7 +36,9 @@ type OffsetGuard struct {
 }
 
 // Check returns an error for each partition in which the reader must not start at the committed position.
-func (g *OffsetGuard) Check(ctx context.Context, committed map[record.TopicPartition]kafka.Position) (map[record.TopicPartition]error, error) {
+func (g *OffsetGuard) Check(
+	ctx context.Context, committed map[record.TopicPartition]kafka.Position,
+) (map[record.TopicPartition]error, error) {
 	suspect := maps.Clone(committed)
 	maps.DeleteFunc(suspect, func(_ record.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
 	if refusals := g.refusals(g.State(), suspect); len(refusals) == len(suspect) {
@@ -74,7 +76,8 @@ func (g *OffsetGuard) Remedy() string {
 	if g.Reader.GetSource() != "" {
 		flag = "--source " + g.Reader.GetSource()
 	}
-	return fmt.Sprintf(`run "platform pause %s", set the correct offsets with kafka-consumer-groups --reset-offsets, and run "platform resume %[1]s"`, flag)
+	return fmt.Sprintf(`run "platform pause %s", set the correct offsets with kafka-consumer-groups --reset-offsets, `+
+		`and run "platform resume %[1]s"`, flag)
 }
 
 // RecordStart records that the reader has committed positions in some partitions of a topic.
@@ -103,7 +106,8 @@ func (g *OffsetGuard) FirstOffsets(ctx context.Context, topic string, propose fu
 		return nil, err
 	}
 	start := &rkcyv1.ReaderStart{Reader: g.Reader, Group: g.Group, Topic: topic, FirstOffsets: proposed}
-	if err := Append(ctx, g.Log, g.Names, "start", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_ReaderStart{ReaderStart: start}}); err != nil {
+	if err := Append(ctx, g.Log, g.Names,
+		"start", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_ReaderStart{ReaderStart: start}}); err != nil {
 		return nil, err
 	}
 	s, err := Read(ctx, g.Log, g.Names)
@@ -157,7 +161,9 @@ func (s *State) addStart(r *rkcyv1.ReaderStart) {
 	}
 	merged := proto.CloneOf(s.starts[i])
 	merged.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(merged.GetPartitions(), r.GetPartitions()))))
-	merged.ResumedPartitions = slices.DeleteFunc(merged.GetResumedPartitions(), func(p int32) bool { return slices.Contains(r.GetPartitions(), p) })
+	merged.ResumedPartitions = slices.DeleteFunc(merged.GetResumedPartitions(), func(p int32) bool {
+		return slices.Contains(r.GetPartitions(), p)
+	})
 	if len(merged.GetFirstOffsets()) == 0 {
 		merged.FirstOffsets = r.GetFirstOffsets()
 	}
@@ -180,7 +186,9 @@ func (s *State) pruneStarts(config *rkcyv1.PlatformConfig) {
 	names := topology.NewNames(config)
 	s.starts = slices.DeleteFunc(s.starts, func(r *rkcyv1.ReaderStart) bool {
 		if name := r.GetReader().GetSource(); name != "" {
-			return !slices.ContainsFunc(config.GetSources(), func(c *platformv1.Source) bool { return c.GetName() == name && c.GetTopic() == r.GetTopic() })
+			return !slices.ContainsFunc(config.GetSources(), func(c *platformv1.Source) bool {
+				return c.GetName() == name && c.GetTopic() == r.GetTopic()
+			})
 		}
 		target := r.GetReader().GetTarget()
 		return !slices.ContainsFunc(config.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool {

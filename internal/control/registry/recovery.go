@@ -20,7 +20,8 @@ import (
 func (s *State) Durable() *rkcyv1.PlatformSnapshot {
 	sources := slices.DeleteFunc(slices.Clone(s.starts), func(r *rkcyv1.ReaderStart) bool { return r.GetReader().GetSource() == "" })
 	return &rkcyv1.PlatformSnapshot{
-		Offset: s.Next, Operations: s.Operations, Pauses: s.Pauses, Schedules: s.schedules, ReaderStarts: sources, Obligations: s.Obligations,
+		Offset: s.Next, Operations: s.Operations, Pauses: s.Pauses, Schedules: s.schedules, ReaderStarts: sources,
+		Obligations: s.Obligations,
 	}
 }
 

@@ -128,7 +128,9 @@ func startSchedule(x *rkcyv1.ScheduleState, ms int64) {
 func (s *State) addManualRun(op *rkcyv1.Operation) {
 	s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		if OpenRun(x) == nil {
-			x.Runs = append(x.Runs, &rkcyv1.ScheduleRun{Schedule: x.GetName(), Id: op.GetId(), PlannedMs: op.GetTimeMs(), Call: s.call(x.GetName())})
+			x.Runs = append(x.Runs, &rkcyv1.ScheduleRun{
+				Schedule: x.GetName(), Id: op.GetId(), PlannedMs: op.GetTimeMs(), Call: s.call(x.GetName()),
+			})
 		}
 	})
 }

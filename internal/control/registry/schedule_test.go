@@ -34,10 +34,16 @@ func TestScheduleRecords(t *testing.T) {
 	}
 	nightly := &platformv1.Schedule{Name: new("nightly"), Cron: new("0 3 * * *"), Method: new("shop.Shop/Report")}
 	publish := func(when string, all ...*platformv1.Schedule) {
-		add(platformKey, &rkcyv1.PlatformVersion{Version: j.state.Current.GetVersion() + 1, TimeMs: at(when).UnixMilli(), Config: &rkcyv1.PlatformConfig{Schedules: all}})
+		add(platformKey, &rkcyv1.PlatformVersion{
+			Version: j.state.Current.GetVersion() + 1, TimeMs: at(when).UnixMilli(),
+			Config: &rkcyv1.PlatformConfig{Schedules: all},
+		})
 	}
 	run := func(planned, member string, attempt uint32, ended string) bool {
-		r := &rkcyv1.ScheduleRun{Schedule: "nightly", Id: planned, PlannedMs: at(planned).UnixMilli(), Member: member, Attempt: attempt, BegunMs: at(planned).UnixMilli()}
+		r := &rkcyv1.ScheduleRun{
+			Schedule: "nightly", Id: planned, PlannedMs: at(planned).UnixMilli(), Member: member, Attempt: attempt,
+			BegunMs: at(planned).UnixMilli(),
+		}
 		if ended != "" {
 			r.EndedMs = at(ended).UnixMilli()
 		}
@@ -73,7 +79,8 @@ func TestScheduleRecords(t *testing.T) {
 	snapshot := j.state.snapshot(time.Time{}, func(string) bool { return true })
 	before := j.state.Schedule("nightly")
 	want("snapshot", add(keySnapshot, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: snapshot}}), true)
-	if after := j.state.Schedule("nightly"); !proto.Equal(before, after) || OpenRun(after).GetMember() != "b" || OpenRun(after).GetCall() == nil {
+	if after := j.state.Schedule("nightly"); !proto.Equal(before, after) || OpenRun(after).GetMember() != "b" ||
+		OpenRun(after).GetCall() == nil {
 		t.Errorf("after the snapshot %v, before it %v", after, before)
 	}
 	want("the first process ends it", run("04 03:00", "a", 1, "04 03:01"), true)

@@ -65,7 +65,8 @@ func (m *Membership) publishStalls(ctx context.Context) {
 	}
 	refresh := time.Since(m.stallsWritten) >= stallRefresh
 	same := slices.EqualFunc(stalls, m.member.GetStalls(), func(a, b *rkcyv1.Stall) bool {
-		return a.GetConcern() == b.GetConcern() && a.GetTarget() == b.GetTarget() && a.GetSource() == b.GetSource() && a.GetReason() == b.GetReason() &&
+		return a.GetConcern() == b.GetConcern() && a.GetTarget() == b.GetTarget() && a.GetSource() == b.GetSource() &&
+			a.GetReason() == b.GetReason() &&
 			slices.Equal(a.GetPartitions(), b.GetPartitions()) && (!refresh || a.GetCause() == b.GetCause())
 	})
 	if same && !m.stallsUnsure {

@@ -183,7 +183,8 @@ func (b *stateBuilder) add(r record.Record) bool {
 			return false
 		}
 		if v.GetAnnouncement() != 0 && s.isDecided(v.GetAnnouncement()) {
-			b.logger.Debug("ignoring the version of an aborted repartitioning", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+			b.logger.Debug("ignoring the version of an aborted repartitioning", "topic", r.Topic, "offset", r.Offset,
+				"version", v.GetVersion())
 			return false
 		}
 		s.decided = max(s.decided, v.GetAnnouncement())
@@ -277,7 +278,9 @@ func SkipText(consumer, id string) string { return "change " + id + " for change
 // Skips reports whether an operator has told a change handler to skip a change. s may be nil.
 func (s *State) Skips(consumer, id string) bool {
 	text := SkipText(consumer, id)
-	return s != nil && slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool { return op.GetAction() == ActionSkip && op.GetSubject() == text })
+	return s != nil && slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool {
+		return op.GetAction() == ActionSkip && op.GetSubject() == text
+	})
 }
 
 func (s *State) applyOperation(op *rkcyv1.Operation) {
@@ -299,7 +302,9 @@ func (s *State) applyOperation(op *rkcyv1.Operation) {
 		s.resumeStarts(op.GetScope())
 		s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) { startSchedule(x, op.GetTimeMs()) })
 	case op.GetAction() == ActionSettle:
-		s.Obligations = slices.DeleteFunc(slices.Clone(s.Obligations), func(o *rkcyv1.Obligation) bool { return o.GetId() == op.GetSubject() })
+		s.Obligations = slices.DeleteFunc(slices.Clone(s.Obligations), func(o *rkcyv1.Obligation) bool {
+			return o.GetId() == op.GetSubject()
+		})
 	case op.GetAction() == ActionRun:
 		s.addManualRun(op)
 	}
@@ -330,8 +335,10 @@ func newest[T any](list []T, n int) []T {
 
 func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
-		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(), Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
-		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
+		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(),
+		Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
+		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{},
+		decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
 		Mismatches: p.GetMismatches(), Obligations: p.GetObligations(), indexes: p.GetIndexes(), TakeoversEnd: p.GetTakeoversEnd(),
 	}
 	if n := len(s.Versions); n > 0 {
@@ -419,7 +426,8 @@ func Compact(ctx context.Context, log kafka.Config, names topology.Names, record
 		return false, err
 	}
 	snapshot := s.snapshot(now.Add(-AuditRetention), func(id string) bool { return alive[id] })
-	if err := Append(ctx, log, names, keySnapshot, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: snapshot}}); err != nil {
+	if err := Append(ctx, log, names, keySnapshot,
+		&rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: snapshot}}); err != nil {
 		return false, err
 	}
 	// Read the snapshot back to find out whether it is valid.

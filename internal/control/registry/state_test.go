@@ -49,7 +49,9 @@ func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 		const operators = 4
 		updates := make([]*rollout.Update, operators)
 		for i := range updates {
-			u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, fmt.Sprintf("%s    retention: {dead_letter: %dd}\n", strings.Replace(text, "- {name: player, partitions: 2}", "- name: player\n    partitions: 2", 1), 40+10*round+i)))
+			u, err := rollout.PrepareUpdate(t.Context(), log,
+				registrytest.Parse(t, fmt.Sprintf("%s    retention: {dead_letter: %dd}\n", strings.Replace(text,
+					"- {name: player, partitions: 2}", "- name: player\n    partitions: 2", 1), 40+10*round+i)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -84,7 +86,8 @@ func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 		topic := registrytest.Parse(t, text).Names().DeadLetterTopic("player")
 		settings, err := admin.TopicConfigs(t.Context(), []string{topic})
 		admin.Close()
-		if want := fmt.Sprint(s.Current.GetConfig().GetConcerns()[0].GetDeadLetterRetentionMs()); err != nil || settings[topic]["retention.ms"] != want {
+		if want := fmt.Sprint(s.Current.GetConfig().GetConcerns()[0].GetDeadLetterRetentionMs()); err != nil ||
+			settings[topic]["retention.ms"] != want {
 			t.Errorf("round %d: retention.ms is %s, want %s (%v)", round, settings[topic]["retention.ms"], want, err)
 		}
 	}
@@ -96,7 +99,8 @@ func TestExpectedVersion(t *testing.T) {
 	registrytest.Update(t, log, registrytest.Small)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	older := "version: 1\n" + registrytest.Small + "  - {name: guild}\n  - {name: late}\n"
-	if _, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, older)); txn.CodeOf(err) != errcode.Aborted || !strings.Contains(err.Error(), "version 1 is expected, but version 2 is published, by tester") {
+	if _, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, older)); txn.CodeOf(err) != errcode.Aborted ||
+		!strings.Contains(err.Error(), "version 1 is expected, but version 2 is published, by tester") {
 		t.Errorf("an older file: %v", err)
 	}
 	u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, strings.Replace(older, "version: 1", "version: 2", 1)))
@@ -132,14 +136,18 @@ func TestRollback(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := state(t, log, names)
-	if v.GetVersion() != 3 || v.GetRollbackTo() != 1 || v.GetReason() != "too short" || !proto.Equal(v.GetConfig(), s.Version(1).GetConfig()) {
+	if v.GetVersion() != 3 || v.GetRollbackTo() != 1 || v.GetReason() != "too short" ||
+		!proto.Equal(v.GetConfig(), s.Version(1).GetConfig()) {
 		t.Errorf("%v", v)
 	}
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
-	if u, err := rollout.PrepareRollback(t.Context(), log, names, 2); err != nil || len(u.Wanted.GetConcerns()) != len(v.GetConfig().GetConcerns())+1 {
+	if u, err := rollout.PrepareRollback(t.Context(), log, names, 2); err != nil ||
+		len(u.Wanted.GetConcerns()) != len(v.GetConfig().GetConcerns())+1 {
 		t.Errorf("a rollback must keep the newer Concern: %v, %v", u, err)
 	}
-	for version, want := range map[uint64]string{4: "is already the published version", 9: "there is no version 9; versions 1 to 4 are available"} {
+	for version, want := range map[uint64]string{
+		4: "is already the published version", 9: "there is no version 9; versions 1 to 4 are available",
+	} {
 		if _, err := rollout.PrepareRollback(t.Context(), log, names, version); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d: %v", version, err)
 		}
@@ -153,10 +161,12 @@ func TestCompactQuietTopic(t *testing.T) {
 	names := registrytest.Parse(t, registrytest.Small).Names()
 	operation(t, log, names, &rkcyv1.Operation{Id: "old", TimeMs: time.Now().Add(-registry.AuditRetention).UnixMilli(), Action: "cancel"})
 	for range 2 { // from the first record, and from a snapshot
-		if did, err := registry.Compact(t.Context(), log, names, 1000, time.Now().Add(registry.SnapshotInterval-time.Hour)); did || err != nil {
+		if did, err := registry.Compact(t.Context(), log, names, 1000,
+			time.Now().Add(registry.SnapshotInterval-time.Hour)); did || err != nil {
 			t.Errorf("within the interval: Compact = %v, %v", did, err)
 		}
-		if did, err := registry.Compact(t.Context(), log, names, 1000, time.Now().Add(registry.SnapshotInterval+time.Hour)); !did || err != nil {
+		if did, err := registry.Compact(t.Context(), log, names, 1000,
+			time.Now().Add(registry.SnapshotInterval+time.Hour)); !did || err != nil {
 			t.Fatalf("after the interval: Compact = %v, %v", did, err)
 		}
 	}
@@ -178,7 +188,10 @@ func TestCompact(t *testing.T) {
 		}
 		operation(t, log, names, op)
 	}
-	operation(t, log, names, &rkcyv1.Operation{Id: "p", TimeMs: old, Action: registry.ActionPause, Reason: "why", Scope: &rkcyv1.PauseScope{Concern: "player", Partition: -1}})
+	operation(t, log, names, &rkcyv1.Operation{
+		Id: "p", TimeMs: old, Action: registry.ActionPause, Reason: "why",
+		Scope: &rkcyv1.PauseScope{Concern: "player", Partition: -1},
+	})
 	operation(t, log, names, &rkcyv1.Operation{Id: "29", Outcome: "done"})
 	if did, err := registry.Compact(t.Context(), log, names, 1000, time.Now()); did || err != nil {
 		t.Errorf("too early: %v %v", did, err)
@@ -206,7 +219,8 @@ func TestCompact(t *testing.T) {
 	// A snapshot that is not at its expected offset is ignored.
 	late := &rkcyv1.PlatformSnapshot{Offset: s.Next}
 	operation(t, log, names, &rkcyv1.Operation{Id: "between", TimeMs: now})
-	if err := registry.Append(t.Context(), log, names, "snapshot", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: late}}); err != nil {
+	if err := registry.Append(t.Context(), log, names,
+		"snapshot", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: late}}); err != nil {
 		t.Fatal(err)
 	}
 	if s = state(t, log, names); s.Current.GetVersion() != 1 || len(s.Operations) != 11 {
@@ -216,8 +230,11 @@ func TestCompact(t *testing.T) {
 	if _, v := registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n"); v.GetVersion() != 2 {
 		t.Errorf("version %d", v.GetVersion())
 	}
-	operation(t, log, names, &rkcyv1.Operation{Id: "r", TimeMs: now, Action: registry.ActionResume, Scope: &rkcyv1.PauseScope{Concern: "player", Partition: -1}})
-	if s = state(t, log, names); s.Paused("player", 1) != nil || !slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool { return op.GetId() == "r" }) {
+	operation(t, log, names, &rkcyv1.Operation{
+		Id: "r", TimeMs: now, Action: registry.ActionResume, Scope: &rkcyv1.PauseScope{Concern: "player", Partition: -1},
+	})
+	if s = state(t, log, names); s.Paused("player", 1) != nil ||
+		!slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool { return op.GetId() == "r" }) {
 		t.Errorf("resumed: %v", s.Pauses)
 	}
 }

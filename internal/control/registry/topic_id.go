@@ -46,7 +46,8 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 			return ids, nil
 		}
 		if time.Now().After(end) {
-			log.WithDefaults().Logger.Warn("the brokers report no ID for some topics, so until the next version, processes may not notice if a topic is deleted and created again",
+			log.WithDefaults().Logger.Warn("the brokers report no ID for some topics, so until the next version, "+
+				"processes may not notice if a topic is deleted and created again",
 				"topics", slices.DeleteFunc(topics, func(t string) bool { return ids[t] != "" }))
 			return ids, nil
 		}
@@ -65,7 +66,9 @@ func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Platfo
 	if err != nil || len(topics) == 0 {
 		return err
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "topic %s was deleted and created again, so it lacks records that the other topics depend on; %s", topics[0], sink.RecoverRemedy)
+	return txn.Errorf(errcode.FailedPrecondition,
+		"topic %s was deleted and created again, so it lacks records that the other topics depend on; %s",
+		topics[0], sink.RecoverRemedy)
 }
 
 // RecreatedTopics returns the sorted names of the irreplaceable topics (see topology.IsIrreplaceable) that

@@ -21,9 +21,13 @@ import (
 func TestPublishWaitsForTopicIDs(t *testing.T) {
 	cluster, log := registrytest.Cluster(t, 1)
 	_, first := registrytest.Update(t, log, registrytest.Small)
-	cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: topology.NewNames(first.GetConfig()).CutTopic(), Err: kerr.UnknownTopicOrPartition, Count: 3})
+	cluster.Fault(kfake.Fault{
+		Keys: []kmsg.Key{kmsg.Metadata}, Topic: topology.NewNames(first.GetConfig()).CutTopic(),
+		Err: kerr.UnknownTopicOrPartition, Count: 3,
+	})
 	next := &rkcyv1.PlatformVersion{Version: 2, Config: first.GetConfig()}
-	if err := registry.Publish(t.Context(), log, next); err != nil || len(next.GetTopicIds()) != 6 || !maps.Equal(next.GetTopicIds(), first.GetTopicIds()) {
+	if err := registry.Publish(t.Context(), log, next); err != nil || len(next.GetTopicIds()) != 6 ||
+		!maps.Equal(next.GetTopicIds(), first.GetTopicIds()) {
 		t.Errorf("got %v, %v; want %v", next.GetTopicIds(), err, first.GetTopicIds())
 	}
 }

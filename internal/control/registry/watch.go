@@ -36,7 +36,8 @@ func Published(ctx context.Context, log kafka.Config, names topology.Names) (*St
 		if log.Security.Enabled() { // brokers hide topics that the client may not describe
 			hint = ", or check with \"platform acls\" that this process may read it"
 		}
-		return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s; publish one with the command \"platform update\"%s",
+		return nil, txn.Errorf(errcode.NotFound,
+			"platform %s has no configuration in environment %s; publish one with the command \"platform update\"%s",
 			names.Platform, names.Environment, hint)
 	}
 	return s, nil
@@ -165,10 +166,12 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 		return fmt.Errorf("publish version %d: %w", version.GetVersion(), sendErr)
 	}
 	if won == nil && version.GetAnnouncement() != 0 {
-		return txn.Errorf(errcode.Aborted, "processors resumed before version %d was published, so nothing was changed; try again", version.GetVersion())
+		return txn.Errorf(errcode.Aborted,
+			"processors resumed before version %d was published, so nothing was changed; try again", version.GetVersion())
 	}
 	if !proto.Equal(won, version) {
-		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; review the changes and try again", won.GetAuthor(), version.GetVersion())
+		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; review the changes and try again",
+			won.GetAuthor(), version.GetVersion())
 	}
 	return nil
 }

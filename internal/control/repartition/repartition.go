@@ -47,7 +47,9 @@ type Result struct {
 //
 // Run passes status messages to progress. An error with code Aborted or FailedPrecondition means
 // that nothing was changed, and that the processors continue as before.
-func Run(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string)) (*Result, error) {
+func Run(
+	ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string),
+) (*Result, error) {
 	return New(log, cfg, u, author, progress).Run(ctx)
 }
 
@@ -143,7 +145,8 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		op = proto.CloneOf(op)
 		op.Outcome = outcome
 		if _, outcomeErr := registry.Announce(outcomeCtx, r.log, r.old, op); outcomeErr != nil {
-			r.progress(fmt.Sprintf("the outcome could not be written to the log, so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, outcomeErr))
+			r.progress(fmt.Sprintf("the outcome could not be written to the log, "+
+				"so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, outcomeErr))
 		}
 	}()
 	if announceErr != nil { // the announcement may have been written anyway
@@ -192,11 +195,14 @@ func (r *Change) explainFailure(ctx context.Context, failure error) error {
 	if err != nil || failure == nil || current.GetVersion() == r.update.Current.GetVersion() {
 		return failure
 	}
-	return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; this update changed nothing, so review the changes and try again", current.GetAuthor(), current.GetVersion())
+	return txn.Errorf(errcode.Aborted,
+		"%s published version %d at the same time; this update changed nothing, so review the changes and try again",
+		current.GetAuthor(), current.GetVersion())
 }
 
 func errSuperseded(author string) error {
-	return txn.Errorf(errcode.Aborted, "%s is changing the platform at the same time; nothing was changed, so review the changes and try again", author)
+	return txn.Errorf(errcode.Aborted,
+		"%s is changing the platform at the same time; nothing was changed, so review the changes and try again", author)
 }
 
 // alter applies the new settings of existing topics. If it fails, maintenance applies them later.
@@ -247,7 +253,8 @@ func (r *Change) prepare(ctx context.Context) error {
 	r.state, err = registry.Read(ctx, r.log, r.old)
 	if err == nil {
 		if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
-			err = txn.Errorf(errcode.Aborted, "%s published version %d in the meantime; review the changes and try again", current.GetAuthor(), current.GetVersion())
+			err = txn.Errorf(errcode.Aborted, "%s published version %d in the meantime; review the changes and try again",
+				current.GetAuthor(), current.GetVersion())
 		}
 	}
 	if err == nil {
@@ -270,7 +277,8 @@ func (r *Change) checkPauses() error {
 		for _, op := range r.state.Pauses {
 			if s := op.GetScope(); s.GetTarget() == "" && s.GetConcern() == m.Concern && s.GetPartition() >= 0 {
 				return txn.Errorf(errcode.FailedPrecondition,
-					"%s is paused by %s (%s), and repartitioning would change which keys it contains; resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
+					"%s is paused by %s (%s), and repartitioning would change which keys it contains; "+
+						"resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
 					registry.ScopeText(s), op.GetAuthor(), op.GetReason()).With(errdetail.Concern, m.Concern)
 			}
 		}
@@ -301,7 +309,8 @@ func (r *Change) own(ctx context.Context) (err error) {
 			add(c.GetName(), former.GetGeneration(), former.GetPartitions())
 		}
 	}
-	r.group, err = kafka.NewGroup(r.log, kafka.GroupConfig{Group: r.old.ProcessGroup(), Topics: slices.Sorted(maps.Keys(r.topics)), Cooperative: true}, r)
+	r.group, err = kafka.NewGroup(r.log,
+		kafka.GroupConfig{Group: r.old.ProcessGroup(), Topics: slices.Sorted(maps.Keys(r.topics)), Cooperative: true}, r)
 	if err != nil {
 		return err
 	}
@@ -321,7 +330,8 @@ func (r *Change) own(ctx context.Context) (err error) {
 		}
 		if ctx.Err() != nil {
 			return txn.Errorf(errcode.FailedPrecondition,
-				"not all processors stopped in time: %v. Nothing was changed; look for processes of an older version with the command \"status\"", holder)
+				"not all processors stopped in time: %v. Nothing was changed; "+
+					"look for processes of an older version with the command \"status\"", holder)
 		}
 	}
 }
@@ -355,8 +365,8 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		r.offsets[tp] = at.Next
 	}
 	version := &rkcyv1.PlatformVersion{
-		Version: r.update.Current.GetVersion() + 1, Config: proto.CloneOf(r.update.Wanted), TimeMs: time.Now().UnixMilli(), Author: r.author,
-		Reason: r.update.Reason, Announcement: r.announcement,
+		Version: r.update.Current.GetVersion() + 1, Config: proto.CloneOf(r.update.Wanted),
+		TimeMs: time.Now().UnixMilli(), Author: r.author, Reason: r.update.Reason, Announcement: r.announcement,
 	}
 	done := &Result{Version: version, Moved: map[string]engine.Moved{}}
 	offsets := map[record.TopicPartition]int64{}
@@ -379,7 +389,8 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 			offsets[record.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
 		}
 		done.Moved[m.Concern] = moved
-		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, %d records that wait for a processor; after %v",
+		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, "+
+			"%d records that wait for a processor; after %v",
 			m.Concern, moved.State, moved.Changes, moved.Process, r.since()))
 	}
 	if err := r.group.CommitOffsets(offsets); err != nil { // fails if the Change has been removed from the group
@@ -456,7 +467,8 @@ func (r *Change) moveConcern(
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 	}
 	mover := engine.NewMover(engine.Move{
-		Concern: m.Concern, Generation: m.FromGeneration, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes,
+		Concern: m.Concern, Generation: m.FromGeneration, From: from, To: to, Partitions: m.Partitions,
+		FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes,
 		Partitioner: m.Partitioner,
 	}, appliedOffsets)
 	var mu sync.Mutex // guards mover and r.offsets

@@ -48,7 +48,8 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 	case failure != nil:
 		r.progress(fmt.Sprintf("cannot check whether the processors have resumed: %v", failure))
 	default:
-		r.progress(fmt.Sprintf("processing has not resumed yet on %s[%d] and %d other partitions", left[0].Topic, left[0].Partition, len(left)-1))
+		r.progress(fmt.Sprintf("processing has not resumed yet on %s[%d] and %d other partitions",
+			left[0].Topic, left[0].Partition, len(left)-1))
 	}
 	return nil
 }
@@ -69,7 +70,9 @@ func (r *Change) activePartitions(p *rkcyv1.PlatformConfig) []record.TopicPartit
 // probe appends a record without effect to each partition, and returns the records' offsets. The
 // record is an expired cancellation of a nonexistent transaction.
 func (r *Change) probe(ctx context.Context, partitions []record.TopicPartition) (map[record.TopicPartition]int64, error) {
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: 1}}})
+	value, err := proto.Marshal(&rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: 1}},
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -38,7 +38,8 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 	switch role {
 	case "process":
 		kinds(map[topology.Kind][]string{
-			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read", "Write", "Delete"}, topology.KindStorage: {"Read", "Write"}, topology.KindDeadLetter: {"Write"},
+			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read", "Write", "Delete"},
+			topology.KindStorage: {"Read", "Write"}, topology.KindDeadLetter: {"Write"},
 		})
 		l.topic(topology.ReservedConcern, topology.KindJournal, "Read", "Write")
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Write")
@@ -48,7 +49,8 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		l.add("group", l.names.ProcessGroup(), false, "Read")
 		l.add("group", own+"storage.", true, "Describe")
 	case "storage":
-		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}}) // the inbox and jobs submit transactions
+		// The inbox and jobs submit transactions.
+		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}})
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
 		l.add("group", own+"storage.", true, "Read")
 		for _, t := range c.Proto().GetEventTopics() {
@@ -57,7 +59,8 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		}
 	case "edge", "portal":
 		kinds(map[topology.Kind][]string{ // PlatformService reads all topics, and redrives dead letters
-			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read"}, topology.KindStorage: {"Read"}, topology.KindDeadLetter: {"Read", "Write"},
+			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read"}, topology.KindStorage: {"Read"},
+			topology.KindDeadLetter: {"Read", "Write"},
 		})
 		l.topic(topology.ReservedConcern, topology.KindJournal, "Read")
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")

@@ -24,13 +24,16 @@ func TestACLsOfRoles(t *testing.T) {
 	for _, role := range rollout.ACLRoles() {
 		redrives := role == "edge" || role == "portal" || role == registry.RoleAdmin
 		for topic, want := range map[string]bool{
-			names.ProcessTopic("player"): true /* storage submits what the inbox has */, names.DeadLetterTopic("player"): redrives || role == "process", names.StorageTopic("player"): role == "process" || role == registry.RoleAdmin,
+			names.ProcessTopic("player"):    true, /* storage submits what the inbox has */
+			names.DeadLetterTopic("player"): redrives || role == "process",
+			names.StorageTopic("player"):    role == "process" || role == registry.RoleAdmin,
 		} {
 			if may(role, "topic", topic, "Write") != want {
 				t.Errorf("%s: writes to %s: %v", role, topic, !want)
 			}
 		}
-		if !may(role, "topic", names.CutTopic(), "Read") || may(role, "topic", names.CutTopic(), "Write") != (role == "process" || role == registry.RoleAdmin) {
+		if !may(role, "topic", names.CutTopic(), "Read") ||
+			may(role, "topic", names.CutTopic(), "Write") != (role == "process" || role == registry.RoleAdmin) {
 			t.Errorf("%s: every role must read the cut topic, and only processors and administrators may write to it", role)
 		}
 		for _, topic := range []string{names.PlatformTopic(), names.DeadLetterTopic("player"), names.StorageTopic("player")} {
@@ -41,7 +44,8 @@ func TestACLsOfRoles(t *testing.T) {
 	}
 	cfg = registrytest.Parse(t, registrytest.Small+"sources: [{name: wages, topic: bank.wages, method: a.B/C, from: latest}]\n")
 	for role, want := range map[string]bool{"edge": true, "storage": false} {
-		if may(role, "topic", "bank.wages", "Read") != want || may(role, "topic", names.SourceTopic(), "Write") != want || may(role, "group", names.SourceGroup("wages"), "Read") != want {
+		if may(role, "topic", "bank.wages", "Read") != want || may(role, "topic", names.SourceTopic(), "Write") != want ||
+			may(role, "group", names.SourceGroup("wages"), "Read") != want {
 			t.Errorf("%s uses records of a source: %v", role, !want)
 		}
 	}

@@ -41,7 +41,8 @@ func repartitionsOf(current, wanted *rkcyv1.PlatformConfig) []Repartition {
 		if err != nil || want.GetPartitions() == have.GetPartitions() {
 			continue
 		}
-		out = append(out, Repartition{have.GetName(), have.GetPartitions(), want.GetPartitions(), have.GetGeneration(), want.GetGeneration(), topology.PartitionerOf(have)})
+		out = append(out, Repartition{have.GetName(), have.GetPartitions(), want.GetPartitions(), have.GetGeneration(),
+			want.GetGeneration(), topology.PartitionerOf(have)})
 	}
 	return out
 }
@@ -84,5 +85,6 @@ func setGeneration(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topi
 
 func errNeedsRepartition(list []Repartition) error {
 	return txn.Errorf(errcode.FailedPrecondition,
-		"%s: a partition count can be changed only with the command \"platform update\"; nothing was changed", strings.Join(RepartitionTexts(list), "; "))
+		"%s: a partition count can be changed only with the command \"platform update\"; nothing was changed",
+		strings.Join(RepartitionTexts(list), "; "))
 }

@@ -17,7 +17,8 @@ func TestGenerations(t *testing.T) {
 	registrytest.Update(t, log, registrytest.Small)
 	plan := func(partitions string) *rollout.Update {
 		t.Helper()
-		u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, strings.Replace(registrytest.Small, "partitions: 2", "partitions: "+partitions, 1)))
+		u, err := rollout.PrepareUpdate(t.Context(), log,
+			registrytest.Parse(t, strings.Replace(registrytest.Small, "partitions: 2", "partitions: "+partitions, 1)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,7 +45,8 @@ func TestGenerations(t *testing.T) {
 	if strings.Contains(all, "player.dead-letter.0002") {
 		t.Errorf("a second dead-letter topic:\n%s", all)
 	}
-	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "platform update") {
+	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), "platform update") {
 		t.Errorf("apply: %v", err)
 	}
 	if plan("2").Repartitions() != nil {

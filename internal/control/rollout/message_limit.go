@@ -33,13 +33,16 @@ func CheckMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 	}
 	defer admin.Close()
 	limit := topology.MessageBytes(p)
-	topic := topology.NewNames(p).Of(topology.ReservedConcern, topology.KindProbe+topology.Kind(strings.ToLower(rand.Text()[:8])), topology.FirstGeneration)
+	topic := topology.NewNames(p).Of(topology.ReservedConcern,
+		topology.KindProbe+topology.Kind(strings.ToLower(rand.Text()[:8])), topology.FirstGeneration)
 	switch err := admin.ProbeMessageLimit(ctx, topic, int(p.GetReplicationFactor()), limit); {
 	case errors.Is(err, kafka.ErrLowerLimit):
 		return txn.Errorf(errcode.FailedPrecondition,
-			"kafka.max_message_bytes is %d, but %w; set it to their limit in the platform file, such as 1MiB; nothing was changed", limit, err)
+			"kafka.max_message_bytes is %d, but %w; set it to their limit in the platform file, such as 1MiB; nothing was changed",
+			limit, err)
 	case err != nil:
-		log.WithDefaults().Logger.Warn("cannot check that the brokers accept messages of kafka.max_message_bytes", "bytes", limit, "error", err)
+		log.WithDefaults().Logger.Warn("cannot check that the brokers accept messages of kafka.max_message_bytes",
+			"bytes", limit, "error", err)
 	}
 	return nil
 }
@@ -86,7 +89,9 @@ func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 //
 // The caller must call recheck just before it publishes. When the limit is being lowered, recheck fails if
 // a process has started in the meantime.
-func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin, settings map[string]map[string]string) (recheck func() error, err error) {
+func (u *Update) prepareMessageLimit(
+	ctx context.Context, admin *kafka.Admin, settings map[string]map[string]string,
+) (recheck func() error, err error) {
 	have, want := topology.MessageBytes(u.Current.GetConfig()), topology.MessageBytes(u.Wanted)
 	recheck = func() error { return nil }
 	repair := slices.ContainsFunc(u.Actions, func(a Action) bool {
@@ -127,7 +132,8 @@ func checkStopped(ctx context.Context, admin *kafka.Admin, names topology.Names)
 		alive, err := registry.Alive(ctx, admin, names)
 		if len(alive) > 0 {
 			err = txn.Errorf(errcode.FailedPrecondition,
-				"kafka.max_message_bytes cannot be lowered while processes are still running; stop all %d of them first; nothing was changed", len(alive))
+				"kafka.max_message_bytes cannot be lowered while processes are still running; "+
+					"stop all %d of them first; nothing was changed", len(alive))
 		}
 		return ends[platform], err
 	}
@@ -136,7 +142,8 @@ func checkStopped(ctx context.Context, admin *kafka.Admin, names topology.Names)
 		after, err := check()
 		if err == nil && after != before { // every process announces itself in the platform topic
 			err = txn.Errorf(errcode.Aborted,
-				"kafka.max_message_bytes was not lowered, because a process or another command used the platform meanwhile; nothing was changed, so try again")
+				"kafka.max_message_bytes was not lowered, because a process or another command used the platform meanwhile; "+
+					"nothing was changed, so try again")
 		}
 		return err
 	}, err
@@ -152,7 +159,10 @@ func (u *Update) checkLowerLimit(ctx context.Context, admin *kafka.Admin) error 
 	if err != nil {
 		return registry.Unavailable(err)
 	}
-	s := &sizeScan{log: u.log, names: names, messageBytes: topology.MessageBytes(u.Wanted), tails: map[engine.JournalPosition]*engine.Tail{}}
+	s := &sizeScan{
+		log: u.log, names: names, messageBytes: topology.MessageBytes(u.Wanted),
+		tails: map[engine.JournalPosition]*engine.Tail{},
+	}
 	s.reader, err = kafka.NewReader(u.log)
 	if err != nil {
 		return err
@@ -310,8 +320,10 @@ func (s *sizeScan) checkVisit(tp record.TopicPartition, v *rkcyv1.Visit, called 
 	if protocol.IsSaga(v.GetTxn()) && (called || protocol.HasEffects(v)) {
 		id, _ := protocol.IDFromBytes(v.GetTxn().GetId()) // only for the message
 		return txn.Errorf(errcode.FailedPrecondition,
-			"kafka.max_message_bytes cannot be lowered while sagas are running: %s[%d] has saga %s, which could then be impossible to undo; "+
-				"start the processes, let the sagas end or cancel them (see \"txn list\"), and stop them again; nothing was changed", tp.Topic, tp.Partition, id)
+			"kafka.max_message_bytes cannot be lowered while sagas are running: %s[%d] has saga %s, "+
+				"which could then be impossible to undo; "+
+				"start the processes, let the sagas end or cancel them (see \"txn list\"), and stop them again; nothing was changed",
+			tp.Topic, tp.Partition, id)
 	}
 	return s.check(tp, proto.Size(v), txnlimit.RecordBytes(s.messageBytes))
 }
@@ -326,7 +338,8 @@ func (s *sizeScan) check(tp record.TopicPartition, size, limit int) error {
 		return nil
 	}
 	return txn.Errorf(errcode.FailedPrecondition,
-		"kafka.max_message_bytes cannot be lowered to %d: %s[%d] has unfinished work with a record of %d bytes, and at most %d would be allowed; "+
+		"kafka.max_message_bytes cannot be lowered to %d: %s[%d] has unfinished work with a record of %d bytes, "+
+			"and at most %d would be allowed; "+
 			"start the processes, let that transaction end or cancel it (see \"txn list\"), and stop them again; nothing was changed",
 		s.messageBytes, tp.Topic, tp.Partition, size, limit)
 }
@@ -344,5 +357,6 @@ func visitOf(r record.Record) *rkcyv1.Visit {
 // transaction has no calls, locks or effects yet, and is not asynchronous, delayed or redriven, so a
 // caller is waiting and can retry it.
 func isRequest(v *rkcyv1.Visit) bool {
-	return len(v.GetSteps())+len(v.GetParticipants()) == 0 && !protocol.HasEffects(v) && !v.GetTxn().GetAccepted() && v.GetTxn().GetNotBeforeMs() == 0
+	return len(v.GetSteps())+len(v.GetParticipants()) == 0 && !protocol.HasEffects(v) && !v.GetTxn().GetAccepted() &&
+		v.GetTxn().GetNotBeforeMs() == 0
 }

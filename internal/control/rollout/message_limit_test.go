@@ -47,7 +47,8 @@ func wantRejected(t *testing.T, log kafka.Config, file, text string) {
 	if err == nil {
 		_, err = u.Apply(t.Context(), "tester")
 	}
-	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "kafka.max_message_bytes") || !strings.Contains(err.Error(), text) {
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "kafka.max_message_bytes") ||
+		!strings.Contains(err.Error(), text) {
 		t.Fatalf("got %v, want FAILED_PRECONDITION with the name of the setting and %q", err, text)
 	}
 }
@@ -99,7 +100,8 @@ func TestUpdateDetectsLowerBrokerLimit(t *testing.T) {
 				return nil
 			}
 			return &kmsg.CreateTopicsResponse{
-				Version: create.Version, Topics: []kmsg.CreateTopicsResponseTopic{{Topic: create.Topics[0].Topic, ErrorCode: kerr.PolicyViolation.Code}},
+				Version: create.Version,
+				Topics:  []kmsg.CreateTopicsResponseTopic{{Topic: create.Topics[0].Topic, ErrorCode: kerr.PolicyViolation.Code}},
 			}
 		},
 		"they reduce max.message.bytes to 1048576": func(r kmsg.Request) kmsg.Response {
@@ -155,7 +157,8 @@ func TestUpdateRepairsOnlyLowerTopicLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		registrytest.Update(t, log, file)
-		if got := must[map[string]map[string]string](t)(admin.TopicConfigs(t.Context(), []string{topic}))[topic][kafka.SettingMessageBytes]; got != c.after {
+		if got := must[map[string]map[string]string](t)(admin.TopicConfigs(t.Context(),
+			[]string{topic}))[topic][kafka.SettingMessageBytes]; got != c.after {
 			t.Errorf("the limit %s became %s, want %s", c.before, got, c.after)
 		}
 	}
@@ -213,9 +216,13 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 		if v.Txn == nil {
 			v.Txn = &rkcyv1.Transaction{Call: &rkcyv1.Step{Payload: large}}
 		}
-		return record.Record{Topic: names.ProcessTopic("player"), Partition: 1, Value: encode(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
+		return record.Record{
+			Topic: names.ProcessTopic("player"), Partition: 1,
+			Value: encode(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
+		}
 	}
-	request, continued := visit(&rkcyv1.Visit{}), visit(&rkcyv1.Visit{Visit: 1, Steps: []*rkcyv1.Step{{Result: &rkcyv1.StepResult{Version: 1}}}})
+	request, continued := visit(&rkcyv1.Visit{}),
+		visit(&rkcyv1.Visit{Visit: 1, Steps: []*rkcyv1.Step{{Result: &rkcyv1.StepResult{Version: 1}}}})
 	state := record.Record{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("q"), Sequence: 1, Value: encode(
 		&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: large}}})}
 	tombstone := record.Record{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 2}
@@ -242,10 +249,14 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 		"timer":           {records: suspended(&rkcyv1.SuspendedVisit{Visit: delayed, DueMs: 1}), blocker: "at most 419430"},
 		"accepted work":   {records: []record.Record{visit(delayed)}, blocker: "at most 419430"},
 		"delayed saga":    {records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, DueMs: 1})},
-		"calling saga":    {records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, Call: &rkcyv1.CallState{SinceMs: 1}}), blocker: running},
-		"running saga":    {records: []record.Record{visit(saga)}, blocker: running},
-		"unsent saga":     {unsent: []record.Record{visit(saga)}, blocker: running},
-		"unsent change":   {changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic() + "[0]"},
+		"calling saga": {
+			records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, Call: &rkcyv1.CallState{SinceMs: 1}}), blocker: running,
+		},
+		"running saga": {records: []record.Record{visit(saga)}, blocker: running},
+		"unsent saga":  {unsent: []record.Record{visit(saga)}, blocker: running},
+		"unsent change": {
+			changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic() + "[0]",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			log := registrytest.Broker(t, 1)
@@ -256,7 +267,8 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 			checkpoint := engine.Checkpoint{Epoch: 1, Next: c.next, Writer: j.Writer(), Journal: j.Partition(), From: j.Next()}
 			batch := &engine.Batch{Effects: engine.Effects{Changes: c.changes, Messages: c.unsent}, Offset: j.Next()}
 			must[int64](t)(j.Append(t.Context(), batch.Marshal(nil)))
-			written := p.Deliver(t.Context(), c.records, []record.Record{checkpoint.Record(record.TopicPartition{Topic: state.Topic, Partition: 1})})
+			written := p.Deliver(t.Context(), c.records,
+				[]record.Record{checkpoint.Record(record.TopicPartition{Topic: state.Topic, Partition: 1})})
 			must[map[record.TopicPartition]int64](t)(written.Wait(t.Context()))
 			if c.blocker != "" {
 				wantRejected(t, log, limited, c.blocker)

@@ -44,6 +44,7 @@ func checkColocation(p *rkcyv1.PlatformConfig) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s has a partition key and %d partitions, but %s; give them all the same number, so that equal partition keys are on the same worker",
+	return fmt.Errorf("%s has a partition key and %d partitions, but %s; "+
+		"give them all the same number, so that equal partition keys are on the same worker",
 		first.GetName(), first.GetPartitions(), strings.Join(others, ", and "))
 }

@@ -85,7 +85,8 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 		n, exists := topics[spec.Name]
 		// No key maps to a journal, so that topic can grow in place, and surplus partitions are harmless. A count
 		// of 0 is unknown.
-		if published := have[spec.Name].Partitions; exists && spec.Name == topology.NewNames(wanted).JournalTopic() && (n == 0 || n >= published) {
+		if published := have[spec.Name].Partitions; exists && spec.Name == topology.NewNames(wanted).JournalTopic() &&
+			(n == 0 || n >= published) {
 			if max(n, published) < spec.Partitions {
 				actions = append(actions, Action{Kind: ActionAddPartitions, Topic: spec})
 			}
@@ -93,9 +94,12 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 		}
 		switch {
 		case !exists && have[spec.Name].Name != "" && topology.IsIrreplaceable(spec.Name):
-			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s", spec.Name, sink.RecoverRemedy))
+			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s",
+				spec.Name, sink.RecoverRemedy))
 		case !exists:
-			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name))})
+			actions = append(actions, Action{
+				Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name)),
+			})
 		// A count of 0 means that the topic currently has no leader. Partitions that were added to a
 		// published topic cannot be removed, so they are tolerated.
 		case n != 0 && (n < spec.Partitions || n > spec.Partitions && have[spec.Name].Partitions != spec.Partitions):
@@ -167,9 +171,12 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	keep("edge.response_partitions", current.GetResponsePartitions(), wanted.GetResponsePartitions())
 	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
 	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
-	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()), quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))
+	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()),
+		quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))
 	if have, want := topology.MessageBytes(current), topology.MessageBytes(wanted); have != want {
-		changes = append(changes, fmt.Sprintf("kafka.max_message_bytes: %d instead of %d, which scales the size limits of transactions and instances", want, have))
+		changes = append(changes, fmt.Sprintf(
+			"kafka.max_message_bytes: %d instead of %d, which scales the size limits of transactions and instances",
+			want, have))
 		if len(repartitionsOf(current, wanted)) > 0 {
 			errs = append(errs, errors.New("kafka.max_message_bytes and a partition count cannot be changed together; use two updates"))
 		}
@@ -180,8 +187,9 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	for _, have := range current.GetConcerns() {
 		want, err := topology.ConcernOf(wanted, have.GetName())
 		if err != nil {
-			errs = append(errs, fmt.Errorf("the Concern %s cannot be removed or renamed while the platform exists: it may have transactions and data; "+
-				"a release that adds a Concern must define all published ones", have.GetName()))
+			errs = append(errs, fmt.Errorf(
+				"the Concern %s cannot be removed or renamed while the platform exists: it may have transactions and data; "+
+					"a release that adds a Concern must define all published ones", have.GetName()))
 			continue
 		}
 		if text, err := indexChange(have, want); err != nil {
@@ -196,9 +204,12 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 			changes = append(changes, text)
 		}
 		field := func(name string) string { return "concerns[" + have.GetName() + "]." + name }
-		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()), quantity.RetentionText(want.GetProcessRetentionMs()))
-		change(field("retention.storage"), quantity.RetentionText(have.GetStorageRetentionMs()), quantity.RetentionText(want.GetStorageRetentionMs()))
-		change(field("retention.dead_letter"), quantity.RetentionText(have.GetDeadLetterRetentionMs()), quantity.RetentionText(want.GetDeadLetterRetentionMs()))
+		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()),
+			quantity.RetentionText(want.GetProcessRetentionMs()))
+		change(field("retention.storage"), quantity.RetentionText(have.GetStorageRetentionMs()),
+			quantity.RetentionText(want.GetStorageRetentionMs()))
+		change(field("retention.dead_letter"), quantity.RetentionText(have.GetDeadLetterRetentionMs()),
+			quantity.RetentionText(want.GetDeadLetterRetentionMs()))
 		for _, own := range want.GetChangeHandlers() {
 			if topology.ChangeHandlerOf(have, own.GetName()) == nil {
 				changes = append(changes, fmt.Sprintf("add change handler %s of %s", own.GetName(), have.GetName()))
@@ -206,7 +217,8 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		}
 		for _, own := range have.GetChangeHandlers() {
 			if topology.ChangeHandlerOf(want, own.GetName()) == nil {
-				changes = append(changes, fmt.Sprintf("remove change handler %s of %s, for which changes are no longer retained", own.GetName(), have.GetName()))
+				changes = append(changes, fmt.Sprintf("remove change handler %s of %s, for which changes are no longer retained",
+					own.GetName(), have.GetName()))
 			}
 		}
 	}
@@ -255,7 +267,8 @@ func visibilityChange(have, want *rkcyv1.ConcernConfig) string {
 		text += fmt.Sprintf(", allowing end users more (%s)", strings.Join(by, " "))
 	}
 	if by := access.Looser(before, after, nil); by != nil {
-		text += fmt.Sprintf(", allowing end users less (%s), so a release that would allow them that no longer starts", strings.Join(by, " "))
+		text += fmt.Sprintf(", allowing end users less (%s), so a release that would allow them that no longer starts",
+			strings.Join(by, " "))
 	}
 	return text
 }
@@ -340,7 +353,9 @@ func addition(c *rkcyv1.ConcernConfig) string {
 // resolve returns the wanted configuration, completed with the values that the file does not
 // determine: the replication defaults, the idempotency coordinator, the generations and the start
 // times of change handlers. It also checks the result against the cluster.
-func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int) (*rkcyv1.PlatformConfig, error) {
+func resolve(
+	wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int,
+) (*rkcyv1.PlatformConfig, error) {
 	p := proto.CloneOf(wanted)
 	if p.ReplicationFactor == 0 {
 		p.ReplicationFactor = current.GetReplicationFactor()
@@ -384,14 +399,17 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 	errs := []error{checkColocation(p)}
 	for _, c := range p.GetSources() {
 		if _, exists := topics[c.GetTopic()]; !exists {
-			errs = append(errs, fmt.Errorf("the topic %s of source %s does not exist, or this Kafka user is not authorized to see it", c.GetTopic(), c.GetName()))
+			errs = append(errs,
+				fmt.Errorf("the topic %s of source %s does not exist, or this Kafka user is not authorized to see it",
+					c.GetTopic(), c.GetName()))
 		}
 	}
 	if int(p.GetReplicationFactor()) > brokers {
 		errs = append(errs, fmt.Errorf("replication_factor is %d, but there are only %d brokers", p.GetReplicationFactor(), brokers))
 	}
 	if p.GetMinInsyncReplicas() > p.GetReplicationFactor() {
-		errs = append(errs, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas", p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
+		errs = append(errs, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas",
+			p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
 	}
 	return p, errors.Join(errs...)
 }

@@ -37,7 +37,8 @@ func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names)
 	}
 	if !version.GetConfig().GetDevelopment() {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"platform %s in %s cannot be deleted, because version %d does not have development: true", names.Platform, names.Environment, version.GetVersion())
+			"platform %s in %s cannot be deleted, because version %d does not have development: true",
+			names.Platform, names.Environment, version.GetVersion())
 	}
 	r, err := PrepareDeletion(ctx, log, names)
 	if err != nil {
@@ -90,7 +91,8 @@ func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names
 			who = append(who, client)
 		}
 		slices.Sort(who)
-		return nil, txn.Errorf(errcode.FailedPrecondition, "processes of platform %s are still running: %s; stop them first", names.Platform, strings.Join(who, ", "))
+		return nil, txn.Errorf(errcode.FailedPrecondition, "processes of platform %s are still running: %s; stop them first",
+			names.Platform, strings.Join(who, ", "))
 	}
 	return r, nil
 }

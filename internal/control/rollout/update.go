@@ -89,10 +89,12 @@ func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names
 	u, err := prepare(ctx, log, names, func(s *registry.State) (*rkcyv1.PlatformConfig, error) {
 		switch v := s.Version(version); {
 		case s.Current == nil:
-			return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s, so there is nothing to roll back to",
+			return nil, txn.Errorf(errcode.NotFound,
+				"platform %s has no configuration in environment %s, so there is nothing to roll back to",
 				names.Platform, names.Environment)
 		case v == nil:
-			return nil, txn.Errorf(errcode.NotFound, "there is no version %d; versions %d to %d are available", version, s.Versions[0].GetVersion(), s.Current.GetVersion())
+			return nil, txn.Errorf(errcode.NotFound, "there is no version %d; versions %d to %d are available",
+				version, s.Versions[0].GetVersion(), s.Current.GetVersion())
 		case v == s.Current:
 			return nil, txn.Errorf(errcode.FailedPrecondition, "version %d is already the published version", version)
 		default:
@@ -117,12 +119,16 @@ func expect(s *registry.State, version uint64) error {
 		if a := s.Current.GetAuthor(); a != "" {
 			by = ", by " + a
 		}
-		return txn.Errorf(errcode.Aborted, "version %d is expected, but version %d is published%s; review the changes with \"platform diff\" first", version, have, by)
+		return txn.Errorf(errcode.Aborted,
+			"version %d is expected, but version %d is published%s; review the changes with \"platform diff\" first",
+			version, have, by)
 	}
 	return nil
 }
 
-func prepare(ctx context.Context, log kafka.Config, names topology.Names, want func(*registry.State) (*rkcyv1.PlatformConfig, error)) (*Update, error) {
+func prepare(
+	ctx context.Context, log kafka.Config, names topology.Names, want func(*registry.State) (*rkcyv1.PlatformConfig, error),
+) (*Update, error) {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
 		return nil, err
@@ -182,7 +188,9 @@ func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, cur
 		return registry.Unavailable(err)
 	}
 	if ends[cutTopic] > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "the platform has run on these brokers, but topic %s or its records have been deleted; %s", names.PlatformTopic(), sink.RecoverRemedy)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"the platform has run on these brokers, but topic %s or its records have been deleted; %s",
+			names.PlatformTopic(), sink.RecoverRemedy)
 	}
 	return nil
 }
@@ -204,7 +212,8 @@ func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error 
 		if ctx.Err() != nil {
 			return err
 		}
-		u.log.WithDefaults().Logger.Warn("cannot read the topic settings, so this update does not restore those that were changed manually", "error", err)
+		u.log.WithDefaults().Logger.Warn(
+			"cannot read the topic settings, so this update does not restore those that were changed manually", "error", err)
 	}
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
 		if i := slices.IndexFunc(u.Actions, func(a Action) bool { return a.Kind == ActionAlterTopic && a.Topic.Name == topic }); i >= 0 {
@@ -280,7 +289,9 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	// Alter topics only after publishing, so that the loser of two concurrent updates changes
 	// nothing.
 	if err := admin.AlterTopics(ctx, settings); err != nil {
-		return nil, registry.Unavailable(fmt.Errorf("version %d is published, but the topic settings could not be changed; maintenance will apply them later: %w", version.GetVersion(), err))
+		return nil, registry.Unavailable(fmt.Errorf(
+			"version %d is published, but the topic settings could not be changed; maintenance will apply them later: %w",
+			version.GetVersion(), err))
 	}
 	return version, nil
 }

@@ -55,7 +55,8 @@ func TestUpdate(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, n := range map[string]int{
-		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.DeadLetterTopic("player"): 1, names.JournalTopic(): 2,
+		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2,
+		names.DeadLetterTopic("player"): 1, names.JournalTopic(): 2,
 		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.CutTopic(): 1, names.SlotTopic(1): 1,
 	} {
 		if topics[name] != n {
@@ -122,7 +123,8 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
-		"name: rpg\nedge: {response_partitions: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n  - {name: clan}\n"))
+		"name: rpg\nedge: {response_partitions: 4}\nconcerns:\n"+
+			"  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n  - {name: clan}\n"))
 	for _, want := range []string{
 		"edge.response_partitions cannot be changed from 3 to 4",
 		"Concern guild cannot be removed",
@@ -146,7 +148,8 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, other))
-	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), topic+" exists with 7 partitions, but the configuration needs 2") {
+	if txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), topic+" exists with 7 partitions, but the configuration needs 2") {
 		t.Errorf("a conflicting topic: %v", err)
 	}
 }
@@ -162,7 +165,8 @@ func TestUpdateKeepsPartitionKeys(t *testing.T) {
 		{"partitions: 3", "partitions: 3", ""},
 		{"partitions: 2", "partitions: 2, partition_key: 0", "the partition key of guild cannot be changed from part 1 of the key to none"},
 		{"partitions: 2, partition_key: -1", "partitions: 2", "the partition key of player cannot be changed from none to the whole key"},
-		{"partitions: 2", "partitions: 3", "guild has a partition key and 3 partitions, but player, which stores the idempotency records, has 2"},
+		{"partitions: 2", "partitions: 3",
+			"guild has a partition key and 3 partitions, but player, which stores the idempotency records, has 2"},
 	} {
 		u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file(c.player, c.guild)))
 		switch {
@@ -178,7 +182,10 @@ func TestUpdateKeepsPartitionKeys(t *testing.T) {
 func TestPlanDoesNotReplaceDeletedLogTopics(t *testing.T) {
 	_, v := registrytest.Update(t, registrytest.Broker(t, 1), registrytest.Small)
 	names, specs := topology.NewNames(v.GetConfig()), topology.Topics(v.GetConfig())
-	irreplaceable := []string{names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic(), names.StorageTopic("player"), names.CutTopic()}
+	irreplaceable := []string{
+		names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic(),
+		names.StorageTopic("player"), names.CutTopic(),
+	}
 	for _, deleted := range specs {
 		topics := map[string]int{}
 		for _, spec := range specs {
@@ -334,8 +341,12 @@ func TestStorageTargets(t *testing.T) {
 		t.Errorf("targets %q", got)
 	}
 	u, v := registrytest.Update(t, log, text+"storage: {targets: [{name: other, role: primary}, {name: copy, role: secondary}]}\n")
-	want := []string{"add storage target copy", "add storage target other", "remove storage target main, for which changes are no longer retained"}
-	if got := v.GetConfig().GetStorageTargets(); v.GetVersion() != 2 || !slices.Equal(got, []string{"copy", "other"}) || !slices.Equal(u.Actions[0].Changes, want) {
+	want := []string{
+		"add storage target copy", "add storage target other",
+		"remove storage target main, for which changes are no longer retained",
+	}
+	if got := v.GetConfig().GetStorageTargets(); v.GetVersion() != 2 || !slices.Equal(got, []string{"copy", "other"}) ||
+		!slices.Equal(u.Actions[0].Changes, want) {
 		t.Errorf("version %d, targets %q, changes %q", v.GetVersion(), got, u.Actions[0].Changes)
 	}
 	for _, topic := range topology.Topics(v.GetConfig()) {
@@ -346,9 +357,14 @@ func TestStorageTargets(t *testing.T) {
 }
 
 func TestChangesOfSchedules(t *testing.T) {
-	from := &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{{Name: new("nightly"), Cron: new("0 3 * * *")}, {Name: new("other"), Cron: new("@daily")}}}
+	from := &rkcyv1.PlatformConfig{
+		Schedules: []*platformv1.Schedule{
+			{Name: new("nightly"), Cron: new("0 3 * * *")}, {Name: new("other"), Cron: new("@daily")},
+		},
+	}
 	to := &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{{Name: new("nightly"), Cron: new("0 4 * * *")}}}
-	if changes := strings.Join(rollout.Changes(from, to), "; "); !strings.Contains(changes, "change schedule nightly") || !strings.Contains(changes, "remove schedule other") {
+	if changes := strings.Join(rollout.Changes(from, to), "; "); !strings.Contains(changes, "change schedule nightly") ||
+		!strings.Contains(changes, "remove schedule other") {
 		t.Error(changes)
 	}
 }

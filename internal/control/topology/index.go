@@ -23,5 +23,6 @@ func IndexRemedy(c *rkcyv1.ConcernConfig) string {
 	if c.GetIndexOf() == "" || c.GetIndexLayout() != "" {
 		return ""
 	}
-	return fmt.Sprintf(`; it holds the unique values of %s, so keep the "unique" option. To allow duplicates, make Value return "" in the definition's Unique`, c.GetIndexOf())
+	return fmt.Sprintf(`; it holds the unique values of %s, so keep the "unique" option. `+
+		`To allow duplicates, make Value return "" in the definition's Unique`, c.GetIndexOf())
 }

@@ -24,7 +24,8 @@ func TestPartitionsThatCanBeOnDifferentWorkersHaveDifferentJournals(t *testing.T
 			}
 		}
 		if retired := router.Journal("c", 9).Partition; topology.JournalCount(p) != want || retired >= want {
-			t.Errorf("active_processors %d: %d journals, and a retired partition has number %d; want %d", active, topology.JournalCount(p), retired, want)
+			t.Errorf("active_processors %d: %d journals, and a retired partition has number %d; want %d",
+				active, topology.JournalCount(p), retired, want)
 		}
 	}
 }

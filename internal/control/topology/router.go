@@ -42,7 +42,9 @@ func NewRouter(p *rkcyv1.PlatformConfig) *Router {
 func (r *Router) Update(p *rkcyv1.PlatformConfig) {
 	t := &table{config: p, names: NewNames(p), concerns: map[string]route{}}
 	for _, c := range p.GetConcerns() {
-		t.concerns[c.GetName()] = route{topic: t.names.ProcessTopic(c.GetName()), partitions: c.GetPartitions(), partitioner: PartitionerOf(c)}
+		t.concerns[c.GetName()] = route{
+			topic: t.names.ProcessTopic(c.GetName()), partitions: c.GetPartitions(), partitioner: PartitionerOf(c),
+		}
 	}
 	r.table.Store(t)
 }
@@ -91,7 +93,8 @@ func CheckPartitionKey(c *rkcyv1.ConcernConfig, part int32) error {
 		return nil
 	}
 	return fmt.Errorf("the partition key of %s cannot be changed from %v to %v, because its log is partitioned by it; "+
-		"keep the published definition, or start a new log with the command \"log recover\"", c.GetName(), PartitionerOf(c), record.Partitioner(part))
+		"keep the published definition, or start a new log with the command \"log recover\"",
+		c.GetName(), PartitionerOf(c), record.Partitioner(part))
 }
 
 // IdempotencyWindow returns how long the platform keeps idempotency records.

@@ -19,7 +19,8 @@ import (
 
 func example(t *testing.T) *rkcyv1.PlatformConfig {
 	t.Helper()
-	c, err := platformfile.Parse([]byte(strings.Replace(registrytest.Good, "name: main", "name: main\n      role: primary", 1)), "good.yaml")
+	c, err := platformfile.Parse([]byte(strings.Replace(registrytest.Good, "name: main",
+		"name: main\n      role: primary", 1)), "good.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,8 @@ func TestIdempotencyCoordinatorStays(t *testing.T) {
 	if home := topology.NewRouter(first.GetConfig()).IdempotencyCoordinator(); home != "player" {
 		t.Errorf("at first %q", home)
 	}
-	_, second := registrytest.Update(t, log, "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n  - {name: ally, partitions: 2}\n  - {name: player, partitions: 2}\n")
+	_, second := registrytest.Update(t, log, "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n"+
+		"  - {name: ally, partitions: 2}\n  - {name: player, partitions: 2}\n")
 	if home := topology.NewRouter(second.GetConfig()).IdempotencyCoordinator(); home != "player" || second.GetVersion() != 2 {
 		t.Errorf("then %q, version %d", home, second.GetVersion())
 	}

@@ -71,7 +71,8 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			// Trimmed by maintenance, once the processors have read the records.
 			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetProcessRetentionMs())),
 			// Trimmed by the partition's owner, after a snapshot.
-			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment), "segment.ms": roll}),
+			spec(n.StateTopic(c.GetName()), c.GetPartitions(),
+				map[string]string{"segment.bytes": strconv.Itoa(stateSegment), "segment.ms": roll}),
 			// Trimmed by maintenance, once every target has applied the changes.
 			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetStorageRetentionMs())),
 			spec(n.DeadLetterTopic(c.GetName()), 1, expiry(c.GetDeadLetterRetentionMs())),

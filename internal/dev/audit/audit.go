@@ -110,7 +110,8 @@ func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string
 		return err
 	}
 	for v, key := range missing {
-		return fmt.Errorf("transaction %v has changed %q, but has no visit in %s[%d]; %d visits are missing", v.id, key, process, v.partition, len(missing))
+		return fmt.Errorf("transaction %v has changed %q, but has no visit in %s[%d]; %d visits are missing",
+			v.id, key, process, v.partition, len(missing))
 	}
 	return nil
 }

@@ -79,7 +79,8 @@ func Build(t testing.TB, program string, flags ...string) string {
 	}
 	dir := strings.TrimSpace(string(module))
 	path := filepath.Join(dir, "build", "test", strings.Join(append(flags, filepath.Base(program)), ""))
-	cmd := exec.Command("go", append(append([]string{"build", "-ldflags=-w", "-o", path}, flags...), "./"+program)...) //nolint:gosec // the input comes from the test itself
+	//nolint:gosec // the input comes from the test itself
+	cmd := exec.Command("go", append(append([]string{"build", "-ldflags=-w", "-o", path}, flags...), "./"+program)...)
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", program, err, out)

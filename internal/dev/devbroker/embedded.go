@@ -163,7 +163,8 @@ func declareFlushing(cluster *kfake.Cluster) {
 	cluster.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		if r, ok := r.(*kmsg.CreateTopicsRequest); ok {
 			for i := range r.Topics {
-				r.Topics[i].Configs = append(r.Topics[i].Configs, kmsg.CreateTopicsRequestTopicConfig{Name: "flush.messages", Value: new("1")})
+				r.Topics[i].Configs = append(r.Topics[i].Configs,
+					kmsg.CreateTopicsRequestTopicConfig{Name: "flush.messages", Value: new("1")})
 			}
 		}
 		return nil, nil, false

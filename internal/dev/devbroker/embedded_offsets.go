@@ -76,7 +76,10 @@ func restoreEndOffsets(dir string) error {
 
 func restoreEndOffset(partitionDir string) error {
 	segments, err := filepath.Glob(filepath.Join(partitionDir, "*.dat"))
-	if err != nil || slices.ContainsFunc(segments, func(path string) bool { info, err := os.Stat(path); return err != nil || info.Size() > 0 }) {
+	if err != nil || slices.ContainsFunc(segments, func(path string) bool {
+		info, err := os.Stat(path)
+		return err != nil || info.Size() > 0
+	}) {
 		return err
 	}
 	raw, err := os.ReadFile(filepath.Join(partitionDir, snapshotFile)) //nolint:gosec // the path is inside the data directory

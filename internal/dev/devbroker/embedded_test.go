@@ -216,8 +216,10 @@ func TestEmbeddedDeduplicatesAfterKill(t *testing.T) {
 		t.Helper()
 		for _, n := range sequences {
 			batch := kmsg.RecordBatch{
-				PartitionLeaderEpoch: -1, Magic: 2, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, FirstSequence: n,
-				FirstTimestamp: time.Now().UnixMilli(), MaxTimestamp: time.Now().UnixMilli(), NumRecords: 1, Records: (&kmsg.Record{Length: 6}).AppendTo(nil),
+				PartitionLeaderEpoch: -1, Magic: 2, ProducerID: producer.ProducerID,
+				ProducerEpoch: producer.ProducerEpoch, FirstSequence: n,
+				FirstTimestamp: time.Now().UnixMilli(), MaxTimestamp: time.Now().UnixMilli(), NumRecords: 1,
+				Records: (&kmsg.Record{Length: 6}).AppendTo(nil),
 			}
 			raw := batch.AppendTo(nil)
 			batch.Length, batch.CRC = int32(len(raw)-12), int32(crc32.Checksum(raw[21:], crc32.MakeTable(crc32.Castagnoli)))
@@ -297,10 +299,12 @@ func TestEmbeddedReportsPortOrDirectoryInUse(t *testing.T) {
 	b, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir})
 	noError(t, err)
 	defer b.Close()
-	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Addr: b.Bootstrap()}); err == nil || !strings.Contains(err.Error(), "in use by another process") {
+	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Addr: b.Bootstrap()}); err == nil ||
+		!strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("port: %v", err)
 	}
-	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "in use by another broker") {
+	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir}); err == nil ||
+		!strings.Contains(err.Error(), "in use by another broker") {
 		t.Errorf("directory: %v", err)
 	}
 }

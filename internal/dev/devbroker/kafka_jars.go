@@ -113,7 +113,8 @@ func KafkaJars(ctx context.Context, version string, logger *slog.Logger) ([]stri
 	version = kafkaVersion(version)
 	text, err := kafkaSums.ReadFile("kafkajars/" + version + ".sha256")
 	if err != nil {
-		return nil, fmt.Errorf("kafka: the jars of version %q have no recorded checksums; set %s to %s or %s", version, EnvKafkaVersion, OldestKafka, NewestKafka)
+		return nil, fmt.Errorf("kafka: the jars of version %q have no recorded checksums; set %s to %s or %s",
+			version, EnvKafkaVersion, OldestKafka, NewestKafka)
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -131,7 +132,8 @@ func KafkaJars(ctx context.Context, version string, logger *slog.Logger) ([]stri
 		}
 	}
 	if err := want.verify(dir); err != nil {
-		return nil, fmt.Errorf("kafka: the jars in %s are not the expected ones; delete that directory to download them again: %w", dir, err)
+		return nil, fmt.Errorf("kafka: the jars in %s are not the expected ones; delete that directory to download them again: %w",
+			dir, err)
 	}
 	jars := make([]string, 0, len(want))
 	for name := range want {
@@ -158,7 +160,9 @@ func downloadJars(ctx context.Context, version, dir string, want sums) error {
 	if err := os.WriteFile(pom, kafkaPOM, 0o600); err != nil {
 		return fmt.Errorf("kafka: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", pom, mavenCopy, "-Dkafka.version="+version, "-DincludeScope=runtime", "-DoutputDirectory="+jars) //nolint:gosec // the version has a list of checksums
+	//nolint:gosec // the version has a list of checksums
+	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", pom, mavenCopy, "-Dkafka.version="+version,
+		"-DincludeScope=runtime", "-DoutputDirectory="+jars)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("kafka: download with Maven: %w\n%s", errors.Join(ctx.Err(), err), tail(out, 20))
 	}

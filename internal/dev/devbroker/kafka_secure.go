@@ -64,7 +64,8 @@ func (s *Secure) addTo(n *node, addrs []string, more map[string]string) (map[str
 		n.formatArgs = append(n.formatArgs, "--add-scram", fmt.Sprintf("SCRAM-SHA-512=[name=%s,password=%s]", name, s.Users[name]))
 	}
 	p := map[string]string{
-		"listeners":                                         "BROKER://" + n.addr + ",CONTROLLER://" + n.controller + ",SASL://" + addrs[0] + ",MTLS://" + addrs[1],
+		"listeners": "BROKER://" + n.addr + ",CONTROLLER://" + n.controller + ",SASL://" + addrs[0] +
+			",MTLS://" + addrs[1],
 		"advertised.listeners":                              "BROKER://" + n.addr + ",SASL://" + addrs[0] + ",MTLS://" + addrs[1],
 		"listener.security.protocol.map":                    "BROKER:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL:SASL_SSL,MTLS:SSL",
 		"sasl.enabled.mechanisms":                           "SCRAM-SHA-512",

@@ -187,7 +187,8 @@ func TestKafkaRejectsInvalidConfig(t *testing.T) {
 
 func TestKafkaJarsRejectsVersionWithoutChecksums(t *testing.T) {
 	t.Setenv(devbroker.EnvKafkaVersion, "3.0.0")
-	if _, err := devbroker.KafkaJars(t.Context(), "", nil); err == nil || !strings.Contains(err.Error(), `"3.0.0"`) || !strings.Contains(err.Error(), devbroker.OldestKafka) {
+	if _, err := devbroker.KafkaJars(t.Context(), "", nil); err == nil || !strings.Contains(err.Error(), `"3.0.0"`) ||
+		!strings.Contains(err.Error(), devbroker.OldestKafka) {
 		t.Errorf("error %v, want one that names the version and the alternatives", err)
 	}
 }

@@ -58,7 +58,8 @@ func findBinaries(ctx context.Context, version string, o *owner, progress func(s
 	}
 	b, err := fetchBinaries(ctx, fetched, o, progress)
 	if err != nil {
-		return b, fmt.Errorf("PostgreSQL is not installed: %w; install version %d or newer, or name a database in RKCY_POSTGRES_DSN", err, oldest)
+		return b, fmt.Errorf("PostgreSQL is not installed: %w; install version %d or newer, or name a database in RKCY_POSTGRES_DSN",
+			err, oldest)
 	}
 	return b, nil
 }
@@ -97,7 +98,8 @@ func fetchBinaries(ctx context.Context, version string, o *owner, progress func(
 		return binaries{}, err
 	}
 	// One process downloads while the others wait. The kernel releases the lock if its holder dies.
-	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // the path is inside a directory that this package manages
+	//nolint:gosec // the path is inside a directory that this package manages
+	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return binaries{}, err
 	}

@@ -35,7 +35,8 @@ func unprivileged() (*owner, error) {
 		}
 		return &owner{name, uint32(uid), uint32(gid)}, nil
 	}
-	return nil, errors.New("PostgreSQL does not run as root, and neither of the users \"postgres\" and \"nobody\" exists; start as another user")
+	return nil, errors.New("PostgreSQL does not run as root, and neither of the users \"postgres\" and \"nobody\" exists; " +
+		"start as another user")
 }
 
 // own makes o the owner of a file or directory.

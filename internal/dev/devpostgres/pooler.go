@@ -110,7 +110,8 @@ func (p *Pooler) launch(addr string) error {
 	}
 	for name, text := range map[string]string{
 		"users": fmt.Sprintf("%q %q\n", p.database.User.Username(), password),
-		"pgbouncer.ini": fmt.Sprintf("[databases]\n* = %s\n[pgbouncer]\nlisten_addr = %s\nlisten_port = %s\nunix_socket_dir =\nauth_file = users\n%s\n",
+		"pgbouncer.ini": fmt.Sprintf("[databases]\n* = %s\n[pgbouncer]\nlisten_addr = %s\nlisten_port = %s\n"+
+			"unix_socket_dir =\nauth_file = users\n%s\n",
 			server, host, port, strings.Join(p.settings, "\n")),
 	} {
 		path := filepath.Join(p.runner.dir, name)

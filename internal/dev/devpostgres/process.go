@@ -58,7 +58,8 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	if err := os.Rename(logPath, logPath+".old"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) //nolint:gosec // the path is inside a directory that this package manages
+	//nolint:gosec // the path is inside a directory that this package manages
+	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +110,8 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 			return nil, startError(logPath, p.err)
 		case <-ctx.Done():
 			tick.Stop()
-			return nil, errors.Join(ctx.Err(), p.shutdown(5*time.Second), startError(logPath, errors.New("the server was not ready in time")))
+			return nil, errors.Join(ctx.Err(), p.shutdown(5*time.Second),
+				startError(logPath, errors.New("the server was not ready in time")))
 		case <-tick.C:
 		}
 	}
@@ -150,7 +152,8 @@ func startError(logPath string, cause error) error {
 
 // postmaster returns the process ID and status from a data directory's postmaster.pid file.
 func postmaster(dataDir string) (pid int, status string) {
-	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid")) //nolint:gosec // the path is inside a directory that this package manages
+	//nolint:gosec // the path is inside a directory that this package manages
+	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid"))
 	if err != nil {
 		return 0, ""
 	}

@@ -197,7 +197,8 @@ func (s *Server) moveOut(dir, blocked string) (string, error) {
 	if err := os.MkdirAll(out, 0o700); err != nil {
 		return "", err
 	}
-	s.cfg.Progress(fmt.Sprintf("PostgreSQL does not run as root, and the user %s cannot traverse %s; its data is in %s", s.owner.name, blocked, out))
+	s.cfg.Progress(fmt.Sprintf("PostgreSQL does not run as root, and the user %s cannot traverse %s; its data is in %s",
+		s.owner.name, blocked, out))
 	return out, durable.WriteFile(filepath.Join(dir, "moved"), []byte(out+"\n"))
 }
 
@@ -247,7 +248,8 @@ func (s *Server) dataDir() string { return filepath.Join(s.dir, "data") }
 
 // sameVersion returns a helpful error if the data belongs to a different major version.
 func (s *Server) sameVersion() error {
-	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION")) //nolint:gosec // the path is inside a directory that this package manages
+	//nolint:gosec // the path is inside a directory that this package manages
+	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION"))
 	if err != nil {
 		return fmt.Errorf("data directory %s: %w", s.dir, err)
 	}

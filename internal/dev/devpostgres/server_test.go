@@ -79,7 +79,8 @@ func TestTemporaryServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := query[string](t, s.DSN(), "SELECT current_database() || ' ' || current_setting('server_encoding') || ' ' || current_setting('listen_addresses')")
+	got, err := query[string](t, s.DSN(),
+		"SELECT current_database() || ' ' || current_setting('server_encoding') || ' ' || current_setting('listen_addresses')")
 	if err != nil || got != "or\"der UTF8 127.0.0.1" {
 		t.Errorf("got %q, %v", got, err)
 	}

@@ -41,7 +41,8 @@ func (s *Server) follow(ctx context.Context) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil { //nolint:gosec // this package manages both directories
+	//nolint:gosec // this package manages both directories
+	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("copy: %w\n%s", err, out)
 	}
 	to.lock, err = lockFile(filepath.Join(to.dir, "lock"))
@@ -62,11 +63,13 @@ func (s *Server) follow(ctx context.Context) (*Server, error) {
 	if err := to.owner.own(signal); err != nil {
 		return nil, err
 	}
-	settings, err := os.OpenFile(filepath.Join(to.dataDir(), "postgresql.auto.conf"), os.O_APPEND|os.O_WRONLY, 0o600) //nolint:gosec // the path is not user input
+	//nolint:gosec // the path is not user input
+	settings, err := os.OpenFile(filepath.Join(to.dataDir(), "postgresql.auto.conf"), os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	_, err = fmt.Fprintf(settings, "primary_conninfo = 'host=%s port=%s user=%s password=%s application_name=standby'\n", host, port, superuser, s.password)
+	_, err = fmt.Fprintf(settings, "primary_conninfo = 'host=%s port=%s user=%s password=%s application_name=standby'\n",
+		host, port, superuser, s.password)
 	if err := errors.Join(err, settings.Close()); err != nil {
 		return nil, err
 	}

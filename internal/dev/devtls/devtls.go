@@ -49,13 +49,16 @@ func (a *Authority) Node(name, dns string) (Files, error) {
 
 // both signs a certificate that is valid for both server and client authentication.
 func (a *Authority) both(name string, template *x509.Certificate) (Files, error) {
-	template.KeyUsage, template.ExtKeyUsage = x509.KeyUsageDigitalSignature, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+	template.KeyUsage, template.ExtKeyUsage = x509.KeyUsageDigitalSignature,
+		[]x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	return a.sign(name, template)
 }
 
 // Client issues a client certificate with the given common name.
 func (a *Authority) Client(name string) (Files, error) {
-	return a.sign(name, &x509.Certificate{KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	return a.sign(name, &x509.Certificate{
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	})
 }
 
 // Pool returns a certificate pool containing the CA.

@@ -78,7 +78,8 @@ func (c Config) Validate() error {
 	case ip == nil:
 		errs = append(errs, fmt.Errorf("listen: %q is not an IP address", host))
 	case ip.IsUnspecified():
-		errs = append(errs, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
+		errs = append(errs,
+			fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
 	case len(c.Keys) == 0 && !ip.IsLoopback():
 		errs = append(errs, fmt.Errorf("listen: %s is not a loopback address, so a gossip key is required", host))
 	}
@@ -96,7 +97,8 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("other nodes would reject this node: %w", err))
 	}
 	if n := len(c.meta(true)); n > memberlist.MetaMaxSize {
-		errs = append(errs, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed", n, memberlist.MetaMaxSize))
+		errs = append(errs, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed",
+			n, memberlist.MetaMaxSize))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("cluster: %w", err)

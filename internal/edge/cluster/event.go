@@ -165,7 +165,8 @@ func (g guard) NotifyAlive(n *memberlist.Node) error {
 	if err == nil && len(n.Name) > maxID {
 		err = fmt.Errorf("node ID has %d bytes; at most %d are allowed", len(n.Name), maxID)
 	}
-	if last, now := g.c.lastWarning.Load(), time.Now().UnixMilli(); err != nil && now-last > 10_000 && g.c.lastWarning.CompareAndSwap(last, now) {
+	if last, now := g.c.lastWarning.Load(), time.Now().UnixMilli(); err != nil && now-last > 10_000 &&
+		g.c.lastWarning.CompareAndSwap(last, now) {
 		g.c.cfg.Logger.Warn("cluster: rejected a node", "addr", n.Address(), "reason", err)
 	}
 	return err

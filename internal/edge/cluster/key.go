@@ -55,7 +55,8 @@ func ParseKeys(file []byte) ([][]byte, error) {
 // cluster was opened without keys.
 func (c *Cluster) SetKeys(keys [][]byte) error {
 	if c.keys == nil || len(keys) == 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "cluster: encryption cannot be turned on or off while the node is running; restart it")
+		return txn.Errorf(errcode.FailedPrecondition,
+			"cluster: encryption cannot be turned on or off while the node is running; restart it")
 	}
 	for _, key := range keys {
 		if err := c.keys.AddKey(key); err != nil {

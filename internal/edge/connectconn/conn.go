@@ -46,7 +46,8 @@ type client = connect.Client[dynamicpb.Message, dynamicpb.Message]
 
 // prepare returns a client for a method, configured as generated code would, and the request for it.
 func (c Conn) prepare(ctx context.Context, method string, args any) (*client, *connect.Request[dynamicpb.Message], error) {
-	d, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")))
+	d, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(
+		strings.TrimPrefix(method, "/"), "/", ".")))
 	described, ok := d.(protoreflect.MethodDescriptor)
 	if !ok {
 		return nil, nil, status.Errorf(codes.Unimplemented, "this program has no method %s", method)

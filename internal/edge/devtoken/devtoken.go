@@ -98,10 +98,12 @@ type claims struct {
 // zero, after Lifetime.
 func (i *Issuer) Token(p auth.Principal) (string, error) {
 	if !usable(p.Name) {
-		return "", txn.Errorf(errcode.InvalidArgument, "the user name %.300q is not valid; use 1 to %d bytes of printable characters", p.Name, maxName)
+		return "", txn.Errorf(errcode.InvalidArgument,
+			"the user name %.300q is not valid; use 1 to %d bytes of printable characters", p.Name, maxName)
 	}
 	if p.Tenant != "" && !usable(p.Tenant) {
-		return "", txn.Errorf(errcode.InvalidArgument, "the tenant %.300q is not valid; use at most %d bytes of printable characters", p.Tenant, maxName)
+		return "", txn.Errorf(errcode.InvalidArgument,
+			"the tenant %.300q is not valid; use at most %d bytes of printable characters", p.Tenant, maxName)
 	}
 	if p.Expires.IsZero() {
 		p.Expires = i.Now().Add(Lifetime)
@@ -116,7 +118,8 @@ func (i *Issuer) Token(p auth.Principal) (string, error) {
 }
 
 func usable(name string) bool {
-	return name != "" && len(name) <= maxName && utf8.ValidString(name) && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
+	return name != "" && len(name) <= maxName && utf8.ValidString(name) &&
+		!strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
 // Now returns the current time.

@@ -31,7 +31,9 @@ func TestTokenIdentifiesItsPrincipal(t *testing.T) {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
 		}
 	}
-	for _, bad := range []auth.Principal{{}, {Name: "a\nb"}, {Name: "\xff"}, {Name: strings.Repeat("a", 257)}, {Name: "a", Tenant: "\x00"}} {
+	for _, bad := range []auth.Principal{
+		{}, {Name: "a\nb"}, {Name: "\xff"}, {Name: strings.Repeat("a", 257)}, {Name: "a", Tenant: "\x00"},
+	} {
 		if _, err := i.Token(bad); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%+v: %v", bad, err)
 		}

@@ -19,7 +19,9 @@ func RequireAdmin(f *platformv1.File, r *http.Request, logger *slog.Logger) erro
 		return err
 	}
 	defer s.Close()
-	p, err := s.auth.Authenticate(r.Context(), auth.Credentials{Authorization: r.Header.Values("Authorization"), APIKey: r.Header.Values("X-Api-Key")})
+	p, err := s.auth.Authenticate(r.Context(), auth.Credentials{
+		Authorization: r.Header.Values("Authorization"), APIKey: r.Header.Values("X-Api-Key"),
+	})
 	if err == nil && p.Role < auth.Admin {
 		return txn.Errorf(errcode.PermissionDenied, "this request requires the role %s; %s has the role %s", auth.Admin, p.ID(), p.Role)
 	}

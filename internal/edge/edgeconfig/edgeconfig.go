@@ -30,7 +30,11 @@ type Security struct {
 // the development tokens that the edge accepts instead. The caller must call Close.
 func OpenSecurity(f *platformv1.File, dev *devtoken.Issuer, now func() time.Time, logger *slog.Logger) (Security, error) {
 	e := f.GetEdge()
-	s := Security{dev: dev, tls: edge.TLSConfig{CertFile: e.GetTls().GetCert(), KeyFile: e.GetTls().GetKey(), ClientCAFile: e.GetTls().GetClientCa()}}
+	s := Security{
+		dev: dev, tls: edge.TLSConfig{
+			CertFile: e.GetTls().GetCert(), KeyFile: e.GetTls().GetKey(), ClientCAFile: e.GetTls().GetClientCa(),
+		},
+	}
 	switch a := e.GetAuth(); {
 	case a.GetKeys() == "" && len(a.GetIssuers()) == 0:
 		return s, nil
@@ -74,11 +78,13 @@ func (s Security) Edge(e *platformv1.Edge) edge.Config {
 	c := edge.Config{
 		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
 		MaxRequestBytes: int(quantity.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
-		DefaultTimeout: quantity.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
-		AccessLog: e.GetAccessLog(),
+		DefaultTimeout: quantity.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(),
+		TrustedProxies: e.GetTrustedProxies(),
+		AccessLog:      e.GetAccessLog(),
 		Keepalive: edge.KeepaliveConfig{
-			HTTPIdle: quantity.Duration(k.GetHttpIdle()), PingInterval: quantity.Duration(k.GetPing()), PingTimeout: quantity.Duration(k.GetPingTimeout()),
-			MinPing: quantity.Duration(k.GetMinPing()), MaxAge: quantity.Duration(k.GetMaxAge()),
+			HTTPIdle: quantity.Duration(k.GetHttpIdle()), PingInterval: quantity.Duration(k.GetPing()),
+			PingTimeout: quantity.Duration(k.GetPingTimeout()), MinPing: quantity.Duration(k.GetMinPing()),
+			MaxAge: quantity.Duration(k.GetMaxAge()),
 		},
 	}
 	if s.dev != nil {
@@ -96,7 +102,8 @@ func WarnWithoutTenants(e *platformv1.Edge, concerns []concern.Definition, rules
 	}
 	for _, c := range concerns {
 		if rules.Concern(c.Name).Tenant != nil {
-			logger.Warn("end users cannot see a Concern whose visibility rule requires a tenant; set tenant_claim in edge.auth.issuers", "concern", c.Name)
+			logger.Warn("end users cannot see a Concern whose visibility rule requires a tenant; "+
+				"set tenant_claim in edge.auth.issuers", "concern", c.Name)
 		}
 	}
 }
@@ -111,7 +118,8 @@ func issuersOf(f *platformv1.File) (issuers []auth.Issuer, err error) {
 			}
 		}
 		issuers = append(issuers, auth.Issuer{
-			URL: i.GetUrl(), Name: i.GetName(), JWKS: i.GetJwks(), RoleClaim: i.GetRoleClaim(), Roles: roles, TenantClaim: i.GetTenantClaim(),
+			URL: i.GetUrl(), Name: i.GetName(), JWKS: i.GetJwks(), RoleClaim: i.GetRoleClaim(), Roles: roles,
+			TenantClaim: i.GetTenantClaim(),
 			// With the environment in the default, a token for staging is worthless in production.
 			Audience: cmp.Or(i.GetAudience(), f.GetName()+"."+f.GetEnvironment()),
 		})

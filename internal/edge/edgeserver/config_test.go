@@ -19,7 +19,8 @@ import (
 
 func TestConfigSetsEveryGatewayField(t *testing.T) {
 	cfg := edge.Config{
-		Callers: []*platformv1.CallerLimit{}, DrainDelay: time.Second, AllowedOrigins: []string{}, Hosts: []string{}, RESTDisabled: true, AccessLog: "all",
+		Callers: []*platformv1.CallerLimit{}, DrainDelay: time.Second, AllowedOrigins: []string{}, Hosts: []string{},
+		RESTDisabled: true, AccessLog: "all",
 		Wrap: func(h http.Handler) http.Handler { return h }, Authenticator: &auth.Authenticator{},
 		Interceptors: []grpc.UnaryServerInterceptor{}, StreamInterceptors: []grpc.StreamServerInterceptor{}, TrustedProxies: []string{},
 		TracerProvider: tracenoop.NewTracerProvider(), MeterProvider: noop.NewMeterProvider(),

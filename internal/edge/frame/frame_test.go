@@ -53,7 +53,8 @@ func TestClientFramesMatchGeneratedMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, cancels, err := decode(&frame.Decoder{Codec: codec}, data)
-		if want := []frame.Request{r, {Method: "x", Accepted: true}}; err != nil || fmt.Sprint(got, cancels) != fmt.Sprint(want, f.GetCancels()) {
+		if want := []frame.Request{r, {Method: "x", Accepted: true}}; err != nil ||
+			fmt.Sprint(got, cancels) != fmt.Sprint(want, f.GetCancels()) {
 			t.Errorf("%v: decoded as %v, %q (%v)", codec, got, cancels, err)
 		}
 	}
@@ -66,7 +67,8 @@ func TestServerFramesMatchGeneratedMessages(t *testing.T) {
 		r    frame.Response
 		want *edgev1.Response
 	}{
-		{frame.Response{Body: []byte(`{}`), Header: header}, &edgev1.Response{Outcome: &edgev1.Response_Body{Body: []byte(`{}`)}, Headers: joined}},
+		{frame.Response{Body: []byte(`{}`), Header: header},
+			&edgev1.Response{Outcome: &edgev1.Response_Body{Body: []byte(`{}`)}, Headers: joined}},
 		{frame.Response{Status: st}, &edgev1.Response{Outcome: &edgev1.Response_Error{Error: st.Proto()}}},
 		{frame.Response{Pending: pending}, &edgev1.Response{Outcome: &edgev1.Response_Pending{Pending: pending}}},
 		{frame.Response{}, &edgev1.Response{}},
@@ -122,7 +124,8 @@ func TestCheckEscapes(t *testing.T) {
 	for text, want := range map[string]string{
 		`"\ud83d\ude00"`: "", `"\\ud800"`: "", `"\\\\\u00e9\n"`: "", `"a"`: "",
 		`"\ud800"`: `\ud800 is an unpaired surrogate, not a valid character (at byte 2)`, `"\\\uDFFFx"`: "(at byte 4)",
-		`"\ud800\u0041"`: "(at byte 2)", `"\ud83d\ude00\ud83d"`: "(at byte 14)", `"\ud800\ud83d\ude00"`: "(at byte 2)", `"\ud800\\ude00"`: "(at byte 2)",
+		`"\ud800\u0041"`: "(at byte 2)", `"\ud83d\ude00\ud83d"`: "(at byte 14)", `"\ud800\ud83d\ude00"`: "(at byte 2)",
+		`"\ud800\\ude00"`: "(at byte 2)",
 	} {
 		err := frame.CheckEscapes([]byte(text))
 		if want == "" && err != nil || want != "" && (err == nil || !strings.HasSuffix(err.Error(), want)) {
@@ -136,7 +139,8 @@ func FuzzClientFrame(f *testing.F) {
 	for _, s := range []string{
 		``, `{}`, `null`, `{"requests":null}`, `{"requests":[{"method":"m","request_id":"1","body":{"a":1}}]}`,
 		`{"requests":[{"requestId":"1","request_id":"2"}]}`, `{"requests":[{"body":[]},{},null]}`, `{"cancels":["x"]}`,
-		`{"requests":[{"timeout":"1s","headers":{"a":"b"}}]} x`, "{\"cancels\":[\"\xff\"]}", `{"requests":[{"body":` + strings.Repeat("[", 11000),
+		`{"requests":[{"timeout":"1s","headers":{"a":"b"}}]} x`, "{\"cancels\":[\"\xff\"]}",
+		`{"requests":[{"body":` + strings.Repeat("[", 11000),
 		"\x0a\x02\x0a\x00", "\x0a\x03\x12\x01\xff", "\x0a\xff", "\x0b\x0b",
 		string(frame.AppendRequest(nil, &frame.Request{ID: "1", Timeout: 1, Header: []frame.Field{{Name: "A", Value: "b"}}})),
 	} {
@@ -167,7 +171,8 @@ func FuzzClientFrame(f *testing.F) {
 			t.Fatalf("got %v and %q, want %v", requests, cancels, want)
 		}
 		for i, e := range want.GetRequests() {
-			if r := requests[i]; r.ID != e.GetRequestId() || r.Method != e.GetMethod() || r.Key != e.GetIdempotencyKey() || !bytes.Equal(r.Body, e.GetBody()) {
+			if r := requests[i]; r.ID != e.GetRequestId() || r.Method != e.GetMethod() ||
+				r.Key != e.GetIdempotencyKey() || !bytes.Equal(r.Body, e.GetBody()) {
 				t.Errorf("got %v, want %v", r, e)
 			}
 		}

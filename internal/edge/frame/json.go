@@ -277,7 +277,8 @@ func writeJSON(b *bytes.Buffer, m proto.Message) error {
 	switch m := m.(type) {
 	case *edgev1.Envelope:
 		rest := &edgev1.Envelope{
-			Method: m.GetMethod(), RequestId: m.GetRequestId(), IdempotencyKey: m.GetIdempotencyKey(), Headers: m.GetHeaders(), Timeout: m.GetTimeout(),
+			Method: m.GetMethod(), RequestId: m.GetRequestId(), IdempotencyKey: m.GetIdempotencyKey(),
+			Headers: m.GetHeaders(), Timeout: m.GetTimeout(),
 			Accepted: m.GetAccepted(),
 		}
 		return with(b, rest, body(m.GetBody()))

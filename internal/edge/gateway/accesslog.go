@@ -147,9 +147,13 @@ func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
 	}
 	e.setTransaction(w.Header().Get(returnedHeaders[TxnIDKey]))
 	traceID := traceIDIn(w.Header().Get(returnedHeaders[txnctx.HeaderTraceparent]))
-	line := []slog.Attr{slog.String("protocol", "http"), slog.String("method", r.Method), slog.String("path", r.URL.Path), slog.Int("code", code)}
+	line := []slog.Attr{
+		slog.String("protocol", "http"), slog.String("method", r.Method), slog.String("path", r.URL.Path),
+		slog.Int("code", code),
+	}
 	switch {
-	case protocol != "" && (end != codes.OK || code < http.StatusBadRequest): // otherwise connect-go rejected it, and only the HTTP status is known
+	case protocol != "" && (end != codes.OK || code < http.StatusBadRequest):
+		// Otherwise connect-go rejected it, and only the HTTP status is known.
 		line = []slog.Attr{slog.String("protocol", protocol), slog.String("method", r.URL.Path), slog.String("code", end.String())}
 	case end != codes.OK:
 		line = append(line, slog.String("ended", end.String()))
@@ -160,7 +164,8 @@ func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
 func (l *accessLog) write(ctx context.Context, e *logEntry, bytes int, start time.Time, peer, traceID string, line ...slog.Attr) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	line = append(line, slog.Float64("ms", float64(time.Since(start).Microseconds())/1000), slog.Int("bytes", bytes), slog.String("peer", peer))
+	line = append(line, slog.Float64("ms", float64(time.Since(start).Microseconds())/1000), slog.Int("bytes", bytes),
+		slog.String("peer", peer))
 	for _, a := range []struct{ name, value string }{{"txn_id", e.txnID}, {"principal", e.principal}, {"trace_id", traceID}} {
 		if a.value != "" {
 			line = append(line, slog.String(a.name, a.value))

@@ -175,7 +175,8 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired)
 	case p.EndUser() && !m.endUsers:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
-			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users", m.name[1:], p.ID(), m.role)
+			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users",
+			m.name[1:], p.ID(), m.role)
 	case !p.EndUser() && p.Role < m.role:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
 			"%s requires the role %s; %s has the role %s", m.name[1:], m.role, p.ID(), p.Role)

@@ -21,11 +21,12 @@ func TestPlatformMethodsDeclareRoles(t *testing.T) {
 	acting := map[string]auth.Role{
 		"CancelTransaction": auth.Operator, "RetryTransaction": auth.Operator,
 		"UpdatePlatform": auth.Admin, "RollbackPlatform": auth.Admin, "ResolveTransaction": auth.Admin,
-		"CancelTransactions": auth.Operator, "RetryTransactions": auth.Operator, "Pause": auth.Operator, "Resume": auth.Operator, "Purge": auth.Operator,
-		"Redrive": auth.Operator, "Discard": auth.Operator,
+		"CancelTransactions": auth.Operator, "RetryTransactions": auth.Operator, "Pause": auth.Operator,
+		"Resume": auth.Operator, "Purge": auth.Operator, "Redrive": auth.Operator, "Discard": auth.Operator,
 	}
 	for _, service := range []string{
-		adminv1.TransactionService_ServiceDesc.ServiceName, adminv1.PlatformService_ServiceDesc.ServiceName, edgev1.ReadService_ServiceDesc.ServiceName,
+		adminv1.TransactionService_ServiceDesc.ServiceName, adminv1.PlatformService_ServiceDesc.ServiceName,
+		edgev1.ReadService_ServiceDesc.ServiceName,
 		rpgv1.RpgService_ServiceDesc.ServiceName,
 	} {
 		for name, role := range methodRoles(service) {

@@ -40,7 +40,8 @@ const (
 // up, so end users are never unlimited by default.
 func defaultUserLimit() *platformv1.CallerLimit {
 	return &platformv1.CallerLimit{
-		Caller: new(kindUser + ":" + anyCaller), Rate: new(int32(100)), Burst: new(int32(500)), Share: new(int32(1)), Concurrent: new(int32(200)),
+		Caller: new(kindUser + ":" + anyCaller), Rate: new(int32(100)), Burst: new(int32(500)), Share: new(int32(1)),
+		Concurrent: new(int32(200)),
 	}
 }
 
@@ -273,13 +274,15 @@ func (o *caller) admissionError(p *pool, now time.Time) *status.Status {
 	reject := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
 		return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": kind},
-			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
+			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file",
+			fmt.Sprintf(format, args...), entry))
 	}
 	if o.atMaximum(p) {
 		return reject(retryDelay, "concurrent", "the caller has %d %s, its maximum", o.permits[p], p.what)
 	}
 	if o.aboveShare(p) {
-		return reject(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.permits[p], p.max, p.what)
+		return reject(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s",
+			o.permits[p], p.max, p.what)
 	}
 	if wait := o.wait(now); wait > 0 {
 		return reject(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())

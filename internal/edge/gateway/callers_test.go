@@ -84,7 +84,8 @@ func TestRates(t *testing.T) {
 	mine := s.want("key:a", 10, 5, errreason.CallerLimit)
 	s.want("key:b", 5, 5, "")
 	_, st := s.fill("key:a", 1)
-	if text := st.Message(); st.Code() != codes.ResourceExhausted || !strings.Contains(text, "2 requests per second") || !strings.Contains(text, `"*" of edge.callers`) || retryAfter(st) != 1 {
+	if text := st.Message(); st.Code() != codes.ResourceExhausted || !strings.Contains(text, "2 requests per second") ||
+		!strings.Contains(text, `"*" of edge.callers`) || retryAfter(st) != 1 {
 		t.Errorf("%v", st)
 	}
 	h := http.Header{}
@@ -110,7 +111,8 @@ func TestRates(t *testing.T) {
 
 // Memory stays bounded when requests come from ever more addresses.
 func TestCallerTableIsBounded(t *testing.T) {
-	s := newShop(t, 10, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(1))}, &platformv1.CallerLimit{Caller: new("user:*"), Rate: new(int32(2))})
+	s := newShop(t, 10, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(1))},
+		&platformv1.CallerLimit{Caller: new("user:*"), Rate: new(int32(2))})
 	for i := range 3 * fewCallers {
 		s.empty(s.want(fmt.Sprint("address:", i), 1, 1, ""))
 		s.at = s.at.Add(10 * time.Millisecond)
@@ -149,7 +151,8 @@ func TestEndUsersAreChargedToTheirTenant(t *testing.T) {
 	alice := s.want("user:alice@acme", 10, 3, errreason.CallerLimit)
 	bob := s.want("user:bob@acme", 10, 2, errreason.CallerLimit)
 	other := s.want("user:alice@other", 10, 3, errreason.CallerLimit)
-	if _, st := s.hold(s.requests, account{name: "user:bob", tenant: "acme"}); st == nil || s.rejected["user:*"] != 2 || s.rejected["tenant:*"] != 1 {
+	if _, st := s.hold(s.requests, account{name: "user:bob", tenant: "acme"}); st == nil || s.rejected["user:*"] != 2 ||
+		s.rejected["tenant:*"] != 1 {
 		t.Errorf("a stream got a permit, or the rejections are wrong: %v", s.rejected)
 	}
 	s.empty(slices.Concat(alice, bob, other))

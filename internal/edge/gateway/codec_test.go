@@ -24,7 +24,8 @@ func TestRequestsLoseUnknownFields(t *testing.T) {
 	if err := decodeBody(frame.Proto, nil, body, unary); err != nil || !proto.Equal(unary, want) {
 		t.Errorf("the request of a call is %v, %v", unary, err)
 	}
-	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(body)}, &request{target: streamed}); err != nil || !proto.Equal(streamed, want) {
+	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(body)}, &request{target: streamed}); err != nil ||
+		!proto.Equal(streamed, want) {
 		t.Errorf("the request of a stream is %v, %v", streamed, err)
 	}
 }

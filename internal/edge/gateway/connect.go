@@ -34,7 +34,9 @@ var connectRequestHeaders = []string{
 }
 
 // connectResponseHeaders lists the response headers that browser clients of these protocols must be able to read.
-var connectResponseHeaders = []string{grpcStatusHeader, "Grpc-Message", "Grpc-Status-Details-Bin", "Grpc-Encoding", "Connect-Content-Encoding"}
+var connectResponseHeaders = []string{
+	grpcStatusHeader, "Grpc-Message", "Grpc-Status-Details-Bin", "Grpc-Encoding", "Connect-Content-Encoding",
+}
 
 // procedurePath matches a path of the form /package.Service/Method, but not /v1/players.
 var procedurePath = regexp.MustCompile(`^/\w+(\.\w+)+/\w+$`)
@@ -65,7 +67,8 @@ func newConnectServer(web *httpHandler) *connectServer {
 		case m.internal || m.info.IsClientStream:
 		case m.info.IsServerStream:
 			// The interceptor replaces the implementation, so there is none.
-			s.handlers[name] = connect.NewServerStreamHandler[connectRequest, connectResponse](name, nil, options, connect.WithInterceptors(connectStreams{s}))
+			s.handlers[name] = connect.NewServerStreamHandler[connectRequest, connectResponse](name, nil, options,
+				connect.WithInterceptors(connectStreams{s}))
 		case m.readOnly:
 			s.handlers[name] = connect.NewUnaryHandler(name, s.unary, options, connect.WithIdempotency(connect.IdempotencyNoSideEffects))
 		default:
@@ -131,7 +134,8 @@ func (s *connectServer) serve(c *connectCall, r *http.Request) {
 		case m.internal:
 			fail(c, m.internalError())
 		case m.info.IsClientStream:
-			fail(c, newStatus(codes.Unimplemented, "", nil, "%s is a client stream, which the HTTP port does not serve; call it on the gRPC port", m.name[1:]))
+			fail(c, newStatus(codes.Unimplemented, "", nil,
+				"%s is a client stream, which the HTTP port does not serve; call it on the gRPC port", m.name[1:]))
 		default:
 			c.timeout = in.timeout
 			c.body.Reset(in.body)

@@ -54,9 +54,11 @@ func (o *origins) crossOrigin(api http.Handler) http.Handler {
 	return cors.New(cors.Options{
 		AllowedOrigins: o.pages,
 		AllowedMethods: []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete},
-		AllowedHeaders: slices.Concat(slices.Sorted(maps.Keys(forwardedHeaders)), []string{"Authorization", "X-Api-Key", "Content-Type", "Grpc-Timeout"}, connectRequestHeaders),
-		ExposedHeaders: slices.Concat(slices.Sorted(maps.Values(returnedHeaders)), []string{"Retry-After", rateLimitHeader, ratePolicyHeader}, connectResponseHeaders),
-		MaxAge:         int(preflightAge.Seconds()),
+		AllowedHeaders: slices.Concat(slices.Sorted(maps.Keys(forwardedHeaders)),
+			[]string{"Authorization", "X-Api-Key", "Content-Type", "Grpc-Timeout"}, connectRequestHeaders),
+		ExposedHeaders: slices.Concat(slices.Sorted(maps.Values(returnedHeaders)),
+			[]string{"Retry-After", rateLimitHeader, ratePolicyHeader}, connectResponseHeaders),
+		MaxAge: int(preflightAge.Seconds()),
 	}).Handler(next)
 }
 
@@ -95,10 +97,12 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 		return nil
 	}
 	o.warnUnknownHost.Do(func() {
-		o.logger.Warn("rejected a request for a non-local host; if it comes through a proxy, add its origin to the allowed origins", "host", r.Host)
+		o.logger.Warn("rejected a request for a non-local host; if it comes through a proxy, add its origin to the allowed origins",
+			"host", r.Host)
 	})
 	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
-		"host %q is not allowed: an edge on loopback without authentication accepts only local names; add its origin to the allowed origins", r.Host)
+		"host %q is not allowed: an edge on loopback without authentication accepts only local names; "+
+			"add its origin to the allowed origins", r.Host)
 }
 
 // requireLocalHost rejects plain HTTP requests whose Host header is not allowed; see

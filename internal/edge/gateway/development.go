@@ -39,7 +39,8 @@ func (g *httpHandler) serveToken(w http.ResponseWriter, r *http.Request, body []
 	d.DisallowUnknownFields()
 	err := d.Decode(&in)
 	if err != nil {
-		fail(w, newStatus(codes.InvalidArgument, "", nil, `the body is not valid: %v; send {"user": "NAME"}, optionally with "tenant" and "role"`, err))
+		fail(w, newStatus(codes.InvalidArgument, "", nil,
+			`the body is not valid: %v; send {"user": "NAME"}, optionally with "tenant" and "role"`, err))
 		return
 	}
 	p, token := auth.Principal{Name: in.User, Tenant: in.Tenant}, ""

@@ -154,7 +154,8 @@ func checkHeader(r *RequestCtx) *status.Status {
 		case size > maxHeaderBytes:
 			return newStatus(codes.InvalidArgument, "", nil, "the headers have more than %d bytes, the limit of a request", maxHeaderBytes)
 		case f.Name == IdempotencyKey:
-			return newStatus(codes.InvalidArgument, "", nil, "the header %q is not allowed in an envelope; use the field idempotency_key", f.Name)
+			return newStatus(codes.InvalidArgument, "", nil,
+				"the header %q is not allowed in an envelope; use the field idempotency_key", f.Name)
 		case !frame.IsCredential(f.Name) && !frame.IsRequestHeader(f.Name): // a proxy cannot remove it from a frame
 			return newStatus(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", f.Name)
 		case !printable(f.Value):

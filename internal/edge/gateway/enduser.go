@@ -69,7 +69,8 @@ var retryDetails = []string{errdetail.TxnID, errdetail.ErrorID, errdetail.RetryA
 // the server is at fault, the message is replaced.
 func (f errorMapper) endUserStatus(ctx context.Context, st *status.Status) *status.Status {
 	if !access.WithholdsMessage(TxnCode(st.Code())) {
-		return status.FromProto(f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status)) //nolint:forcetypeassert // Filter keeps the type
+		//nolint:forcetypeassert // Filter keeps the type
+		return status.FromProto(f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status))
 	}
 	message := "internal error"
 	if st.Code() == codes.Unavailable {

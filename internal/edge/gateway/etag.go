@@ -144,7 +144,8 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	default:
 		p.Versions = o.ifMatch.versions()
 		if len(p.Versions) == 0 {
-			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge's tags look like \"3\" and are never weak; nothing was done",
+			return nil, txn.Errorf(errcode.FailedPrecondition,
+				"If-Match %s can never match: this edge's tags look like \"3\" and are never weak; nothing was done",
 				strings.Join(o.ifMatch.list, ", ")).With(errdetail.Precondition, IfMatchKey)
 		}
 	}

@@ -48,7 +48,8 @@ type Gateway struct {
 // New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
 func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	c := &calls{
-		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules}, limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
+		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules},
+		limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
 	}
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
 	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
@@ -75,8 +76,12 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	}
 	s.sockets = &sockets{
 		calls: c, draining: s.draining, stopping: stopping(0),
-		pool: &pool{what: "WebSockets", max: cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
-			"%d WebSockets are open at this edge, its limit; try again later, or another edge", cfg.WebSocket.MaxConnections))},
+		pool: &pool{
+			what: "WebSockets", max: cfg.WebSocket.MaxConnections,
+			full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
+				"%d WebSockets are open at this edge, its limit; try again later, or another edge",
+				cfg.WebSocket.MaxConnections)),
+		},
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
 	}
 	s.grpc = newGRPC(cfg, s.endWithServer, c.methods)
@@ -106,7 +111,8 @@ func (s *Gateway) register(list []Service) error {
 		service.Register(services)
 	}
 	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, streams: &pool{
-		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
+		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections,
+		full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"the edge or the caller has reached its limit on shared streams; use plain calls, or try again later")),
 	}})
 	healthv1.RegisterHealthServer(builtin, s.health)

@@ -35,7 +35,8 @@ func TestFingerprint(t *testing.T) {
 		t.Error("another request has the same fingerprint")
 	}
 	match := take("/a", sent, IfMatchKey, `"1"`)
-	if bytes.Equal(first, match) || bytes.Equal(match, take("/a", sent, IfMatchKey, `"2"`)) || bytes.Equal(match, take("/a", sent, IfNoneMatchKey, `"1"`)) {
+	if bytes.Equal(first, match) || bytes.Equal(match, take("/a", sent, IfMatchKey, `"2"`)) ||
+		bytes.Equal(match, take("/a", sent, IfNoneMatchKey, `"1"`)) {
 		t.Error("a request with another condition has the same fingerprint")
 	}
 }

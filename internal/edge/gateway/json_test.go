@@ -11,7 +11,8 @@ import (
 // A Struct stores numbers as doubles, so numbers that would be rounded are rejected.
 func TestNumbersAreNeverRounded(t *testing.T) {
 	for body, want := range map[string]string{
-		`{"value":{"score":9007199254740993}}`:                 `field "value.score": 9007199254740993 would be rounded to 9007199254740992`,
+		`{"value":{"score":9007199254740993}}`: "" +
+			`field "value.score": 9007199254740993 would be rounded to 9007199254740992`,
 		`{"value":{"score":9007199254740992,"n":[0.1,1e300]}}`: "",
 	} {
 		m := &nested.Tree{}
@@ -22,7 +23,8 @@ func TestNumbersAreNeverRounded(t *testing.T) {
 			}
 			continue
 		}
-		if kept := m.GetValue().GetStructValue().AsMap(); err != nil || kept["score"] != float64(1<<53) || !reflect.DeepEqual(kept["n"], []any{0.1, 1e300}) {
+		if kept := m.GetValue().GetStructValue().AsMap(); err != nil || kept["score"] != float64(1<<53) ||
+			!reflect.DeepEqual(kept["n"], []any{0.1, 1e300}) {
 			t.Errorf("%s: %v, %v", body, kept, err)
 		}
 	}

@@ -188,7 +188,8 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	if on := metadata.ValueFromIncomingContext(ctx, ExplainKey); len(on) == 1 && on[0] == "true" {
 		// An explanation shows everything that a function has read, even if the function then denies the request.
 		if p, ok := auth.PrincipalFrom(ctx); ok && p.Role < auth.Operator {
-			return nil, txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s", ExplainKey, auth.Operator, p.ID(), p.Role)
+			return nil, txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s",
+				ExplainKey, auth.Operator, p.ID(), p.Role)
 		}
 		ctx = txn.WithExplain(ctx)
 	}

@@ -30,7 +30,8 @@ func withPages(services []Service, policy string, next http.Handler) (http.Handl
 			continue
 		}
 		path := service.PagesPath
-		if !strings.HasPrefix(path, "/") || !strings.HasSuffix(path, "/") || len(path) < 3 || strings.ContainsAny(path, "{} ") || strings.HasPrefix(path, "/v1/") || paths[path] {
+		if !strings.HasPrefix(path, "/") || !strings.HasSuffix(path, "/") || len(path) < 3 ||
+			strings.ContainsAny(path, "{} ") || strings.HasPrefix(path, "/v1/") || paths[path] {
 			return nil, fmt.Errorf("pages of service %d: the path %q must have the form /name/, be outside /v1/ and be unique", i, path)
 		}
 		paths[path], last = true, path

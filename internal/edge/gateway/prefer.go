@@ -40,7 +40,8 @@ func (o *requestOptions) parsePrefer(values []string) error {
 			value = strings.Trim(strings.TrimSpace(value), `"`)
 			n, err := strconv.ParseUint(value, 10, 31)
 			if err != nil || n == 0 && !o.async {
-				return txn.Errorf(errcode.InvalidArgument, "%s: wait=%s is not valid; it must be a positive whole number of seconds", PreferKey, value)
+				return txn.Errorf(errcode.InvalidArgument,
+					"%s: wait=%s is not valid; it must be a positive whole number of seconds", PreferKey, value)
 			}
 			o.hasWait, o.wait = true, min(time.Duration(n)*time.Second, maxTimeout)
 		}

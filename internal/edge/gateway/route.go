@@ -73,7 +73,8 @@ func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []
 	if err != nil {
 		return nil, err
 	}
-	g.api, err = withPages(services, pagesPolicy(s.origins.pages), s.origins.crossOrigin(c.identity.authenticating(http.HandlerFunc(g.serveAPI))))
+	g.api, err = withPages(services, pagesPolicy(s.origins.pages),
+		s.origins.crossOrigin(c.identity.authenticating(http.HandlerFunc(g.serveAPI))))
 	if err != nil {
 		return nil, err
 	}
@@ -89,10 +90,14 @@ func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []
 // newMux builds a router from the methods' google.api.http options.
 func (g *httpHandler) newMux() (*runtime.ServeMux, error) {
 	mux := runtime.NewServeMux(
-		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error) {
+		runtime.WithErrorHandler(func(
+			_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error,
+		) {
 			fail(w, newStatus(codes.InvalidArgument, "", nil, "%s", err)) // the path is malformed
 		}),
-		runtime.WithRoutingErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
+		runtime.WithRoutingErrorHandler(func(
+			_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int,
+		) {
 			g.bounded(w, r, func(received) { g.noRoute(w, r, code) })
 		}),
 		// IDs may contain any character. Only an unescaped slash separates path segments.
@@ -120,7 +125,8 @@ func (g *httpHandler) newMux() (*runtime.ServeMux, error) {
 				}
 				order := r.Order() + verb
 				if have, ok := routes[order]; ok {
-					errs = append(errs, fmt.Errorf("route %s %s is declared by both %s and %s; change one of them", verb, r.Path, have.m.name[1:], m.name[1:]))
+					errs = append(errs, fmt.Errorf("route %s %s is declared by both %s and %s; change one of them",
+						verb, r.Path, have.m.name[1:], m.name[1:]))
 				}
 				routes[order] = route{verb, m, r}
 			}
@@ -164,7 +170,9 @@ func (g *httpHandler) route(m *method, rule *httprule.Rule) runtime.HandlerFunc 
 }
 
 // serveMethod calls a unary method and writes its response.
-func (g *httpHandler) serveMethod(w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, timeout time.Duration, decode func(any) error) {
+func (g *httpHandler) serveMethod(
+	w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, timeout time.Duration, decode func(any) error,
+) {
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	call := g.serveWeb(ctx, r, m, frame.JSON, decode)

@@ -146,15 +146,19 @@ func (c *sockets) serve(ctx context.Context, cancel context.CancelFunc, client *
 func (c *sockets) checkUpgrade(r *http.Request) (frame.Codec, int, *status.Status) {
 	if !slices.ContainsFunc(headerTokens(r.Header, "Upgrade"), func(t string) bool { return strings.EqualFold(t, "websocket") }) ||
 		r.ProtoMajor != 1 {
-		return 0, http.StatusUpgradeRequired, newStatus(codes.InvalidArgument, "", nil, "%s requires a WebSocket upgrade over HTTP/1.1", SocketPath)
+		return 0, http.StatusUpgradeRequired, newStatus(codes.InvalidArgument, "", nil,
+			"%s requires a WebSocket upgrade over HTTP/1.1", SocketPath)
 	}
 	if st := c.origins.misdirected(r); st != nil {
 		return 0, http.StatusMisdirectedRequest, st
 	}
 	if o := r.Header.Get("Origin"); !c.origins.allowed(o, r.Host) {
-		return 0, http.StatusForbidden, newStatus(codes.PermissionDenied, errreason.Origin, nil, "pages from %q may not connect to this edge", o)
+		return 0, http.StatusForbidden, newStatus(codes.PermissionDenied, errreason.Origin, nil,
+			"pages from %q may not connect to this edge", o)
 	}
-	offered := slices.DeleteFunc(headerTokens(r.Header, "Sec-WebSocket-Protocol"), func(p string) bool { return strings.HasPrefix(p, bearerProtocol) })
+	offered := slices.DeleteFunc(headerTokens(r.Header, "Sec-WebSocket-Protocol"), func(p string) bool {
+		return strings.HasPrefix(p, bearerProtocol)
+	})
 	for _, p := range offered {
 		if codec, ok := frame.Of(p); ok {
 			return codec, 0, nil

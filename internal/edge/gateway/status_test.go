@@ -37,7 +37,8 @@ func TestFinalOutcomeIsNotRepeatable(t *testing.T) {
 			t.Errorf("%v is not repeatable", err)
 		}
 		for _, final := range []*txn.Error{
-			err.With(errdetail.Saga, errdetail.SagaCompensated), err.With(errdetail.Saga, errdetail.SagaStuck), err.With(errdetail.Kept, "1"),
+			err.With(errdetail.Saga, errdetail.SagaCompensated), err.With(errdetail.Saga, errdetail.SagaStuck),
+			err.With(errdetail.Kept, "1"),
 		} {
 			if repeatable(StatusOf(final)) {
 				t.Errorf("%v is repeatable", final)

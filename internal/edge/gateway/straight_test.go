@@ -64,7 +64,9 @@ func (r benchRunner) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 
 // withHandlers closes the straight path.
 func withHandlers(cfg *Config) {
-	cfg.Interceptors = append(cfg.Interceptors, func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	cfg.Interceptors = append(cfg.Interceptors, func(
+		ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
+	) (any, error) {
 		return next(ctx, in)
 	})
 }
@@ -72,7 +74,10 @@ func withHandlers(cfg *Config) {
 func newBench(t testing.TB, changes ...func(*Config)) *bench {
 	t.Helper()
 	b := &bench{t: t, done: make(chan *RequestCtx, 1000)}
-	cfg := Config{MaxRequestBytes: 1 << 20, MaxInFlight: 1000, Clock: time.Now, DefaultTimeout: time.Minute, Logger: slog.New(slog.DiscardHandler)}
+	cfg := Config{
+		MaxRequestBytes: 1 << 20, MaxInFlight: 1000, Clock: time.Now, DefaultTimeout: time.Minute,
+		Logger: slog.New(slog.DiscardHandler),
+	}
 	for _, change := range changes {
 		change(&cfg)
 	}
@@ -82,7 +87,9 @@ func newBench(t testing.TB, changes ...func(*Config)) *bench {
 		t.Fatal(err)
 	}
 	t.Cleanup(b.client.Close)
-	g, err := New(cfg, Service{Register: func(r grpc.ServiceRegistrar) { rpgedge.Services()[0].Register(r, Runner{benchRunner{b.client}}) }})
+	g, err := New(cfg, Service{Register: func(r grpc.ServiceRegistrar) {
+		rpgedge.Services()[0].Register(r, Runner{benchRunner{b.client}})
+	}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,11 +193,13 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 	traced := append(slices.Clone(staff), Field{Name: "traceparent", Value: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"})
 	trade, id, original := encode(t, tradeRequest()), encode(t, &rpgv1.ReadCharacterRequest{Id: "brock"}), txn.NewID()
 	// The fields are out of order, and one is unknown.
-	shuffled := slices.Concat(encode(t, &rpgv1.TradeRequest{Rhs: tradeRequest().GetRhs()}), protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
+	shuffled := slices.Concat(encode(t, &rpgv1.TradeRequest{Rhs: tradeRequest().GetRhs()}),
+		protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1),
 		encode(t, &rpgv1.TradeRequest{Lhs: tradeRequest().GetLhs()}))
 	foreign := encode(t, &rpgv1.Character{Id: "brock", Owner: "bob", Currency: &rpgv1.Currency{Gold: 7}, Fullname: "Brock"})
 	traded := &rkcyv1.Response{Value: encode(t, &rpgv1.TradeResponse{Lhs: &rpgv1.Character{Id: "brock"}})}
-	const accept, read, fund = rpgv1.RpgService_AcceptOffer_FullMethodName, rpgv1.RpgService_ReadCharacter_FullMethodName, rpgv1.RpgService_FundCharacter_FullMethodName
+	const accept, read, fund = rpgv1.RpgService_AcceptOffer_FullMethodName, rpgv1.RpgService_ReadCharacter_FullMethodName,
+		rpgv1.RpgService_FundCharacter_FullMethodName
 	for name, c := range map[string]struct {
 		method, key string
 		header      []Field
@@ -201,32 +210,50 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 		want        codes.Code
 		invalid     bool
 	}{
-		"function":         {method: tradeMethod, header: staff, body: trade, response: traded},
-		"saga":             {method: rpgv1.RpgService_TradeSaga_FullMethodName, header: staff, body: trade, response: traded},
-		"key":              {method: tradeMethod, key: "k", header: traced, body: trade, response: traded},
-		"random key":       {method: tradeMethod, key: randomKey, header: staff, body: trade, response: traded},
-		"other encoding":   {method: tradeMethod, key: "k", header: staff, body: shuffled, response: traded},
-		"JSON":             {method: tradeMethod, key: "k", header: staff, body: []byte(`{"lhs":{"character_id":"brock"}}`), json: true, response: traded},
-		"command":          {method: fund, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
-		"read":             {method: read, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
-		"end user":         {method: accept, header: user, body: id, response: &rkcyv1.Response{Value: foreign}},
-		"end user, stored": {method: accept, key: "k", header: user, body: id, response: &rkcyv1.Response{Value: foreign, OriginalTxnId: original[:]}},
+		"function":       {method: tradeMethod, header: staff, body: trade, response: traded},
+		"saga":           {method: rpgv1.RpgService_TradeSaga_FullMethodName, header: staff, body: trade, response: traded},
+		"key":            {method: tradeMethod, key: "k", header: traced, body: trade, response: traded},
+		"random key":     {method: tradeMethod, key: randomKey, header: staff, body: trade, response: traded},
+		"other encoding": {method: tradeMethod, key: "k", header: staff, body: shuffled, response: traded},
+		"JSON": {
+			method: tradeMethod, key: "k", header: staff, body: []byte(`{"lhs":{"character_id":"brock"}}`),
+			json: true, response: traded,
+		},
+		"command":  {method: fund, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
+		"read":     {method: read, key: "k", header: staff, body: id, response: &rkcyv1.Response{Value: foreign, Version: 3}},
+		"end user": {method: accept, header: user, body: id, response: &rkcyv1.Response{Value: foreign}},
+		"end user, stored": {
+			method: accept, key: "k", header: user, body: id,
+			response: &rkcyv1.Response{Value: foreign, OriginalTxnId: original[:]},
+		},
 		"end user, fault": {method: accept, header: user, body: id, want: codes.Internal,
 			response: &rkcyv1.Response{Error: &rkcyv1.Error{Code: errcode.Internal, Message: "a secret"}}},
 		"rejection": {method: tradeMethod, key: "k", header: staff, body: trade, want: codes.FailedPrecondition,
 			response: &rkcyv1.Response{Error: &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "no gold"}}},
 		"diverged": {method: tradeMethod, key: "k", header: staff, body: trade, want: codes.AlreadyExists,
 			response: &rkcyv1.Response{OriginalTxnId: original[:], Signature: make([]byte, 16)}},
-		"not written": {method: tradeMethod, header: staff, body: trade, want: codes.Unavailable, sendErr: txn.Errorf(errcode.Unavailable, "no topic")},
+		"not written": {
+			method: tradeMethod, header: staff, body: trade, want: codes.Unavailable,
+			sendErr: txn.Errorf(errcode.Unavailable, "no topic"),
+		},
 		"maybe written": {method: tradeMethod, header: staff, body: trade, want: codes.Unavailable,
 			sendErr: txn.Errorf(errcode.Unavailable, "no broker").With(errdetail.Outcome, errdetail.OutcomeUnknown)},
 		"role":           {method: tradeMethod, header: user, body: trade, want: codes.PermissionDenied, invalid: true},
 		"no credentials": {method: tradeMethod, body: trade, want: codes.Unauthenticated, invalid: true},
 		"malformed":      {method: tradeMethod, header: staff, body: trade[:len(trade)-1], want: codes.InvalidArgument, invalid: true},
-		"NUL":            {method: tradeMethod, header: staff, body: bytes.Replace(trade, []byte("k"), []byte{0}, 1), want: codes.InvalidArgument, invalid: true},
-		"invalid UTF-8":  {method: tradeMethod, header: staff, body: bytes.Replace(trade, []byte("k"), []byte{255}, 1), want: codes.InvalidArgument, invalid: true},
-		"no instance":    {method: fund, header: staff, want: codes.InvalidArgument, invalid: true},
-		"long key":       {method: tradeMethod, key: strings.Repeat("k", 257), header: staff, body: trade, want: codes.InvalidArgument, invalid: true},
+		"NUL": {
+			method: tradeMethod, header: staff, body: bytes.Replace(trade, []byte("k"), []byte{0}, 1),
+			want: codes.InvalidArgument, invalid: true,
+		},
+		"invalid UTF-8": {
+			method: tradeMethod, header: staff, body: bytes.Replace(trade, []byte("k"), []byte{255}, 1),
+			want: codes.InvalidArgument, invalid: true,
+		},
+		"no instance": {method: fund, header: staff, want: codes.InvalidArgument, invalid: true},
+		"long key": {
+			method: tradeMethod, key: strings.Repeat("k", 257), header: staff, body: trade,
+			want: codes.InvalidArgument, invalid: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run := func(changes ...func(*Config)) (b *bench, r *RequestCtx, visit *rkcyv1.Visit, text string) {
@@ -246,12 +273,14 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 				slices.Sort(fields)
 				details := outcome.Info(r.Status).GetMetadata()
 				_, retry := outcome.RetryDelay(r.Status)
-				text = strings.Join(append(fields, r.Status.Message(), reasonOf(r.Status), details[errdetail.TxnID], details[errdetail.Outcome], strconv.FormatBool(retry)), " ")
+				text = strings.Join(append(fields, r.Status.Message(), reasonOf(r.Status), details[errdetail.TxnID],
+					details[errdetail.Outcome], strconv.FormatBool(retry)), " ")
 				if len(b.visits) > 0 {
 					visit = b.visits[0]
 					tx := visit.GetTxn()
 					text = strings.ReplaceAll(text, txn.ID(tx.GetId()).String(), "ID")
-					if timeout := time.Duration(tx.GetDeadlineMs()-tx.GetSubmitTimeMs()) * time.Millisecond; timeout > time.Minute+time.Second || timeout < 30*time.Second {
+					if timeout := time.Duration(tx.GetDeadlineMs()-tx.GetSubmitTimeMs()) *
+						time.Millisecond; timeout > time.Minute+time.Second || timeout < 30*time.Second {
 						t.Errorf("the transaction has the timeout %v", timeout)
 					}
 					if visit.GetTarget().GetKey() == txn.ID(tx.GetId()).String() {
@@ -269,11 +298,13 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 			if !proto.Equal(gotVisit, wantVisit) {
 				t.Errorf("submitted %v, want %v", gotVisit, wantVisit)
 			}
-			if got.Status.Code() != c.want || want.Status.Code() != c.want || gotText != wantText || !bytes.Equal(got.Response, want.Response) {
+			if got.Status.Code() != c.want || want.Status.Code() != c.want || gotText != wantText ||
+				!bytes.Equal(got.Response, want.Response) {
 				t.Errorf("got %v, %s, %q; want %v, %s, %q", got.Status, gotText, got.Response, want.Status, wantText, want.Response)
 			}
 			out := &rpgv1.Character{}
-			if c.method == accept && (proto.Unmarshal(got.Response, out) != nil || out.GetCurrency() != nil || strings.Contains(gotText, "secret") ||
+			if c.method == accept && (proto.Unmarshal(got.Response, out) != nil || out.GetCurrency() != nil ||
+				strings.Contains(gotText, "secret") ||
 				c.want == codes.OK && out.GetFullname() != "Brock") {
 				t.Errorf("an end user got %v, %s", out, gotText)
 			}
@@ -298,7 +329,8 @@ func TestCallsOfFrameHaveOwnCredentials(t *testing.T) {
 	b.start(requests...)
 	for range requests {
 		r := b.next()
-		if valid := slices.Equal(r.Header, []Field{good}); (r.Status == nil) != valid || !valid && r.Status.Code() != codes.Unauthenticated {
+		if valid := slices.Equal(r.Header, []Field{good}); (r.Status == nil) != valid ||
+			!valid && r.Status.Code() != codes.Unauthenticated {
 			t.Errorf("%v: %v", r.Header, r.Status)
 		}
 	}
@@ -345,7 +377,8 @@ func TestStraightPathAllocations(t *testing.T) {
 	const runs = 200
 	b := newBench(t, func(cfg *Config) { cfg.MaxInFlight = runs + 1 })
 	b.discard, b.receipts = true, make([]txnclient.Receipt, 0, 1)
-	body, requests, d := encode(t, tradeRequest()), make([]RequestCtx, 2*(runs+1)), &DispatchCtx{Conn: b.conn, Requests: make([]*RequestCtx, 1)}
+	body, requests, d := encode(t, tradeRequest()), make([]RequestCtx, 2*(runs+1)),
+		&DispatchCtx{Conn: b.conn, Requests: make([]*RequestCtx, 1)}
 	call := func() {
 		d.Requests[0], requests = &requests[0], requests[1:]
 		d.Requests[0].Method, d.Requests[0].Key, d.Requests[0].Body = tradeMethod, randomKey, body

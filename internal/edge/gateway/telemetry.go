@@ -51,7 +51,8 @@ func (o observer) prepare(m *method) {
 		return
 	}
 	for code := range codes.Unauthenticated + 1 {
-		labels := attribute.NewSet(attribute.String(telemetry.LabelMethod, m.name[1:]), attribute.String(telemetry.LabelStatus, codeName(code)))
+		labels := attribute.NewSet(attribute.String(telemetry.LabelMethod, m.name[1:]),
+			attribute.String(telemetry.LabelStatus, codeName(code)))
 		m.labels = append(m.labels, []metric.RecordOption{metric.WithAttributeSet(labels)})
 	}
 }

@@ -23,7 +23,9 @@ func TestMaskOmitsKeyThatIsNotInPath(t *testing.T) {
 	const player = `{"id":"p","active":false}`
 	for field, body := range map[string]string{"player": player, "*": `{"player":` + player + `}`} {
 		in, rule := &rpgv1.UpdatePlayerRequest{}, &httprule.Rule{Verb: "PATCH", Body: field}
-		err := rule.Read(in, httprule.Received{URL: &url.URL{Path: "/v1/players"}, Body: []byte(body), Unmarshal: protojson.Unmarshal}, mask)
+		err := rule.Read(in, httprule.Received{
+			URL: &url.URL{Path: "/v1/players"}, Body: []byte(body), Unmarshal: protojson.Unmarshal,
+		}, mask)
 		if err != nil || in.GetPlayer().GetId() != "p" || !slices.Equal(in.GetUpdateMask().GetPaths(), []string{"active"}) {
 			t.Errorf("body %q: got %v, %v; want the mask active", field, in, err)
 		}

@@ -129,7 +129,8 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 		if has == "" {
 			has = "none"
 		}
-		return txn.Errorf(errcode.InvalidArgument, "unknown query parameter %q%s; %s %s accepts: %s", key, suggest.Hint(name, names), r.Verb, u.Path, has)
+		return txn.Errorf(errcode.InvalidArgument, "unknown query parameter %q%s; %s %s accepts: %s",
+			key, suggest.Hint(name, names), r.Verb, u.Path, has)
 	}
 	return nil
 }

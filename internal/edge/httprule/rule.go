@@ -125,7 +125,8 @@ func (r *Rule) Request(in proto.Message) (target string, body []byte, err error)
 		fd := m.Descriptor().Fields().ByTextName(r.Body)
 		if fd == nil || fd.Message() == nil || fd.IsList() || fd.IsMap() {
 			return "", nil, fmt.Errorf(
-				"%s: the body %q is not a message; the body of a google.api.http option must be * or a singular message field", r.name, r.Body)
+				"%s: the body %q is not a message; the body of a google.api.http option must be * or a singular message field",
+				r.name, r.Body)
 		}
 		if body, err = write.Marshal(m.Get(fd).Message().Interface()); err == nil {
 			m.Clear(fd)

@@ -28,10 +28,14 @@ func TestRequest(t *testing.T) {
 		want   string        // verb, path and query
 		body   proto.Message // nil: none
 	}{
-		"a part of the path": {rpgv1.RpgService_ReadPlayer_FullMethodName, &rpgv1.ReadPlayerRequest{Id: "a/ö"}, "GET /v1/players/a%2F%C3%B6", nil},
+		"a part of the path": {rpgv1.RpgService_ReadPlayer_FullMethodName, &rpgv1.ReadPlayerRequest{Id: "a/ö"},
+			"GET /v1/players/a%2F%C3%B6", nil},
 		"a field as the body, a mask beside it": {
 			rpgv1.RpgService_UpdatePlayer_FullMethodName,
-			&rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "x"}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"username", "limits_id"}}},
+			&rpgv1.UpdatePlayerRequest{
+				Player:     &rpgv1.Player{Id: "p", Username: "x"},
+				UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"username", "limits_id"}},
+			},
 			"PATCH /v1/players/p?update_mask=username%2Climits_id", &rpgv1.Player{Username: "x"},
 		},
 		"all as the body": {
@@ -92,7 +96,9 @@ func TestRequestRejectsUnencodableMessages(t *testing.T) {
 	if _, _, err := r.Request(&rpgv1.ReadPlayerRequest{}); err == nil || !strings.Contains(err.Error(), "id is empty") {
 		t.Error(err)
 	}
-	for method, want := range map[string]string{"/no.Such/Method": "not known", edgev1.TunnelService_Read_FullMethodName: "google.api.http"} {
+	for method, want := range map[string]string{
+		"/no.Such/Method": "not known", edgev1.TunnelService_Read_FullMethodName: "google.api.http",
+	} {
 		if _, err := httprule.Of(method); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", method, err)
 		}
@@ -145,7 +151,8 @@ func TestReadRejectsInvalidInput(t *testing.T) {
 		{field, "/x", `{"a":1}`, "unexpected token {"},
 	} {
 		err := c.rule.Read(&kinds.Everything{}, received(t, c.rule, c.target, c.body), nil)
-		if c.want == "" && err != nil || c.want != "" && (txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), c.want)) {
+		if c.want == "" && err != nil ||
+			c.want != "" && (txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s %s %s: %v, want %q", c.rule.Verb, c.target, c.body, err, c.want)
 		}
 	}

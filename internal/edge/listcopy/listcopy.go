@@ -54,7 +54,9 @@ func (l *List) Apply(e *edgev1.ListEvent) (update *edgev1.ListEvent, _ error) {
 	}
 	for i, r := range rows {
 		if index := uint32(i); r.GetIndex() != index { //nolint:gosec // a list has at most 1000 rows
-			rows[i] = &edgev1.ListRow{Key: r.GetKey(), Index: index, Position: r.GetPosition(), Version: r.GetVersion(), Instance: r.GetInstance()}
+			rows[i] = &edgev1.ListRow{
+				Key: r.GetKey(), Index: index, Position: r.GetPosition(), Version: r.GetVersion(), Instance: r.GetInstance(),
+			}
 		}
 	}
 	l.Rows, l.partial = rows, nil

@@ -102,7 +102,8 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, be
 		return txn.Errorf(errcode.InvalidArgument, "limit: %d exceeds the maximum of %d", n, maxRows).With(errdetail.Field, "limit")
 	}
 	if n := len(in.GetAfter()); n > maxRows {
-		return txn.Errorf(errcode.InvalidArgument, "after: it has %d positions, but a list has at most %d rows", n, maxRows).With(errdetail.Field, "after")
+		return txn.Errorf(errcode.InvalidArgument, "after: it has %d positions, but a list has at most %d rows",
+			n, maxRows).With(errdetail.Field, "after")
 	}
 	err := h.stream(ctx, in, caller, beat, send)
 	if _, ours := errors.AsType[*txn.Error](err); !ours || !caller.EndUser {

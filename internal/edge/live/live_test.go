@@ -128,10 +128,12 @@ func TestSlowClientGetsLatestRows(t *testing.T) {
 func TestBacklogIsDispatchedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dispatched atomic.Int32
-		w := newWorld(t, concern.Definition{Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(txn.Caller, proto.Message) concern.Level {
-			dispatched.Add(1)
-			return concern.Full
-		}})
+		w := newWorld(t, concern.Definition{
+			Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(txn.Caller, proto.Message) concern.Level {
+				dispatched.Add(1)
+				return concern.Full
+			},
+		})
 		c := w.client(user("ann"), "").subscribe(w.edge(0))
 		c.expect("[]")
 		w.do(func() { w.stalled = true })
@@ -324,7 +326,8 @@ func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
 		wantTooLarge := func(c *client) {
 			t.Helper()
-			if err := c.failure(); status.Code(err) != codes.ResourceExhausted || !strings.Contains(fmt.Sprint(status.Convert(err).Details()), "LIST_TOO_LARGE") {
+			if err := c.failure(); status.Code(err) != codes.ResourceExhausted ||
+				!strings.Contains(fmt.Sprint(status.Convert(err).Details()), "LIST_TOO_LARGE") {
 				t.Fatalf("got %v", err)
 			}
 		}
@@ -358,32 +361,33 @@ func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 func TestPrivateFieldsDoNotAffectWhatOthersSee(t *testing.T) {
 	var positions []string
 	for _, secret := range []string{"x", "y"} {
-		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}}, func(t *testing.T, w *world, h *live.Hub) {
-			w.put("a", of("ann", secret))
-			all := w.client(user("bob"), "").subscribe(h)
-			all.expect("[a]")
-			r, _ := all.row("a")
-			positions = append(positions, r.GetPosition())
-			w.client(user("bob"), "").first(1, "fullname").subscribe(h).expect("[]")
-			w.client(user("bob"), "fullname >= a").subscribe(h).expect("[]")
-			w.client(user("ann"), "fullname >= a").subscribe(h).expect("[a]")
-			for _, guess := range []string{"x", ""} {
-				c := w.client(user("bob"), fmt.Sprintf("fullname = %q", guess)).subscribe(h)
-				c.expect("[]")
-				w.put("a", of("ann", guess))
-				c.expect("")
-			}
-			w.put("a", of("bob", secret))
-			synctest.Wait()
-			if _, got := all.row("a"); got.GetFullname() != secret {
-				t.Errorf("the new owner sees %v", got)
-			}
-			w.put("a", of("ann", secret))
-			synctest.Wait()
-			if _, got := all.row("a"); got.GetFullname() != "" {
-				t.Errorf("the former owner sees %v", got)
-			}
-		})
+		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
+			func(t *testing.T, w *world, h *live.Hub) {
+				w.put("a", of("ann", secret))
+				all := w.client(user("bob"), "").subscribe(h)
+				all.expect("[a]")
+				r, _ := all.row("a")
+				positions = append(positions, r.GetPosition())
+				w.client(user("bob"), "").first(1, "fullname").subscribe(h).expect("[]")
+				w.client(user("bob"), "fullname >= a").subscribe(h).expect("[]")
+				w.client(user("ann"), "fullname >= a").subscribe(h).expect("[a]")
+				for _, guess := range []string{"x", ""} {
+					c := w.client(user("bob"), fmt.Sprintf("fullname = %q", guess)).subscribe(h)
+					c.expect("[]")
+					w.put("a", of("ann", guess))
+					c.expect("")
+				}
+				w.put("a", of("bob", secret))
+				synctest.Wait()
+				if _, got := all.row("a"); got.GetFullname() != secret {
+					t.Errorf("the new owner sees %v", got)
+				}
+				w.put("a", of("ann", secret))
+				synctest.Wait()
+				if _, got := all.row("a"); got.GetFullname() != "" {
+					t.Errorf("the former owner sees %v", got)
+				}
+			})
 	}
 	if positions[0] != positions[1] {
 		t.Errorf("the positions %q depend on a private field", positions)

@@ -67,9 +67,12 @@ func (t *tracker) fill(w *window) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	// The topic begins with only those changes of earlier generations that the database lacked at the switch.
-	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return s.at.CutNumber < g.GetCutNumber() })
+	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool {
+		return s.at.CutNumber < g.GetCutNumber()
+	})
 	if beforeSwitch || at < t.tail.floor || s.floor != t.tail.floor {
-		return txn.Errorf(errcode.Unavailable, "the database is too far behind the log for a live list of %s; try again, and run \"status\" if this persists",
+		return txn.Errorf(errcode.Unavailable,
+			"the database is too far behind the log for a live list of %s; try again, and run \"status\" if this persists",
 			t.concern.GetName())
 	}
 	if err := w.ctx.Err(); err != nil {
@@ -123,10 +126,11 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 	}
 	var err, failure error
 	cfg := t.hub.cfg
-	s.at, err = cfg.Database.Scan(ctx, w.Selection, w.capacity, cfg.Rules, w.audience, func(key string, instance *rkcyv1.Instance, rejected bool) bool {
-		failure = take(key, instance, rejected)
-		return failure == nil && s.bound == nil
-	})
+	s.at, err = cfg.Database.Scan(ctx, w.Selection, w.capacity, cfg.Rules, w.audience,
+		func(key string, instance *rkcyv1.Instance, rejected bool) bool {
+			failure = take(key, instance, rejected)
+			return failure == nil && s.bound == nil
+		})
 	if err != nil {
 		return nil, err
 	}

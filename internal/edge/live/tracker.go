@@ -257,7 +257,8 @@ func (t *tracker) await(ctx context.Context, want cut) error {
 		select {
 		case <-progress:
 		case <-time.After(loadTimeout):
-			t.end(txn.Errorf(errcode.Unavailable, "the recent changes of %s have not arrived; resume the list, and run \"status\" if this persists",
+			t.end(txn.Errorf(errcode.Unavailable,
+				"the recent changes of %s have not arrived; resume the list, and run \"status\" if this persists",
 				t.concern.GetName()))
 		case <-t.ctx.Done():
 			return context.Cause(t.ctx)

@@ -160,7 +160,8 @@ func (w *window) replace(next *state) {
 }
 
 func errTooLarge() error {
-	st := status.Newf(codes.ResourceExhausted, "the list exceeds the limit of %d rows or %d MiB for a live list; use a lower limit or a narrower filter",
+	st := status.Newf(codes.ResourceExhausted,
+		"the list exceeds the limit of %d rows or %d MiB for a live list; use a lower limit or a narrower filter",
 		maxRows, maxBytes>>20)
 	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: errreason.ListTooLarge, Domain: errreason.Domain}); err == nil {
 		st = detailed

@@ -121,39 +121,40 @@ func TestTransactionWaitsForAllItsChanges(t *testing.T) {
 
 func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 	for _, n := range []int{3, 300} {
-		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}}, func(t *testing.T, w *world, h *live.Hub) {
-			w.commit(ladder(0, 100, true))
-			w.apply()
-			var clients []*client
-			for i := range n {
-				clients = append(clients, w.client(user(fmt.Sprint("u", i)), "").first(1, "currency.gold desc").subscribe(h))
-			}
-			synctest.Wait()
-			w.commit(ladder(20, 100, false))
-			time.Sleep(time.Second)
-			own := rich("u0", 500)
-			own.Fullname = "secret"
-			w.put("own", own)
-			synctest.Wait()
-			if waiting := slices.ContainsFunc(clients, func(c *client) bool { return c.received() < 3 }); waiting != (n > 100) {
-				t.Errorf("it is %t that some of %d subscribers wait for their turn", waiting, n)
-			}
-			time.Sleep(time.Second)
-			events := map[*gateway.Prepared]bool{}
-			for i, c := range clients {
-				c.expect("[k99] [-k99 k19] [-k19 own]")
-				if _, got := c.row("own"); (got.GetFullname() != "") != (i == 0) {
-					t.Errorf("user %d sees %v", i, got)
+		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
+			func(t *testing.T, w *world, h *live.Hub) {
+				w.commit(ladder(0, 100, true))
+				w.apply()
+				var clients []*client
+				for i := range n {
+					clients = append(clients, w.client(user(fmt.Sprint("u", i)), "").first(1, "currency.gold desc").subscribe(h))
 				}
-				for _, e := range c.events {
-					events[e] = true
+				synctest.Wait()
+				w.commit(ladder(20, 100, false))
+				time.Sleep(time.Second)
+				own := rich("u0", 500)
+				own.Fullname = "secret"
+				w.put("own", own)
+				synctest.Wait()
+				if waiting := slices.ContainsFunc(clients, func(c *client) bool { return c.received() < 3 }); waiting != (n > 100) {
+					t.Errorf("it is %t that some of %d subscribers wait for their turn", waiting, n)
 				}
-			}
-			if len(events) != 4 { // each is encoded once
-				t.Errorf("%d subscribers have received %d distinct events, want one per update and one for the owner", n, len(events))
-			}
-			w.wantQueries(2, 140)
-		})
+				time.Sleep(time.Second)
+				events := map[*gateway.Prepared]bool{}
+				for i, c := range clients {
+					c.expect("[k99] [-k99 k19] [-k19 own]")
+					if _, got := c.row("own"); (got.GetFullname() != "") != (i == 0) {
+						t.Errorf("user %d sees %v", i, got)
+					}
+					for _, e := range c.events {
+						events[e] = true
+					}
+				}
+				if len(events) != 4 { // each is encoded once
+					t.Errorf("%d subscribers have received %d distinct events, want one per update and one for the owner", n, len(events))
+				}
+				w.wantQueries(2, 140)
+			})
 	}
 }
 
@@ -204,8 +205,10 @@ func models() []model {
 		{"", "", 0, all, byKey},
 		{"active = true AND player_id = p", "", 0, func(c *character) bool { return c.GetActive() && c.GetPlayerId() == "p" }, byKey},
 		{"", "currency.gold", 3, all, byGold},
-		{"owner != bob", "currency.gold desc", 10, func(c *character) bool { return c.GetOwner() != "bob" }, func(a, b *character) int { return byGold(b, a) }},
-		{"active = true AND currency.gold < 60", "currency.gold", 1, func(c *character) bool { return c.GetActive() && gold(c) < 60 }, byGold},
+		{"owner != bob", "currency.gold desc", 10, func(c *character) bool { return c.GetOwner() != "bob" },
+			func(a, b *character) int { return byGold(b, a) }},
+		{"active = true AND currency.gold < 60", "currency.gold", 1,
+			func(c *character) bool { return c.GetActive() && gold(c) < 60 }, byGold},
 	}
 }
 
@@ -217,20 +220,26 @@ func TestWindowsFollowRandomTransactions(t *testing.T) {
 		sees func(*character) bool
 	}{
 		{concern.Definition{Visibility: &rkcyv1.Visibility{Public: true}}, func(*character) bool { return true }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Owner: []string{"owner", "fullname"}}}, func(c *character) bool { return c.GetOwner() == "ann" || c.GetFullname() == "ann" }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Tenant: "player_id"}}, func(c *character) bool { return c.GetPlayerId() == "p" }},
+		{concern.Definition{Visibility: &rkcyv1.Visibility{Owner: []string{"owner", "fullname"}}}, func(c *character) bool {
+			return c.GetOwner() == "ann" || c.GetFullname() == "ann"
+		}},
+		{concern.Definition{Visibility: &rkcyv1.Visibility{Tenant: "player_id"}},
+			func(c *character) bool { return c.GetPlayerId() == "p" }},
 		{concern.Definition{Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(_ txn.Caller, m proto.Message) concern.Level {
-			return map[bool]concern.Level{true: concern.Full}[m.(*character).GetActive()] //nolint:forcetypeassert // the Concern has this type
+			//nolint:forcetypeassert // the Concern has this type
+			return map[bool]concern.Level{true: concern.Full}[m.(*character).GetActive()]
 		}}, (*character).GetActive},
 	}
 	for seed := range map[bool]uint64{true: 4, false: 40}[testing.Short()] {
 		synctest.Test(t, func(t *testing.T) {
 			rule := rules[seed%4]
-			r := &randomRun{world: newWorld(t, rule.def), rng: rand.New(rand.NewPCG(seed, 1)), history: [][]*character{nil}} //nolint:gosec // a fixed seed
+			//nolint:gosec // a fixed seed
+			r := &randomRun{world: newWorld(t, rule.def), rng: rand.New(rand.NewPCG(seed, 1)), history: [][]*character{nil}}
 			r.edges, r.instances = []*live.Hub{r.edge(0), r.edge(0)}, map[string]*character{}
 			var settled []func()
 			for _, m := range models() {
-				settled = append(settled, r.follow(m, user("ann"), rule.sees), r.follow(m, txn.Caller{}, func(*character) bool { return true }))
+				settled = append(settled, r.follow(m, user("ann"), rule.sees),
+					r.follow(m, txn.Caller{}, func(*character) bool { return true }))
 			}
 			for range 6 {
 				for range 25 {
@@ -354,7 +363,8 @@ func TestNestedFiltersShareTheWorkOnAChange(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 		const lists, comparisons = 50, 16
 		for i := range lists {
-			w.client(txn.Caller{}, strings.Repeat("currency.gold < 0 OR ", comparisons-1)+fmt.Sprint("currency.gold < -", i+1)).subscribe(h).expect("[]")
+			w.client(txn.Caller{}, strings.Repeat("currency.gold < 0 OR ", comparisons-1)+
+				fmt.Sprint("currency.gold < -", i+1)).subscribe(h).expect("[]")
 		}
 		allocations := testing.AllocsPerRun(5, func() {
 			w.put("k", rich("ann", 1))

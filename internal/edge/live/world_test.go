@@ -104,11 +104,13 @@ func (w *world) do(fn func()) {
 func (w *world) edge(tailBytes int) *live.Hub {
 	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []record.Record) {})
 	w.t.Cleanup(feeds.Close)
-	h := live.New(live.Config{Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		return topology.StorageOf(w.config, concern)
-	}}, feeds)
+	h := live.New(live.Config{
+		Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			return topology.StorageOf(w.config, concern)
+		},
+	}, feeds)
 	w.t.Cleanup(h.Close)
 	return h
 }
@@ -206,7 +208,8 @@ func (w *world) Position(context.Context) (sink.Position, error) {
 }
 
 func (w *world) Selection(concern, filter, orderBy string, _ *access.Rules, _ txn.Caller) (pgtype.Selection, error) {
-	s, md := pgtype.Selection{Concern: concern, Where: filter, OrderBy: orderBy, New: newCharacter}, newCharacter().ProtoReflect().Descriptor()
+	s, md := pgtype.Selection{Concern: concern, Where: filter, OrderBy: orderBy, New: newCharacter},
+		newCharacter().ProtoReflect().Descriptor()
 	order, err := pgtype.OrderOf(md, orderBy, []*rkcyv1.Column{{Name: "id", Type: pgtype.Text}})
 	if err == nil {
 		s.Sorter, err = pgtype.NewSorter(md, order)
@@ -237,7 +240,9 @@ func (w *world) Scan(
 		each("7", rows["7"], true)
 		delete(sortKeys, "7")
 	}
-	for _, key := range slices.SortedFunc(maps.Keys(sortKeys), func(a, b string) int { return s.Sorter.Compare(sortKeys[a], sortKeys[b]) }) {
+	for _, key := range slices.SortedFunc(maps.Keys(sortKeys), func(a, b string) int {
+		return s.Sorter.Compare(sortKeys[a], sortKeys[b])
+	}) {
 		w.mu.Lock()
 		w.scanned++
 		w.mu.Unlock()
@@ -376,7 +381,8 @@ func (c *client) subscribe(h *live.Hub) *client {
 	c.cancel, c.err = func() { cancel(); <-done }, nil
 	go func() {
 		defer close(done)
-		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*gateway.Prepared)) }) //nolint:forcetypeassert // the hub sends this type
+		//nolint:forcetypeassert // the hub sends this type
+		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*gateway.Prepared)) })
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.err = err

@@ -56,7 +56,8 @@ func (s *Service) cluster() (*cluster.Cluster, error) {
 		return nil, err
 	}
 	if s.Peers.cluster == nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "this node is not part of the cluster because it was started without gossip; ask another node")
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"this node is not part of the cluster because it was started without gossip; ask another node")
 	}
 	return s.Peers.cluster, nil
 }
@@ -123,7 +124,8 @@ func (s *Service) ListCallers(context.Context, *adminv1.ListCallersRequest) (*ad
 		}
 	}
 	slices.SortStableFunc(out.Callers, func(a, b *adminv1.CallerUse) int {
-		return cmp.Or(cmp.Compare(b.GetRequests()+b.GetRejected(), a.GetRequests()+a.GetRejected()), cmp.Compare(a.GetCaller()+a.GetEdge(), b.GetCaller()+b.GetEdge()))
+		return cmp.Or(cmp.Compare(b.GetRequests()+b.GetRejected(), a.GetRequests()+a.GetRejected()),
+			cmp.Compare(a.GetCaller()+a.GetEdge(), b.GetCaller()+b.GetEdge()))
 	})
 	return out, nil
 }

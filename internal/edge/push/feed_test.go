@@ -39,7 +39,9 @@ func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Call
 	return s, err
 }
 
-func (d emptyDatabase) Scan(context.Context, pgtype.Selection, int, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error) {
+func (d emptyDatabase) Scan(
+	context.Context, pgtype.Selection, int, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance, bool) bool,
+) (sink.Position, error) {
 	return sink.Position{}, d.err
 }
 
@@ -71,7 +73,9 @@ func (s shared) write(version uint64) {
 		return raw
 	}
 	s.log.number(changes, []byte("k"), encode(&rkcyv1.Change{Key: "k", After: &rkcyv1.Instance{Version: version}}), version)
-	s.log.append(reports, nil, encode(&rkcyv1.CutReport{CutNumber: version - 1, Partitions: []*rkcyv1.PartitionReport{{Concern: "a", Changes: version}}}))
+	s.log.append(reports, nil, encode(&rkcyv1.CutReport{
+		CutNumber: version - 1, Partitions: []*rkcyv1.PartitionReport{{Concern: "a", Changes: version}},
+	}))
 	time.Sleep(time.Second)
 }
 
@@ -85,7 +89,8 @@ func (s shared) subscribe() *subscription {
 func (s shared) list() (want func(...string)) {
 	events, done := make(chan *edgev1.ListEvent), make(chan error, 1)
 	go func() {
-		done <- s.service.SubscribeList(&edgev1.SubscribeListRequest{Concern: "a"}, eventStream[edgev1.ListEvent]{ctx: s.t.Context(), events: events})
+		done <- s.service.SubscribeList(&edgev1.SubscribeListRequest{Concern: "a"},
+			eventStream[edgev1.ListEvent]{ctx: s.t.Context(), events: events})
 	}()
 	synctest.Wait()
 	return func(list ...string) {

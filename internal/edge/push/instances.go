@@ -122,7 +122,8 @@ func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool,
 	sum, number, found := strings.Cut(text, "-")
 	offset, bad := strconv.ParseInt(number, 10, 64)
 	if !found || bad != nil || offset < -1 || len(sum) != 8 {
-		return 0, false, txn.Errorf(errcode.InvalidArgument, "field \"after\": %q is not a valid position; pass the position of an earlier event", text)
+		return 0, false, txn.Errorf(errcode.InvalidArgument,
+			"field \"after\": %q is not a valid position; pass the position of an earlier event", text)
 	}
 	return offset, text == position(p, offset), nil
 }
@@ -221,12 +222,16 @@ func (h *instances) change(concern string, r *record.Record) *change {
 		return nil
 	}
 	e := &edgev1.InstanceEvent{
-		Kind: edgev1.InstanceEvent_CHANGED, Position: position(txnlog.LocationOf(r).TopicPartition, r.Offset), Version: m.GetAfter().GetVersion(), Time: timestamppb.New(r.Time),
+		Kind: edgev1.InstanceEvent_CHANGED, Position: position(txnlog.LocationOf(r).TopicPartition, r.Offset),
+		Version: m.GetAfter().GetVersion(), Time: timestamppb.New(r.Time),
 	}
 	if id, err := protocol.IDFromBytes(m.GetTxnId()); err == nil {
 		e.TxnId = id.String()
 	}
-	c := &change{offset: r.Offset, version: e.GetVersion(), deleted: e.GetVersion() == 0, position: e.GetPosition(), brief: gateway.Prepare(e)}
+	c := &change{
+		offset: r.Offset, version: e.GetVersion(), deleted: e.GetVersion() == 0, position: e.GetPosition(),
+		brief: gateway.Prepare(e),
+	}
 	if e.GetVersion() > 0 {
 		with := proto.CloneOf(e)
 		with.Instance = message(h.cfg.InstanceType(concern), m.GetAfter().GetValue())
@@ -351,18 +356,19 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 		return nil, 0, context.Cause(ctx)
 	}
 	number := uint64(0)
-	err = h.log.Read(ctx, txnlog.Offsets{at.TopicPartition: from}, txnlog.Offsets{at.TopicPartition: until}, func(batch []record.Record) error {
-		for _, r := range batch {
-			if string(r.Key) != at.key || r.Offset >= until || r.Sequence != 0 && r.Sequence <= number {
-				continue
+	err = h.log.Read(ctx, txnlog.Offsets{at.TopicPartition: from}, txnlog.Offsets{at.TopicPartition: until},
+		func(batch []record.Record) error {
+			for _, r := range batch {
+				if string(r.Key) != at.key || r.Offset >= until || r.Sequence != 0 && r.Sequence <= number {
+					continue
+				}
+				if c := h.change(concern, &r); c != nil {
+					last, number = c, r.Sequence
+					n++
+				}
 			}
-			if c := h.change(concern, &r); c != nil {
-				last, number = c, r.Sequence
-				n++
-			}
-		}
-		return nil
-	})
+			return nil
+		})
 	switch {
 	case ctx.Err() != nil:
 		return nil, 0, context.Cause(ctx)
@@ -373,5 +379,6 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 }
 
 func positionExpired() error {
-	return reasonError(codes.OutOfRange, ReasonPositionExpired, "the position has expired; subscribe without a position to start from the instance's current state")
+	return reasonError(codes.OutOfRange, ReasonPositionExpired,
+		"the position has expired; subscribe without a position to start from the instance's current state")
 }

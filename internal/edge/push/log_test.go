@@ -55,7 +55,10 @@ func (l *fakeLog) append(p record.TopicPartition, key, value []byte) { l.number(
 func (l *fakeLog) number(p record.TopicPartition, key, value []byte, number uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records[p] = append(l.records[p], record.Record{Topic: p.Topic, Partition: p.Partition, Sequence: number, Offset: int64(len(l.records[p])), Time: time.Now(), Key: key, Value: value})
+	l.records[p] = append(l.records[p], record.Record{
+		Topic: p.Topic, Partition: p.Partition, Sequence: number, Offset: int64(len(l.records[p])), Time: time.Now(),
+		Key: key, Value: value,
+	})
 	close(l.more)
 	l.more = make(chan struct{})
 }
@@ -68,7 +71,9 @@ func (l *fakeLog) change(t testing.TB, key string, version uint64) {
 func (l *fakeLog) numbered(t testing.TB, key string, version, number uint64) {
 	t.Helper()
 	id := txn.NewID()
-	raw, err := proto.Marshal(&rkcyv1.Change{Key: key, TxnId: id[:], After: &rkcyv1.Instance{Version: version, Value: []byte{byte(version)}}})
+	raw, err := proto.Marshal(&rkcyv1.Change{
+		Key: key, TxnId: id[:], After: &rkcyv1.Instance{Version: version, Value: []byte{byte(version)}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,9 @@ func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicP
 }
 
 // subscribe streams an instance's changes, without restrictions, until ctx is done or an error occurs.
-func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, at address, beat live.Heartbeat, send func(any) error) error {
+func (h *instances) subscribe(
+	ctx context.Context, in *edgev1.SubscribeRequest, at address, beat live.Heartbeat, send func(any) error,
+) error {
 	of := in.GetConcern()
 	var after int64
 	if in.GetAfter() != "" {

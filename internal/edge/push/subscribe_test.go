@@ -129,7 +129,8 @@ func TestSubscribe(t *testing.T) {
 	s := newService(t, log, func(c *push.Config) { c.Current = now.read })
 	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
 	w.want("CURRENT 3")
-	if string(w.last.GetInstance().GetValue()) != "\x03" || w.last.GetInstance().GetTypeUrl() != "type.googleapis.com/google.protobuf.StringValue" {
+	if string(w.last.GetInstance().GetValue()) != "\x03" ||
+		w.last.GetInstance().GetTypeUrl() != "type.googleapis.com/google.protobuf.StringValue" {
 		t.Errorf("%v", w.last)
 	}
 	log.change(t, "other", 7)

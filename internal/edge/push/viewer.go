@@ -66,7 +66,8 @@ func (v *viewer) subscribe(ctx context.Context, at address, beat live.Heartbeat)
 		return err
 	}
 	v.level, v.position = v.rule().Level(v.caller, instance), position(at.TopicPartition, from-1)
-	if err := v.send(v.event(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: v.position, Version: seen}, instance, v.level)); err != nil {
+	if err := v.send(v.event(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: v.position, Version: seen},
+		instance, v.level)); err != nil {
 		return err
 	}
 	for {
@@ -139,7 +140,8 @@ func (v *viewer) end(ctx context.Context, c *change, instance proto.Message, lev
 	if level == access.None {
 		return txn.Errorf(errcode.NotFound, "%s %q no longer exists", v.in.GetConcern(), v.in.GetKey())
 	}
-	return reasonError(codes.PermissionDenied, ReasonOwnerChanged, "the instance no longer belongs to you; subscribe again to follow its shared fields")
+	return reasonError(codes.PermissionDenied, ReasonOwnerChanged,
+		"the instance no longer belongs to you; subscribe again to follow its shared fields")
 }
 
 // eventOf returns the unrestricted event of a change, which must not be modified.

@@ -85,7 +85,8 @@ func (o *owned) subscribe(name string, in *edgev1.SubscribeRequest) *subscriptio
 func (w *subscription) sees(event string, full bool) {
 	w.t.Helper()
 	w.want(event)
-	if strings.Contains(string(w.last.GetInstance().GetValue()), secret) != full || (w.last.GetTxnId() != "") != (full && strings.HasPrefix(event, "CHANGED")) {
+	if strings.Contains(string(w.last.GetInstance().GetValue()), secret) != full ||
+		(w.last.GetTxnId() != "") != (full && strings.HasPrefix(event, "CHANGED")) {
 		w.t.Errorf("%v; want private data: %v", w.last, full)
 	}
 }

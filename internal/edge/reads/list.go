@@ -18,7 +18,9 @@ type Database interface {
 	// List calls the callback for every instance of a page. If the query scanned most of a large
 	// table, missingIndex describes the index that would avoid the scan; otherwise it is empty. If
 	// the caller in ctx is an end user, the page holds only the instances and fields that it may see.
-	List(ctx context.Context, in *edgev1.ListRequest, each func(key string, instance *rkcyv1.Instance)) (nextPageToken, missingIndex string, err error)
+	List(
+		ctx context.Context, in *edgev1.ListRequest, each func(key string, instance *rkcyv1.Instance),
+	) (nextPageToken, missingIndex string, err error)
 }
 
 // List implements edgev1.ReadServiceServer.
@@ -64,14 +66,17 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	out := &edgev1.ListResponse{}
 	var err error
 	out.NextPageToken, out.MissingSqlIndex, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
-		out.Instances = append(out.Instances, &edgev1.ReadResult{Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance)})
+		out.Instances = append(out.Instances, &edgev1.ReadResult{
+			Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance),
+		})
 	})
 	if err != nil {
 		return nil, err
 	}
 	if out.GetMissingSqlIndex() != "" {
 		s.cfg.Logger.Warn("a list reads most of a large table",
-			"concern", in.GetConcern(), "filter", in.GetFilter(), "order_by", in.GetOrderBy(), "missing_sql_index", out.GetMissingSqlIndex())
+			"concern", in.GetConcern(), "filter", in.GetFilter(), "order_by", in.GetOrderBy(),
+			"missing_sql_index", out.GetMissingSqlIndex())
 	}
 	return out, nil
 }

@@ -123,9 +123,11 @@ func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error
 	case len(after) > 0 && !session:
 		return read, txn.Errorf(errcode.InvalidArgument, "the field after requires consistency SESSION")
 	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:
-		return read, txn.Errorf(errcode.InvalidArgument, "redirect requires consistency SESSION or EVENTUAL; other reads need no redirect, because any edge can serve them")
+		return read, txn.Errorf(errcode.InvalidArgument,
+			"redirect requires consistency SESSION or EVENTUAL; other reads need no redirect, because any edge can serve them")
 	case len(in.GetAfter()) > s.cfg.MaxAfter:
-		return read, txn.Errorf(errcode.InvalidArgument, "the field after lists %d transactions; at most %d are allowed", len(in.GetAfter()), s.cfg.MaxAfter)
+		return read, txn.Errorf(errcode.InvalidArgument, "the field after lists %d transactions; at most %d are allowed",
+			len(in.GetAfter()), s.cfg.MaxAfter)
 	case len(after) > s.cfg.MaxAfter:
 		after = after[len(after)-s.cfg.MaxAfter:]
 	}
@@ -252,8 +254,10 @@ func (s *Service) toAny(concern string, instance *rkcyv1.Instance) *anypb.Any {
 // errUnreadable returns the error for a Concern that has no message name in Config.Types.
 func (s *Service) errUnreadable(concern string) error {
 	if _, known := s.cfg.Types[concern]; known {
-		return txn.Errorf(errcode.FailedPrecondition, "%s cannot be read or listed, because its table has no key; query the table with SQL", concern)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%s cannot be read or listed, because its table has no key; query the table with SQL", concern)
 	}
 	names := slices.Sorted(maps.Keys(s.cfg.Types))
-	return txn.Errorf(errcode.Unimplemented, "unknown Concern %q%s; available Concerns: %s", concern, suggest.Hint(concern, names), strings.Join(names, ", "))
+	return txn.Errorf(errcode.Unimplemented, "unknown Concern %q%s; available Concerns: %s",
+		concern, suggest.Hint(concern, names), strings.Join(names, ", "))
 }

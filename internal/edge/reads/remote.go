@@ -126,7 +126,8 @@ func (s *Service) redirect(concern, key string) error {
 			With(errdetail.NotOwner, "true").With(errdetail.RetryAfter, strconv.FormatInt(hopDelay.Milliseconds(), 10))
 	}
 	err := txn.Errorf(errcode.Unavailable, "%s %q is owned by node %s; send the read there", concern, key, owner.ID).
-		With(errdetail.NotOwner, "true").With(errdetail.Owner, owner.ID).With(errdetail.OwnerEpoch, strconv.FormatInt(epoch, 10)).With(errdetail.RetryAfter, "0")
+		With(errdetail.NotOwner, "true").With(errdetail.Owner, owner.ID).With(errdetail.OwnerEpoch,
+		strconv.FormatInt(epoch, 10)).With(errdetail.RetryAfter, "0")
 	if owner.GRPC != "" {
 		err = err.With(errdetail.OwnerGRPC, owner.GRPC).With(errdetail.OwnerHTTP, owner.HTTP)
 	}

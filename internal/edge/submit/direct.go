@@ -26,7 +26,9 @@ type Owners struct {
 // A Processor runs first visits for an edge, without blocking. It returns the indexes of the records that it does not
 // own. For each other record, it calls done with the result that a kafka.Owner reports and the serialized responses. It
 // gives up on a worker that serves no request within the timeout.
-type Processor func(edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error)) (foreign []int)
+type Processor func(
+	edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error),
+) (foreign []int)
 
 // Peers gives access to the other nodes of the cluster.
 type Peers interface {
@@ -50,7 +52,8 @@ func (s *Session) submitDirectly(records []record.Record, done func(int, error))
 	}
 	byNode := map[string][]int{}
 	for _, i := range foreign {
-		if owner, _, ok := s.cfg.Owners.Peers.RemoteOwner(records[i].Topic, records[i].Partition); ok && owner.Tunnel != "" && s.remote != nil {
+		if owner, _, ok := s.cfg.Owners.Peers.RemoteOwner(records[i].Topic, records[i].Partition); ok &&
+			owner.Tunnel != "" && s.remote != nil {
 			byNode[owner.ID] = append(byNode[owner.ID], i)
 		} else {
 			done(i, kafka.ErrNotTaken)
@@ -90,7 +93,8 @@ func FromTunnel(in []*edgev1.TunnelRecord) []record.Record {
 	records := make([]record.Record, len(in))
 	for i, r := range in {
 		records[i] = record.Record{
-			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Sequence: r.GetSequence(),
+			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(),
+			Writer: r.GetWriter(), Sequence: r.GetSequence(),
 		}
 		for _, h := range r.GetHeaders() {
 			records[i].Headers = append(records[i].Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})

@@ -31,7 +31,8 @@ func (g *PauseGate) Route(concern, key string) (topic string, partition int32, e
 	}
 	if op := g.Pause(concern, partition); op != nil && g.InFlight() >= g.MaxInFlight/2 {
 		since := time.UnixMilli(op.GetTimeMs()).UTC().Format(time.RFC3339)
-		return "", 0, txn.Errorf(errcode.Unavailable, "Concern %s was paused by %s at %s (%s), and too many transactions are already waiting; nothing was submitted",
+		return "", 0, txn.Errorf(errcode.Unavailable,
+			"Concern %s was paused by %s at %s (%s), and too many transactions are already waiting; nothing was submitted",
 			concern, op.GetAuthor(), since, op.GetReason()).With(errdetail.Concern, concern)
 	}
 	return topic, partition, nil

@@ -48,7 +48,10 @@ type Session struct {
 // and wait for Ready before it uses the client.
 func Open(cfg Config) (*Session, error) {
 	replies := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // the value is less than ResponsePartitions
-	s := &Session{cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies}, ready: make(chan struct{}), next: -1}
+	s := &Session{
+		cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies},
+		ready: make(chan struct{}), next: -1,
+	}
 	var owner kafka.Owner
 	if cfg.Owners != nil {
 		owner = s.submitDirectly
@@ -109,7 +112,8 @@ func (s *Session) Run(ctx context.Context) error {
 	return reader.Follow(ctx, s.responses, s.next, started, func(r record.Record) {
 		s.next = r.Next()
 		if err := s.client.Deliver(r.Value); err != nil {
-			s.cfg.Logger.Warn("skipped an invalid record in the response topic", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "error", err)
+			s.cfg.Logger.Warn("skipped an invalid record in the response topic", "topic", r.Topic,
+				"partition", r.Partition, "offset", r.Offset, "error", err)
 		}
 	})
 }

@@ -197,7 +197,8 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		}
 		size += codec.Size(out)
 		if size > c.cfg.MaxAnswerBytes {
-			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once", c.cfg.MaxAnswerBytes)
+			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once",
+				c.cfg.MaxAnswerBytes)
 		}
 		for _, a := range out.GetResults() {
 			i := int(a.GetIndex())

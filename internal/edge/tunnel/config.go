@@ -75,7 +75,8 @@ func (c Config) Validate() error {
 	case err != nil || ip == nil:
 		errs = append(errs, fmt.Errorf("listen: %q is not IP:port", c.Listen))
 	case ip.IsUnspecified():
-		errs = append(errs, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
+		errs = append(errs,
+			fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
 	case files == 0 && !ip.IsLoopback():
 		errs = append(errs, fmt.Errorf("listen: %s is not a loopback address, so certificate, key and CA files are required", host))
 	}

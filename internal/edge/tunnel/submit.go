@@ -117,7 +117,8 @@ func (c *Client) Relay(ctx context.Context, id string, records []*edgev1.TunnelR
 	if err != nil || n == 0 {
 		return nil
 	}
-	refused, _ := c.submit(ctx, id, node, &edgev1.TunnelSubmitRequest{Records: records[:n]}, func([]byte) {}) // after an error, refused is empty
+	// After an error, refused is empty.
+	refused, _ := c.submit(ctx, id, node, &edgev1.TunnelSubmitRequest{Records: records[:n]}, func([]byte) {})
 	for _, no := range refused {
 		committed = append(committed, !no)
 	}
@@ -125,7 +126,9 @@ func (c *Client) Relay(ctx context.Context, id string, records []*edgev1.TunnelR
 }
 
 // submit makes one Submit call, and passes each response to deliver.
-func (c *Client) submit(ctx context.Context, id string, node edgev1.TunnelServiceClient, in *edgev1.TunnelSubmitRequest, deliver func([]byte)) (refused []bool, err error) {
+func (c *Client) submit(
+	ctx context.Context, id string, node edgev1.TunnelServiceClient, in *edgev1.TunnelSubmitRequest, deliver func([]byte),
+) (refused []bool, err error) {
 	stream, err := node.Submit(ctx, in)
 	for err == nil {
 		var out *edgev1.TunnelSubmitResponse

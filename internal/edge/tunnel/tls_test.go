@@ -80,7 +80,9 @@ func TestTLSAcceptsOnlyNodesOfSamePlatform(t *testing.T) {
 	if _, err := impostor.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != errcode.Unavailable || asked != 1 {
 		t.Errorf("a node of another platform calls: %v", err)
 	}
-	for name, cfg := range map[string]Config{"plain": {}, "prod": ours.node("prod", "rpg.prod"), "theirs": theirs.node("server", "rpg.test")} {
+	for name, cfg := range map[string]Config{
+		"plain": {}, "prod": ours.node("prod", "rpg.prod"), "theirs": theirs.node("server", "rpg.test"),
+	} {
 		addr, _ := serve(t, cfg, h)
 		d.Store(name, addr)
 		if err := ask(ours.node("client", "rpg.test"), name); txn.CodeOf(err) != errcode.Unavailable || asked != 1 {
@@ -89,7 +91,8 @@ func TestTLSAcceptsOnlyNodesOfSamePlatform(t *testing.T) {
 	}
 	wrong := ours.node("wrong", "rpg.test")
 	wrong.Name = "rpg.dev"
-	if _, err := Listen(wrong, h); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "needs the DNS name rpg.dev") {
+	if _, err := Listen(wrong, h); txn.CodeOf(err) != errcode.InvalidArgument ||
+		!strings.Contains(err.Error(), "needs the DNS name rpg.dev") {
 		t.Errorf("a certificate of another name: %v", err)
 	}
 }

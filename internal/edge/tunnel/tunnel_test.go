@@ -149,7 +149,8 @@ func TestRead(t *testing.T) {
 	if _, err := small.Read(within(t), "a", Read{Concern: "character", Keys: keys}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("response above MaxAnswerBytes: %v", err)
 	}
-	if _, err := c.Read(within(t), "a", Read{Keys: []string{strings.Repeat("k", maxRequestBytes)}}); txn.CodeOf(err) != errcode.ResourceExhausted {
+	if _, err := c.Read(within(t),
+		"a", Read{Keys: []string{strings.Repeat("k", maxRequestBytes)}}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("a request that is too large: %v", err)
 	}
 }
@@ -252,7 +253,9 @@ func TestSubmitSharesCalls(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range int32(records) {
 		wg.Go(func() { // together they are too large for one call
-			if refused, err := submitOne(s, "a", &edgev1.TunnelRecord{Partition: i, Value: make([]byte, chunkBytes/11)}); err != nil || refused != (i%3 == 0) {
+			if refused, err := submitOne(s, "a", &edgev1.TunnelRecord{
+				Partition: i, Value: make([]byte, chunkBytes/11),
+			}); err != nil || refused != (i%3 == 0) {
 				t.Errorf("record %d: refused %v, %v", i, refused, err)
 			}
 		})
@@ -478,7 +481,8 @@ func TestConfig(t *testing.T) {
 	}
 	d := &directory{}
 	d.Store("far", "192.0.2.1:1")
-	if _, err := dial(t, Config{}, d).Read(within(t), "far", Read{}); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "no certificate") {
+	if _, err := dial(t, Config{}, d).Read(within(t), "far", Read{}); txn.CodeOf(err) != errcode.Unavailable ||
+		!strings.Contains(err.Error(), "no certificate") {
 		t.Errorf("another machine, in plain text: %v", err)
 	}
 	s, err := Listen(Config{Name: "n"}, fake{})

@@ -62,7 +62,8 @@ func (m *model) instance() *rkcyv1.Instance {
 		size = m.rng.IntN(3 * largeBytes)
 	}
 	return &rkcyv1.Instance{
-		Value: bytes.Repeat([]byte{byte(m.rng.Uint32())}, size), Version: 1 + m.rng.Uint64N(1000), Incarnation: m.rng.Uint64() >> m.rng.IntN(65),
+		Value: bytes.Repeat([]byte{byte(m.rng.Uint32())}, size), Version: 1 + m.rng.Uint64N(1000),
+		Incarnation: m.rng.Uint64() >> m.rng.IntN(65),
 	}
 }
 
@@ -254,7 +255,8 @@ func TestViewIsSafeDuringCompaction(t *testing.T) {
 		for i := 0; !stop.Load(); i++ {
 			least := committed.Load()
 			got := table.View().Lookup(strconv.Itoa(i%keys), false, nil).Value
-			if v := got.GetVersion(); got != nil && (v < least || v > committed.Load()+1 || !bytes.Equal(got.GetValue(), bytes.Repeat([]byte{byte(v)}, 50))) {
+			if v := got.GetVersion(); got != nil &&
+				(v < least || v > committed.Load()+1 || !bytes.Equal(got.GetValue(), bytes.Repeat([]byte{byte(v)}, 50))) {
 				t.Errorf("read %v after batch %d", got, least)
 				return
 			}

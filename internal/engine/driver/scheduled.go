@@ -69,7 +69,8 @@ func (d Scheduled) Committed(p Partition, v *rkcyv1.Visit, result *rkcyv1.StepRe
 	s := v.GetTxn().GetScheduled()
 	if failure := protocol.ErrorFromProto(s.GetFailure()); failure != nil {
 		if !s.GetCancelled() {
-			p.DeadLetter(protocol.Unscheduled(v), fmt.Sprintf("%s %q of %s %q failed: %v", FailedCall, s.GetName(), s.GetConcern(), s.GetKey(), failure))
+			p.DeadLetter(protocol.Unscheduled(v), fmt.Sprintf("%s %q of %s %q failed: %v",
+				FailedCall, s.GetName(), s.GetConcern(), s.GetKey(), failure))
 		}
 		return Next{Do: End, Visit: v, Response: protocol.Failure(v, failure)}
 	}

@@ -32,7 +32,8 @@ func ListDefinition(name string) concern.Definition {
 		}
 	}
 	return concern.Definition{
-		Name: name, New: NewList, KeyOf: func(m proto.Message) string { return string(m.(*List).GetValue()) }, //nolint:forcetypeassert // NewList created the message
+		//nolint:forcetypeassert // NewList created the message
+		Name: name, New: NewList, KeyOf: func(m proto.Message) string { return string(m.(*List).GetValue()) },
 		Commands: []concern.Command{
 			own("Append", false, func(ctx concern.Context, l, payload *List) (proto.Message, error) {
 				l.Paths = append(l.Paths, ctx.TxnID().String())

@@ -186,5 +186,6 @@ func (r *Running) mustFind(key string) *runningRecord {
 
 func (r *Running) save(one *runningRecord) {
 	one.saved = true
-	r.log.Set(stateKey(one.record.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: one.record}})
+	r.log.Set(stateKey(one.record.GetKey()),
+		&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: one.record}})
 }

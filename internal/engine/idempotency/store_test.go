@@ -80,7 +80,10 @@ func TestScanKeepsKeysEvictedMeanwhile(t *testing.T) {
 }
 
 func TestRecordKeepsEveryField(t *testing.T) {
-	want := &rkcyv1.IdempotencyRecord{Key: "k", Fingerprint: []byte("f"), TxnId: []byte("t"), Signature: []byte("s"), Redrive: 3, Outcome: &rkcyv1.Response{Attempts: 2}}
+	want := &rkcyv1.IdempotencyRecord{
+		Key: "k", Fingerprint: []byte("f"), TxnId: []byte("t"), Signature: []byte("s"), Redrive: 3,
+		Outcome: &rkcyv1.Response{Attempts: 2},
+	}
 	fields := want.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		// Skip the "waiters", "accepted" and "saga" fields, which are set only while a transaction

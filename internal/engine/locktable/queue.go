@@ -62,7 +62,8 @@ type Waiting[W any] struct {
 // Ask applies wait-die to a request and returns the decision. It does not modify the queue.
 func (q *Queue[W]) Ask(r Request) Decision {
 	upgrade := q.holds(r.Age)
-	queued := !upgrade && slices.ContainsFunc(q.waiters, func(w Waiting[W]) bool { return !w.Placeholder && !w.SingleRead }) && !r.SingleRead
+	queued := !upgrade && slices.ContainsFunc(q.waiters, func(w Waiting[W]) bool { return !w.Placeholder && !w.SingleRead }) &&
+		!r.SingleRead
 	if !queued && !q.conflicts(r) {
 		return Granted
 	}

@@ -325,8 +325,8 @@ func (t *Table) save(l *Lock) {
 	}
 	t.log.Set(l.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{
 		TxnId: l.Age.ID[:], Attempt: l.Age.Attempt, Visit: l.Visit, Key: l.Key, Access: accessOf(l.Write), Intent: l.Intent(),
-		SubmitTimeMs: l.Age.SubmitMs, EffectiveTimeMs: l.Change.GetEffectiveTimeMs(), Before: l.Change.GetBefore(), Events: l.Change.GetEvents(),
-		Saga: l.saga, Origin: l.Change.GetOrigin(), Calls: l.Change.GetCalls(),
+		SubmitTimeMs: l.Age.SubmitMs, EffectiveTimeMs: l.Change.GetEffectiveTimeMs(), Before: l.Change.GetBefore(),
+		Events: l.Change.GetEvents(), Saga: l.saga, Origin: l.Change.GetOrigin(), Calls: l.Change.GetCalls(),
 	}}})
 }
 

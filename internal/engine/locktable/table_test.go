@@ -82,7 +82,8 @@ func TestReleaseCanBeResumed(t *testing.T) {
 	if len(table.Of(id)) != 3 {
 		t.Error("the marker of another attempt has released locks")
 	}
-	if table.Release(id, 1, func(l *Lock, _ *Entry) bool { return l.Key != "b" }) || table.Held("a") || !table.Held("c") || table.BytesOf(id) != 20 {
+	if table.Release(id, 1, func(l *Lock, _ *Entry) bool { return l.Key != "b" }) || table.Held("a") ||
+		!table.Held("c") || table.BytesOf(id) != 20 {
 		t.Errorf("after a pause at b: %d locks of %d bytes", len(table.Of(id)), table.BytesOf(id))
 	}
 	if !table.Release(id, 1, releaseAll) || table.Holders() != 0 || table.log.Len() != 0 {
@@ -112,6 +113,7 @@ func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 	end(table.Next(entry), entry)
 	table.Free(entry)
 	if !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Entries() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
-		t.Errorf("order %v; %d entries, %d bytes and %d state records are left", order, table.Entries(), table.WaiterBytes(), table.log.Len())
+		t.Errorf("order %v; %d entries, %d bytes and %d state records are left",
+			order, table.Entries(), table.WaiterBytes(), table.log.Len())
 	}
 }

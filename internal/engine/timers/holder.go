@@ -59,7 +59,8 @@ func (q *Queue) CheckRoom(t *rkcyv1.Transaction, limit int64) *txn.Error {
 	switch {
 	case user != "" && own > 0 && q.holders.userBytes[user]+own > limit/userShare:
 		return txn.Errorf(errcode.ResourceExhausted,
-			"the caller has %d KiB of scheduled calls, which is the limit of an end user in a partition; cancel some, or try again later", limit/userShare>>10)
+			"the caller has %d KiB of scheduled calls, which is the limit of an end user in a partition; "+
+				"cancel some, or try again later", limit/userShare>>10)
 	case all > 0 && q.holders.bytes+all > limit:
 		return txn.Errorf(errcode.ResourceExhausted,
 			"%d MiB of scheduled calls are waiting, which is the limit of a partition; try again later", limit>>20)

@@ -63,7 +63,9 @@ func TestRemovedTimerCannotBeUsed(t *testing.T) {
 		t.Error("a second Add violates no invariant")
 	}
 	q.Remove(one)
-	for name, use := range map[string]func(){"Remove": func() { q.Remove(one) }, "Save": func() { q.Save(one) }, "Schedule": func() { q.Schedule(one, 2) }} {
+	for name, use := range map[string]func(){
+		"Remove": func() { q.Remove(one) }, "Save": func() { q.Save(one) }, "Schedule": func() { q.Schedule(one, 2) },
+	} {
 		if invariant.Catch(use) == nil {
 			t.Errorf("%s violates no invariant", name)
 		}

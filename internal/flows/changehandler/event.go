@@ -32,7 +32,8 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Rec
 		if !e.Protobuf || e.Registry != nil {
 			found, err := protoregistry.GlobalTypes.FindMessageByURL(event.GetType())
 			if err != nil {
-				return nil, fmt.Errorf("event type %s was published by another version of the program and is unknown to this one: %w", event.GetType(), err)
+				return nil, fmt.Errorf("event type %s was published by another version of the program and is unknown to this one: %w",
+					event.GetType(), err)
 			}
 			m := found.New().Interface()
 			if err := proto.Unmarshal(value, m); err != nil {
@@ -52,7 +53,8 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Rec
 		r := record.Record{Topic: event.GetTopic(), Key: []byte(c.GetKey()), Value: value}
 		for _, h := range [][2]string{
 			{"ce_specversion", "1.0"}, {"ce_id", fmt.Sprintf("%s-%d", ID(c), i)}, {"ce_source", e.Source}, {"ce_type", event.GetType()},
-			{"ce_subject", c.GetKey()}, {"ce_time", time.UnixMilli(c.GetEffectiveTimeMs()).UTC().Format(time.RFC3339Nano)}, {"content-type", kind},
+			{"ce_subject", c.GetKey()}, {"ce_time", time.UnixMilli(c.GetEffectiveTimeMs()).UTC().Format(time.RFC3339Nano)},
+			{"content-type", kind},
 		} {
 			r.Headers = append(r.Headers, record.Header{Key: h[0], Value: []byte(h[1])})
 		}

@@ -73,7 +73,8 @@ func (p *partition) drain(limit time.Duration) {
 	select {
 	case <-done:
 	case <-time.After(max(limit, 0) + time.Second):
-		p.w.cfg.Logger.Warn("a change handler ignores the cancellation of its context; the next owner of the partition will handle the same change concurrently", "group", p.w.cfg.Group, "partition", p.tp.Partition)
+		p.w.cfg.Logger.Warn("a change handler ignores the cancellation of its context; the next owner of the "+
+			"partition will handle the same change concurrently", "group", p.w.cfg.Group, "partition", p.tp.Partition)
 	}
 }
 
@@ -153,7 +154,8 @@ func (p *partition) handle(c *change) bool {
 			return false
 		}
 		if p.w.cfg.Skip(c.id()) {
-			p.w.cfg.Logger.Warn("a change handler skipped a change at an operator's request", "group", p.w.cfg.Group, "key", c.GetKey(), "change", c.id(), "error", err)
+			p.w.cfg.Logger.Warn("a change handler skipped a change at an operator's request", "group", p.w.cfg.Group,
+				"key", c.GetKey(), "change", c.id(), "error", err)
 			return true
 		}
 		p.mu.Lock()
@@ -161,7 +163,8 @@ func (p *partition) handle(c *change) bool {
 		c.lastErr, c.tries = err.Error(), c.tries+1
 		p.mu.Unlock()
 		if changed {
-			p.w.cfg.Logger.Warn("a change handler failed; retrying", "group", p.w.cfg.Group, "key", c.GetKey(), "partition", p.tp.Partition, "offset", c.offset, "error", err)
+			p.w.cfg.Logger.Warn("a change handler failed; retrying", "group", p.w.cfg.Group, "key", c.GetKey(),
+				"partition", p.tp.Partition, "offset", c.offset, "error", err)
 		}
 		select {
 		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter needs no secure randomness
@@ -178,7 +181,8 @@ func (p *partition) call(c *change) (err error) {
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			p.w.cfg.Logger.Error("a change handler panicked", "group", p.w.cfg.Group, "key", c.GetKey(), "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+			p.w.cfg.Logger.Error("a change handler panicked", "group", p.w.cfg.Group, "key", c.GetKey(),
+				"panic", fmt.Sprint(r), "stack", string(debug.Stack()))
 			err = fmt.Errorf("panic: %v", r)
 		}
 	}()

@@ -45,7 +45,10 @@ const (
 
 // NewPublisher returns a publisher, which Run starts. It does not use cfg.Do and cfg.Skip.
 func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) *Publisher {
-	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, committed: map[record.TopicPartition]kafka.Position{}}
+	return &Publisher{
+		cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{},
+		committed: map[record.TopicPartition]kafka.Position{},
+	}
 }
 
 // Status returns the number of events sent, and a description of the current failure or "". The third result

@@ -33,7 +33,10 @@ func paid(t *testing.T, topic string, cents int64) *rkcyv1.Change {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &rkcyv1.Change{Key: "b", TxnId: id[:], EffectiveTimeMs: 1_700_000_000_123, Events: []*rkcyv1.Event{{Type: "golden.event.BillPaid", Topic: topic, Value: value}}}
+	return &rkcyv1.Change{
+		Key: "b", TxnId: id[:], EffectiveTimeMs: 1_700_000_000_123,
+		Events: []*rkcyv1.Event{{Type: "golden.event.BillPaid", Topic: topic, Value: value}},
+	}
 }
 
 // Readers with read_committed see each event once, even if the log has duplicate changes and a
@@ -145,7 +148,8 @@ func TestEncodeSetsCloudEventsHeaders(t *testing.T) {
 			headers = append(headers, h.Key+"="+string(h.Value))
 		}
 		kind := map[bool]string{false: "json", true: "protobuf"}[protobuf]
-		want := fmt.Sprintf("ce_specversion=1.0 ce_id=%s-0 ce_source=/shop/test/bill ce_type=golden.event.BillPaid ce_subject=b ce_time=2023-11-14T22:13:20.123Z content-type=application/%s", changehandler.ID(c), kind)
+		want := fmt.Sprintf("ce_specversion=1.0 ce_id=%s-0 ce_source=/shop/test/bill ce_type=golden.event.BillPaid "+
+			"ce_subject=b ce_time=2023-11-14T22:13:20.123Z content-type=application/%s", changehandler.ID(c), kind)
 		if got := strings.Join(headers, " "); got != want || r.Topic != "shop.bills" || string(r.Key) != "b" {
 			t.Errorf("%s[%s] has the headers\n%s, want\n%s", r.Topic, r.Key, got, want)
 		}
@@ -179,7 +183,9 @@ func TestEncodePrefixesSchemaID(t *testing.T) {
 	}))
 	defer server.Close()
 	c := paid(t, "shop.bills", 7)
-	e := changehandler.Encoder{Protobuf: true, Registry: &changehandler.Registry{URL: strings.Replace(server.URL, "//", "//shop:secret@", 1)}}
+	e := changehandler.Encoder{
+		Protobuf: true, Registry: &changehandler.Registry{URL: strings.Replace(server.URL, "//", "//shop:secret@", 1)},
+	}
 	for range 2 {
 		records, err := e.Encode(t.Context(), c)
 		if err != nil {

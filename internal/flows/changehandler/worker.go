@@ -58,7 +58,10 @@ type Config struct {
 
 // groupConfig returns the configuration of a member of the handler's group.
 func (c *Config) groupConfig() kafka.GroupConfig {
-	return kafka.GroupConfig{Group: c.Group, Topics: []string{c.Topic}, Partitions: map[string]int32{c.Topic: c.Partitions}, SessionTimeout: c.SessionTimeout}
+	return kafka.GroupConfig{
+		Group: c.Group, Topics: []string{c.Topic}, Partitions: map[string]int32{c.Topic: c.Partitions},
+		SessionTimeout: c.SessionTimeout,
+	}
 }
 
 const (
@@ -257,7 +260,9 @@ func (s start) position() kafka.Position {
 
 // locate returns the position at which each partition starts. If the handler has not committed a
 // position in a partition itself, locate commits the start position.
-func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
+func (c Config) locate(
+	ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition,
+) (map[record.TopicPartition]start, error) {
 	committed, err := group.Committed(ctx, tps)
 	if err != nil {
 		return nil, err
@@ -287,7 +292,9 @@ func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Gro
 // begin returns the start position of each partition, as found by the locate method, and records in the
 // platform topic that the handler has started the partitions. From then on, Config.Guard treats a missing
 // offset in them as lost rather than as a first start.
-func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
+func (c Config) begin(
+	ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition,
+) (map[record.TopicPartition]start, error) {
 	starts, err := c.locate(ctx, admin, group, tps)
 	if err != nil {
 		return nil, err
@@ -307,7 +314,9 @@ func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Grou
 // resolve turns a committed position into a start offset and its metadata. It computes whatever is
 // missing: a new handler has no committed position, and a position set by an operator has no
 // metadata.
-func (c Config) resolve(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Metadata, error) {
+func (c Config) resolve(
+	ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position,
+) (kafka.Position, Metadata, error) {
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
 		return at, Metadata{}, err

@@ -52,7 +52,9 @@ func newFeed(t *testing.T) *feed {
 		t.Fatal(err)
 	}
 	t.Cleanup(f.producer.Close)
-	specs := []kafka.TopicSpec{{Name: f.topic, Partitions: 1, Replication: 1}, {Name: f.names().PlatformTopic(), Partitions: 1, Replication: 1}}
+	specs := []kafka.TopicSpec{
+		{Name: f.topic, Partitions: 1, Replication: 1}, {Name: f.names().PlatformTopic(), Partitions: 1, Replication: 1},
+	}
 	if _, err := f.admin.EnsureTopics(t.Context(), specs); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +93,8 @@ func (f *feed) config(group string) changehandler.Config {
 	return changehandler.Config{
 		Log: f.log, Group: f.topic + "." + group, Topic: f.topic, Primary: f.topic + ".main", All: true, Since: time.Now(),
 		Guard: &registry.OffsetGuard{
-			Log: f.log, Names: f.names(), State: func() *registry.State { return nil }, Reader: &rkcyv1.PauseScope{Target: group}, Group: f.topic + "." + group,
+			Log: f.log, Names: f.names(), State: func() *registry.State { return nil },
+			Reader: &rkcyv1.PauseScope{Target: group}, Group: f.topic + "." + group,
 		},
 		Skip: func(id string) bool {
 			f.mu.Lock()
@@ -183,12 +186,16 @@ func TestFailingInstanceBlocksOnlyItself(t *testing.T) {
 	f.gets("a 1", "a 3", "c 5")
 	f.await("it is noted", func() bool {
 		_, metadata := f.position("mails")
-		return metadata.Next == 5 && metadata.Failing == 1 && strings.HasPrefix(metadata.Failure(), `instance "b" fails, change `) && strings.HasSuffix(metadata.Failure(), `: no such address`)
+		return metadata.Next == 5 && metadata.Failing == 1 && strings.HasPrefix(metadata.Failure(),
+			`instance "b" fails, change `) && strings.HasSuffix(metadata.Failure(), `: no such address`)
 	})
 	if offset, _ := f.position("mails"); offset != 1 {
 		t.Errorf("the position is %d, and the change at 1 is needed", offset)
 	}
-	f.await("the status reports the error", func() bool { n, fault, _ := w.Status(); return n == 3 && strings.Contains(fault, "no such address") })
+	f.await("the status reports the error", func() bool {
+		n, fault, _ := w.Status()
+		return n == 3 && strings.Contains(fault, "no such address")
+	})
 	stop()
 	// After a processor takeover, the log contains duplicates.
 	f.write("b 4", "c 5", "c 6", "a 8", "a 7", "a 8")
@@ -196,7 +203,10 @@ func TestFailingInstanceBlocksOnlyItself(t *testing.T) {
 	f.gets("c 6", "a 7", "a 8")
 	f.set("b", "")
 	f.gets("b 2", "b 4")
-	f.await("all changes are handled", func() bool { offset, metadata := f.position("mails"); return offset == 11 && metadata.Failure() == "" })
+	f.await("all changes are handled", func() bool {
+		offset, metadata := f.position("mails")
+		return offset == 11 && metadata.Failure() == ""
+	})
 	stop()
 }
 
@@ -241,7 +251,9 @@ func (assigned) Revoked([]record.TopicPartition, bool) {}
 func TestScheduledCallIsNoChange(t *testing.T) {
 	f, id := newFeed(t), txn.NewID()
 	value, _ := proto.Marshal(&rkcyv1.Change{TxnId: id[:], Pending: &rkcyv1.Pending{TxnId: id[:]}})
-	if _, err := f.producer.Deliver(t.Context(), []record.Record{{Topic: f.topic, Key: []byte{0}, Value: value, Sequence: 1}}).Wait(t.Context()); err != nil {
+	if _, err := f.producer.Deliver(t.Context(), []record.Record{
+		{Topic: f.topic, Key: []byte{0}, Value: value, Sequence: 1},
+	}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	f.write("a 2")
@@ -264,7 +276,9 @@ func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 		}
 		return do(ctx, c)
 	}
-	if _, err := f.producer.Deliver(t.Context(), []record.Record{{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Sequence: 1}}).Wait(t.Context()); err != nil {
+	if _, err := f.producer.Deliver(t.Context(), []record.Record{
+		{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Sequence: 1},
+	}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	f.write("a 2", "d 3", "c 4")
@@ -281,7 +295,10 @@ func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 
 func TestMetadataFitsBrokerLimit(t *testing.T) {
 	t.Parallel()
-	n := changehandler.Metadata{Sequence: 1 << 60, Next: 1 << 60, Pending: make([]byte, 2000), Failing: 400, Key: strings.Repeat("\x01", 512), Error: strings.Repeat("<", 5000), ID: txn.NewID().String()}
+	n := changehandler.Metadata{
+		Sequence: 1 << 60, Next: 1 << 60, Pending: make([]byte, 2000), Failing: 400, Key: strings.Repeat("\x01", 512),
+		Error: strings.Repeat("<", 5000), ID: txn.NewID().String(),
+	}
 	if text := n.String(); len(text) > 4096 {
 		t.Errorf("%d bytes", len(text))
 	}

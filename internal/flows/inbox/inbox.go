@@ -187,7 +187,8 @@ func (in *inbox) runTransaction(ctx context.Context, requests []sink.InboxReques
 	window := in.cfg.IdempotencyWindow()
 	if start := requests[0].Begun; !start.IsZero() && time.Since(start) > window-window/24 {
 		return in.fail(requests, txn.Errorf(errcode.DeadlineExceeded,
-			"the command was started at %s and its idempotency key may have expired, so its outcome is unknown; check the instance before you repeat it",
+			"the command was started at %s and its idempotency key may have expired, so its outcome is unknown; "+
+				"check the instance before you repeat it",
 			start.UTC().Format(time.RFC3339)).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	}
 	steps, untyped := make([]txn.TypedStep[proto.Message], len(requests)), make([]txn.Step, len(requests))
@@ -205,7 +206,8 @@ func (in *inbox) runTransaction(ctx context.Context, requests []sink.InboxReques
 	list := function.List(untyped...)
 	result, err := in.client.TryFor(keyed, list.Step, roundTimeout)
 	switch {
-	case ctx.Err() != nil, err == nil && result == nil, err != nil && txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
+	case ctx.Err() != nil, err == nil && result == nil,
+		err != nil && txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		return nil
 	case err != nil && retryable(txn.AsError(err)):
 		return postpone(requests)
@@ -214,7 +216,8 @@ func (in *inbox) runTransaction(ctx context.Context, requests []sink.InboxReques
 	}
 	results, err := list.Result(result)
 	if err != nil || len(results.GetResults()) != len(requests) {
-		return in.fail(requests, txn.Errorf(errcode.Internal, "transaction %v took effect, but its response is not a list of %d results", result.ID, len(requests)))
+		return in.fail(requests, txn.Errorf(errcode.Internal,
+			"transaction %v took effect, but its response is not a list of %d results", result.ID, len(requests)))
 	}
 	out := make([]sink.InboxResponse, len(requests))
 	for i, r := range requests {

@@ -36,7 +36,8 @@ func newStep(concerns []concern.Definition, r sink.InboxRequest) (step txn.Typed
 			return step, txn.Errorf(errcode.Unimplemented, "the Concern %s has no command %q", r.Concern, r.Command)
 		}
 		if d.Commands[i].External != nil {
-			return step, txn.Errorf(errcode.InvalidArgument, "%s makes an external call, which only a saga may do; call an edge method that submits the saga", r.Command)
+			return step, txn.Errorf(errcode.InvalidArgument,
+				"%s makes an external call, which only a saga may do; call an edge method that submits the saga", r.Command)
 		}
 		if d.Commands[i].ReadOnly {
 			access = rkcyv1.Access_ACCESS_READ

@@ -130,7 +130,8 @@ type row struct {
 func (p *pass) run(ctx context.Context, progress func(*jobv1.Job)) error {
 	for p.state.GetState() == jobv1.Job_STATE_RUNNING {
 		if was := p.state.GetConcern(); was != p.Job.concern.Name {
-			return txn.Errorf(errcode.FailedPrecondition, "the job was started for %s, but is now defined for %s; cancel it", was, p.Job.concern.Name)
+			return txn.Errorf(errcode.FailedPrecondition, "the job was started for %s, but is now defined for %s; cancel it",
+				was, p.Job.concern.Name)
 		}
 		if len(p.rows) == 0 {
 			if err := p.fetch(ctx); err != nil {
@@ -149,9 +150,10 @@ func (p *pass) run(ctx context.Context, progress func(*jobv1.Job)) error {
 func (p *pass) fetch(ctx context.Context) (err error) {
 	s, concern := p.state, p.Job.concern
 	if s.GetRetrying() {
-		return readFailures(ctx, p.runner, s.GetName(), s.GetScanned(), min(s.GetTotal(), s.GetScanned()+DefaultBatch), func(f *jobv1.Failure) {
-			p.rows = append(p.rows, row{f.GetKey(), true})
-		})
+		return readFailures(ctx, p.runner, s.GetName(), s.GetScanned(), min(s.GetTotal(), s.GetScanned()+DefaultBatch),
+			func(f *jobv1.Failure) {
+				p.rows = append(p.rows, row{f.GetKey(), true})
+			})
 	}
 	if time.Since(p.awaited) > awaitInterval { // the first wait ensures that the rows are not older than the job
 		if err := p.Database.Await(ctx, concern.Name, nil); err != nil {

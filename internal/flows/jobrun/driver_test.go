@@ -173,7 +173,9 @@ func TestFailingInstancesHaveNoEffect(t *testing.T) {
 	}))
 	failures := r.RunJob("bonus")
 	r.want("0100110110")
-	for k, want := range map[string]string{"000": "INTERNAL: plain", "002": "boom", "003": "UNAVAILABLE: no debits", "006": "ALREADY_EXISTS", "009": "never"} {
+	for k, want := range map[string]string{
+		"000": "INTERNAL: plain", "002": "boom", "003": "UNAVAILABLE: no debits", "006": "ALREADY_EXISTS", "009": "never",
+	} {
 		if !strings.Contains(failures[k], want) {
 			t.Errorf("the failure of %s is %q, want %q", k, failures[k], want)
 		}

@@ -137,7 +137,8 @@ func (j *Job) control(tx txn.Tx, in *jobv1.Control) (*jobv1.Job, error) {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "cannot %s job %s, because run %d is %s; resume or cancel it",
 			action, j.Name, s.GetRun(), StateText(s))
 	default:
-		return nil, txn.Errorf(errcode.FailedPrecondition, "cannot %s job %s, because it is %s; to run it for all instances, start it with --run %d",
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"cannot %s job %s, because it is %s; to run it for all instances, start it with --run %d",
 			action, j.Name, StateText(s), s.GetRun()+1)
 	}
 	s.Sequence, s.Rate, s.Batch = sequence+1, cmp.Or(in.GetRate(), s.GetRate()), cmp.Or(in.GetBatch(), s.GetBatch())

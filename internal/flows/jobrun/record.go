@@ -33,7 +33,10 @@ func Concern() concern.Definition {
 		KeyOf: func(m proto.Message) string { return m.(*jobv1.Record).GetId() }, //nolint:forcetypeassert // New returns this type
 		Mapping: storage.Mapping{
 			Concern: ConcernName, Table: ConcernName, New: empty, Encode: codec.Encode, Decode: codec.Decode,
-			Columns: []storage.Column{{Name: "id", Type: column.Text, Key: true}, {Name: "job", Type: column.JSONB}, {Name: "failure", Type: column.JSONB}},
+			Columns: []storage.Column{
+				{Name: "id", Type: column.Text, Key: true}, {Name: "job", Type: column.JSONB},
+				{Name: "failure", Type: column.JSONB},
+			},
 		},
 	}
 }

@@ -49,7 +49,8 @@ func extractRequest(value []byte, contentType string, jsonByDefault bool) (reque
 	case contentType == "application/cloudevents+protobuf":
 		value, contentType, err = unwrapProtobuf(value)
 	case strings.HasPrefix(contentType, "application/cloudevents"):
-		err = fmt.Errorf("the content type %s is not supported; send one CloudEvent per record, in binary mode or structured as JSON or protobuf", contentType)
+		err = fmt.Errorf("the content type %s is not supported; send one CloudEvent per record, "+
+			"in binary mode or structured as JSON or protobuf", contentType)
 	}
 	if err != nil {
 		return nil, false, err

@@ -176,7 +176,9 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	end := &rkcyv1.ScheduleRun{Schedule: r.GetSchedule(), Id: r.GetId(), Member: r.GetMember(), Attempt: r.GetAttempt()}
 	request, err := platformfile.Request(r.GetCall(), time.UnixMilli(r.GetPlannedMs()))
 	if err == nil {
-		end.TxnId, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSchedule, Name: r.GetSchedule(), Role: auth.Submitter}, true, time.UnixMilli(r.GetBegunMs()),
+		end.TxnId, err = s.runner.callOnce(ctx, auth.Principal{
+			Kind: auth.KindSchedule, Name: r.GetSchedule(), Role: auth.Submitter,
+		}, true, time.UnixMilli(r.GetBegunMs()),
 			&edgev1.Envelope{Method: r.GetCall().GetMethod(), Body: request, IdempotencyKey: r.GetId()})
 	}
 	if err != nil {

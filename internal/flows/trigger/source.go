@@ -141,8 +141,8 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 	}
 	defer s.admin.Close()
 	s.group, err = kafka.NewGroup(r.Log, kafka.GroupConfig{
-		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()}, Partitions: map[string]int32{names.SourceTopic(): 1},
-		SessionTimeout: r.SessionTimeout, Foreign: true,
+		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()},
+		Partitions: map[string]int32{names.SourceTopic(): 1}, SessionTimeout: r.SessionTimeout, Foreign: true,
 	}, s)
 	if err != nil {
 		return err
@@ -263,7 +263,8 @@ func (s *source) checkFetched(ctx context.Context, records []record.Record) erro
 		if !p.contradicts(r) {
 			continue
 		}
-		s.diverged[tp] = fmt.Errorf("offset %d of %s[%d] holds a record that group %s has not processed, although the group is at offset %d, so the log was truncated and rewritten; %s",
+		s.diverged[tp] = fmt.Errorf("offset %d of %s[%d] holds a record that group %s has not processed, "+
+			"although the group is at offset %d, so the log was truncated and rewritten; %s",
 			r.Offset, tp.Topic, tp.Partition, s.guard.Group, p.next, s.guard.Remedy())
 		p.stop()
 		s.mu.Lock()
@@ -387,7 +388,8 @@ func (s *source) finish(t *job) *job {
 // call submits the request in a record, and writes a dead letter if it fails permanently.
 func (s *source) call(t *job) {
 	ctx, letter := t.partition.ctx, &rkcyv1.DeadLetter{
-		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
+		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value,
+		RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
 		ContentType: contentTypeOf(t.Headers),
 	}
 	letter.Attempt = &rkcyv1.RedriveAttempt{SinceMs: t.firstAttempt.UnixMilli()}
@@ -404,13 +406,14 @@ func (s *source) call(t *job) {
 	body, asJSON, err := extractRequest(letter.GetValue(), letter.GetContentType(), s.GetFormat() == "json")
 	var txnIDs string
 	if err == nil {
-		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter}, asJSON, firstAttempt,
-			&edgev1.Envelope{Method: s.GetMethod(), Body: body, IdempotencyKey: key})
+		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter},
+			asJSON, firstAttempt, &edgev1.Envelope{Method: s.GetMethod(), Body: body, IdempotencyKey: key})
 	}
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	letter.TimeMs, letter.Reason, letter.Disposition, letter.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), dispositionOf(err, txnIDs), nil
+	letter.TimeMs, letter.Reason, letter.Disposition, letter.Redrive = s.runner.Now().UnixMilli(),
+		status.Convert(err).Message(), dispositionOf(err, txnIDs), nil
 	shrink(letter, topology.MessageBytes(s.runner.State().Current.GetConfig()))
 	value, err := proto.Marshal(letter)
 	if err != nil { // cannot happen
@@ -421,9 +424,11 @@ func (s *source) call(t *job) {
 	// then have the same writer ID and sequence number, and readers drop the second.
 	writer := sha256.Sum256(fmt.Appendf(nil, "%s/%s/%d", s.GetName(), key, letter.GetAttempt().GetNumber()))
 	rec := record.Record{
-		Topic: s.names.DeadLetterTopic(s.runner.deadLetterConcern()), Key: letter.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
+		Topic: s.names.DeadLetterTopic(s.runner.deadLetterConcern()), Key: letter.GetKey(), Value: value,
+		Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
-	s.runner.Logger.Warn("writing a source record to the dead-letter topic", "source", s.GetName(), "record", key, "reason", letter.GetReason())
+	s.runner.Logger.Warn("writing a source record to the dead-letter topic", "source", s.GetName(), "record", key,
+		"reason", letter.GetReason())
 	for {
 		if _, err = s.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx); err == nil || ctx.Err() != nil {
 			return

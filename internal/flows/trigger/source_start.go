@@ -138,7 +138,8 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partiti
 func (s *source) place(p *partition, tp record.TopicPartition, first []int64, low, end int64) error {
 	switch {
 	case p.topicID != "" && p.topicID != s.topicID:
-		return fmt.Errorf("topic %s was deleted and recreated after group %s had reached offset %d of partition %d", tp.Topic, s.guard.Group, p.next, tp.Partition)
+		return fmt.Errorf("topic %s was deleted and recreated after group %s had reached offset %d of partition %d",
+			tp.Topic, s.guard.Group, p.next, tp.Partition)
 	case p.next >= 0:
 	case int(tp.Partition) >= len(first):
 		p.next = 0 // the partition was added after the source began, so all its records are new
@@ -148,7 +149,8 @@ func (s *source) place(p *partition, tp record.TopicPartition, first []int64, lo
 		p.next = low
 	}
 	if p.next < low || p.next > end {
-		return fmt.Errorf("group %s must continue at offset %d of %s[%d], but the log has only offsets %d to %d", s.guard.Group, p.next, tp.Topic, tp.Partition, low, end)
+		return fmt.Errorf("group %s must continue at offset %d of %s[%d], but the log has only offsets %d to %d",
+			s.guard.Group, p.next, tp.Topic, tp.Partition, low, end)
 	}
 	p.topicID, p.from = s.topicID, p.next
 	if p.last.offset >= low {

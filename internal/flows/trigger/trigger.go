@@ -28,7 +28,9 @@ import (
 // callOnce calls a method of this edge, and retries until the outcome is final. firstAttempt is
 // when any edge first used the request's idempotency key. Once the key may have expired, callOnce
 // gives up with an unknown outcome.
-func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, firstAttempt time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
+func (r *Runner) callOnce(
+	ctx context.Context, caller auth.Principal, asJSON bool, firstAttempt time.Time, e *edgev1.Envelope,
+) (txnIDs string, err error) {
 	inDoubt := false // an earlier attempt may have taken effect
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		// The last attempt must end before the idempotency key expires. With the default window of
@@ -41,7 +43,9 @@ func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON boo
 			if err != nil {
 				last = "; last error: " + status.Convert(err).Message()
 			}
-			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "the request was first submitted at %s and its idempotency key may have expired, so its outcome is unknown%s", firstAttempt.UTC().Format(time.RFC3339), last).
+			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded,
+				"the request was first submitted at %s and its idempotency key may have expired, so its outcome is unknown%s",
+				firstAttempt.UTC().Format(time.RFC3339), last).
 				With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
 		}
 		retryable := false

@@ -31,14 +31,18 @@ func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
 		errs <- txn.Errorf(errcode.Unavailable, "lost").With(errdetail.Outcome, errdetail.OutcomeUnknown)
 		errs <- last
 		fail := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) { return nil, <-errs }
-		server, err := edgeserver.New(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}}, gateway.Service{Register: func(r grpc.ServiceRegistrar) {
-			edgev1.RegisterReadServiceServer(r, edgev1.UnimplementedReadServiceServer{})
-		}})
+		server, err := edgeserver.New(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}},
+			gateway.Service{Register: func(r grpc.ServiceRegistrar) {
+				edgev1.RegisterReadServiceServer(r, edgev1.UnimplementedReadServiceServer{})
+			}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(server.Close)
-		r := &Runner{Server: server, State: func() *registry.State { return &registry.State{} }, Now: time.Now, Logger: slog.New(slog.DiscardHandler)}
+		r := &Runner{
+			Server: server, State: func() *registry.State { return &registry.State{} }, Now: time.Now,
+			Logger: slog.New(slog.DiscardHandler),
+		}
 		ids, err := r.callOnce(t.Context(), auth.Principal{Kind: auth.KindSource, Name: "s", Role: auth.Submitter}, false, time.Now(),
 			&edgev1.Envelope{Method: edgev1.ReadService_Read_FullMethodName})
 		if got := dispositionOf(err, ids); got != want {

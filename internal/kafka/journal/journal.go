@@ -136,7 +136,8 @@ func (j *Journal) CatchUp(ctx context.Context) (moved bool, err error) {
 // writer's partitions need, so this writer must have been frozen and replaced.
 func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 	if before < next {
-		return fmt.Errorf("%s[%d] has lost records: the next offset was %d, but a record was appended at %d", j.tp.Topic, j.tp.Partition, next, before)
+		return fmt.Errorf("%s[%d] has lost records: the next offset was %d, but a record was appended at %d",
+			j.tp.Topic, j.tp.Partition, next, before)
 	}
 	r, err := kafka.NewReader(j.cfg)
 	if err != nil {
@@ -162,7 +163,10 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 // Read fences the given writer and calls fn for each of its committed values. It starts at the
 // given offset, which must be a result of the writer's Next. If a required record was deleted,
 // Read returns a DATA_LOSS error.
-func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
+func Read(
+	ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64,
+	fn func(value []byte) error,
+) error {
 	r, err := kafka.NewReader(cfg)
 	if err != nil {
 		return err

@@ -73,7 +73,8 @@ func TestPredicateMustMatchTheRule(t *testing.T) {
 	missing, ignored := guarded.NewDiary(nil), guarded.NewVault(nil)
 	missing.Visibility = &rkcyv1.Visibility{Custom: true}
 	ignored.Level = func(txn.Caller, proto.Message) concern.Level { return concern.None }
-	if _, err := access.NewRules(missing, ignored); err == nil || !strings.Contains(err.Error(), "no Level function") || !strings.Contains(err.Error(), "would be ignored") {
+	if _, err := access.NewRules(missing, ignored); err == nil || !strings.Contains(err.Error(), "no Level function") ||
+		!strings.Contains(err.Error(), "would be ignored") {
 		t.Error(err)
 	}
 }
@@ -93,7 +94,8 @@ func TestFilterFindsInstancesAtAnyDepth(t *testing.T) {
 		t.Fatal(err)
 	}
 	own, foreign := &guarded.Diary{Author: "bob", Realm: "north"}, &guarded.Diary{Author: "alice", Realm: "north", Text: "secret"}
-	ownHero, hero, masked := &guarded.Hero{Owner: "bob", Gold: 1}, &guarded.Hero{Owner: "alice", Email: "secret"}, &guarded.Hero{Owner: "alice"}
+	ownHero, hero, masked := &guarded.Hero{Owner: "bob", Gold: 1}, &guarded.Hero{Owner: "alice", Email: "secret"},
+		&guarded.Hero{Owner: "alice"}
 	newer := &guarded.Digest{Choice: &guarded.Digest_Club{Club: &guarded.Club{Listed: true}}, Heroes: []*guarded.Hero{hero}}
 	newer.ProtoReflect().SetUnknown(protowire.AppendString(protowire.AppendTag(nil, 99, protowire.BytesType), "secret"))
 	in := &guarded.Digest{
@@ -135,7 +137,8 @@ func TestOnlyTheSubmitterSeesATransaction(t *testing.T) {
 	}
 	response := protocol.Success(&rkcyv1.Response{}, &rkcyv1.Visit{Txn: submitted}, nil)
 	for c, want := range map[txn.Caller]bool{
-		alice: true, {}: true, user("bob", "north"): false, user("alice", "south"): false, user("alicen", "orth"): false, {EndUser: true}: false,
+		alice: true, {}: true, user("bob", "north"): false, user("alice", "south"): false, user("alicen", "orth"): false,
+		{EndUser: true}: false,
 	} {
 		if access.SeesTransaction(c, submitted) != want || access.SeesResponse(c, response) != want {
 			t.Errorf("%+v: want %v", c, want)

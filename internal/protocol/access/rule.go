@@ -59,7 +59,8 @@ func NewRule(def concern.Definition) (*Rule, error) {
 	case err != nil:
 		return nil, fmt.Errorf("concern %q: %w", def.Name, err)
 	case r.Custom && def.Level == nil:
-		return nil, fmt.Errorf("concern %q: visibility.custom is set, but the definition has no Level function; generate the code again", def.Name)
+		return nil, fmt.Errorf("concern %q: visibility.custom is set, but the definition has no Level function; "+
+			"generate the code again", def.Name)
 	case !r.Custom && def.Level != nil:
 		return nil, fmt.Errorf("concern %q: the definition has a Level function, which would be ignored; set visibility.custom", def.Name)
 	}
@@ -80,7 +81,10 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 		return &Rule{}, nil
 	}
 	p := parser{message: message}
-	r := &Rule{Public: v.GetPublic(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()), Private: p.fields("private", v.GetPrivate()), key: keyOf(message)}
+	r := &Rule{
+		Public: v.GetPublic(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
+		Private: p.fields("private", v.GetPrivate()), key: keyOf(message),
+	}
 	if v.GetTenant() != "" {
 		if fields := p.strings("tenant", []string{v.GetTenant()}); len(fields) > 0 {
 			r.Tenant = fields[0]
@@ -131,7 +135,8 @@ func (p *parser) fields(option string, names []string) (fields []protoreflect.Fi
 	for _, name := range names {
 		switch fd := p.message.Fields().ByName(protoreflect.Name(name)); {
 		case fd == nil:
-			p.errorf("visibility.%s names %q, which is not a top-level field of %s; name one field in each string, as it is spelled in the .proto file",
+			p.errorf("visibility.%s names %q, which is not a top-level field of %s; "+
+				"name one field in each string, as it is spelled in the .proto file",
 				option, name, p.message.Name())
 		case slices.Contains(fields, fd):
 			p.errorf("visibility.%s names %q twice", option, name)
@@ -146,7 +151,8 @@ func (p *parser) strings(option string, names []string) []protoreflect.FieldDesc
 	fields := p.fields(option, names)
 	for _, fd := range fields {
 		if fd.Kind() != protoreflect.StringKind || fd.IsList() {
-			p.errorf("visibility.%s names %q, which is not a single string; use a string field, or decide in Go with visibility.custom", option, fd.Name())
+			p.errorf("visibility.%s names %q, which is not a single string; "+
+				"use a string field, or decide in Go with visibility.custom", option, fd.Name())
 		}
 	}
 	return fields

@@ -15,7 +15,8 @@ func (rs *Rules) CheckOpen(c txn.Caller, concern string) error {
 	if !c.EndUser || rs.Concern(concern).Declared() {
 		return nil
 	}
-	return txn.Errorf(errcode.PermissionDenied, "no Concern named %q is open to end users; check the name, or declare option (rkcy.v1.concern).visibility", concern)
+	return txn.Errorf(errcode.PermissionDenied,
+		"no Concern named %q is open to end users; check the name, or declare option (rkcy.v1.concern).visibility", concern)
 }
 
 // Decode decodes a stored instance, without its unknown fields. It returns nil, which no end user can see, if the

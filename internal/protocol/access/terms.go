@@ -50,7 +50,8 @@ func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []
 	for _, term := range than {
 		kind, field, _ := strings.Cut(term, ":")
 		number, _ := strconv.ParseInt(field, 10, 32)
-		absent := message != nil && (kind == "-private" || kind == "-writable") && message.Fields().ByNumber(protoreflect.FieldNumber(number)) == nil
+		absent := message != nil && (kind == "-private" || kind == "-writable") &&
+			message.Fields().ByNumber(protoreflect.FieldNumber(number)) == nil
 		if strings.HasPrefix(term, "-") && !slices.Contains(terms, term) && !absent {
 			by = append(by, term)
 		}

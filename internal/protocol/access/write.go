@@ -71,7 +71,8 @@ func (r *Rule) PrepareCreate(c txn.Caller, instance proto.Message) error {
 		return err
 	}
 	if r.Tenant != nil && c.Tenant == "" {
-		return errField(r.Tenant, "the caller has no tenant, so it may not create a %s; its token needs the claim that tenant_claim in edge.auth.issuers names", m.Descriptor().Name())
+		return errField(r.Tenant, "the caller has no tenant, so it may not create a %s; "+
+			"its token needs the claim that tenant_claim in edge.auth.issuers names", m.Descriptor().Name())
 	}
 	return fill(m, r.Tenant, "tenant", c.Tenant)
 }

@@ -38,11 +38,13 @@ func NewSet(functions ...txn.Function) (Set, error) {
 	for _, f := range functions {
 		switch {
 		case f.Name == "" || f.Run == nil || f.NewInput == nil || f.NewResult == nil:
-			errs = append(errs, fmt.Errorf("function %q needs Name, NewInput, NewResult and Run; use txn.NewFunction or txn.NewSaga", f.Name))
+			errs = append(errs,
+				fmt.Errorf("function %q needs Name, NewInput, NewResult and Run; use txn.NewFunction or txn.NewSaga", f.Name))
 		case set.Find(f.Name) != nil:
 			errs = append(errs, fmt.Errorf("function %q is defined twice", f.Name))
 		case f.Saga && f.ReadOnly, f.Version < 0, f.Version > 0 && !f.Saga:
-			errs = append(errs, fmt.Errorf("function %q: only a transaction can be read-only, and only a saga can have a version, which must not be negative", f.Name))
+			errs = append(errs, fmt.Errorf("function %q: only a transaction can be read-only, "+
+				"and only a saga can have a version, which must not be negative", f.Name))
 		}
 		set[f.Name] = &f
 	}
@@ -169,11 +171,17 @@ func (s Set) run(t *tx) (out Outcome) {
 		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Unimplemented, "this program has no function %q; available functions: %s",
 			name, cmp.Or(strings.Join(slices.Sorted(maps.Keys(s)), ", "), "none"))}
 	case f.Saga != t.saga:
-		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Unimplemented, "function %s cannot change between a transaction and a saga; give it a new name", name)}
+		return Outcome{
+			State: Invalid, Err: txn.Errorf(errcode.Unimplemented,
+				"function %s cannot change between a transaction and a saga; give it a new name", name),
+		}
 	}
 	in := f.NewInput()
 	if err := codec.UnmarshalUntrusted(t.call.GetPayload(), in); err != nil {
-		return Outcome{State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the request of %s is not a %s: %w", name, in.ProtoReflect().Descriptor().FullName(), err)}
+		return Outcome{
+			State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the request of %s is not a %s: %w",
+				name, in.ProtoReflect().Descriptor().FullName(), err),
+		}
 	}
 	t.readOnly = f.ReadOnly || t.call.GetAccess() == rkcyv1.Access_ACCESS_READ
 	t.owner.goroutine = goid.Get()
@@ -184,7 +192,10 @@ func (s Set) run(t *tx) (out Outcome) {
 			panic(t.hostPanic)
 		}
 		if value != nil && t.stopped == nil {
-			out = Outcome{State: Panicked, Panic: value, Stack: debug.Stack(), Err: txn.Errorf(errcode.Internal, "function %s panicked", name)}
+			out = Outcome{
+				State: Panicked, Panic: value, Stack: debug.Stack(),
+				Err: txn.Errorf(errcode.Internal, "function %s panicked", name),
+			}
 		} else if value != nil {
 			out = t.outcome(nil, nil)
 		}

@@ -59,7 +59,10 @@ func newWorld(t *testing.T, f txn.Function) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{t: t, f: f, visit: &rkcyv1.Visit{Txn: started, Attempt: 1}, counters: map[string]uint32{}, owner: func(key string) string { return key }}
+	w := &world{
+		t: t, f: f, visit: &rkcyv1.Visit{Txn: started, Attempt: 1}, counters: map[string]uint32{},
+		owner: func(key string) string { return key },
+	}
 	if f.Saga {
 		w.visit.Saga = &rkcyv1.Saga{Version: uint32(f.Version)} //nolint:gosec // the value is small
 	}
@@ -191,7 +194,8 @@ func TestFunctionThatCannotRun(t *testing.T) {
 func TestPanicNamesFunction(t *testing.T) {
 	out := newWorld(t, body(func(txn.Tx) error { panic("secret") }).function()).run()
 	want(t, out, Panicked, "INTERNAL", "test.F")
-	if out.Panic != "secret" || strings.Contains(out.Err.Message, "secret") || !bytes.Contains(out.Stack, []byte("TestPanicNamesFunction")) {
+	if out.Panic != "secret" || strings.Contains(out.Err.Message, "secret") ||
+		!bytes.Contains(out.Stack, []byte("TestPanicNamesFunction")) {
 		t.Errorf("got %v, %v and the stack\n%s", out.Err, out.Panic, out.Stack)
 	}
 }
@@ -245,7 +249,8 @@ func TestList(t *testing.T) {
 	}
 	w, _ := start(List(add("b", 1).Step, add("a", 2).Step, add("b", 3).Step).Step)
 	got := &rkcyv1.ResultList{}
-	if err := proto.Unmarshal(w.finish().Result.GetValue(), got); err != nil || len(got.GetResults()) != 3 || got.GetResults()[2].GetVersion() != 4 {
+	if err := proto.Unmarshal(w.finish().Result.GetValue(), got); err != nil || len(got.GetResults()) != 3 ||
+		got.GetResults()[2].GetVersion() != 4 {
 		t.Errorf("got %v, %v", got, err)
 	}
 	w, _ = start(List(add("a", 1).Step, add("b", limit+1).Step).Step)
@@ -253,7 +258,8 @@ func TestList(t *testing.T) {
 	if !List(read("a").Step).ReadOnly() || List(read("a").Step, add("a", 1).Step).ReadOnly() {
 		t.Error("a list must be read-only exactly if all its steps are")
 	}
-	if _, err := start(List(add("a", 1).Step, add("", 1).Step).Step); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "step 2") {
+	if _, err := start(List(add("a", 1).Step, add("", 1).Step).Step); txn.CodeOf(err) != errcode.InvalidArgument ||
+		!strings.Contains(err.Error(), "step 2") {
 		t.Errorf("a list with an invalid step: %v", err)
 	}
 	forged := &rkcyv1.StepList{Steps: []*rkcyv1.Step{{Concern: "counter", Key: "a", Command: "Add", Result: &rkcyv1.StepResult{}}}}

@@ -52,7 +52,10 @@ func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
 			switch before := replayed[s] > 0 && replayed[s] < replayed[scan]; {
 			case s.GetOwner() != "" || s.GetAccess() == rkcyv1.Access_ACCESS_READ || before == (j < i):
 			case listed[protocol.OwnerOf(s.GetConcern(), s.GetKey())]:
-				return Outcome{State: Diverged, Err: t.errDiverged("it calls %s and %s in a different order", protocol.Describe(s), protocol.Describe(scan))}
+				return Outcome{
+					State: Diverged, Err: t.errDiverged("it calls %s and %s in a different order",
+						protocol.Describe(s), protocol.Describe(scan)),
+				}
 			case before && s.GetResult() == nil: // whether the call changes the list is not known yet
 				out = Outcome{State: Suspended}
 			}

@@ -35,7 +35,9 @@ func TestReplayMustNotMoveWriteAcrossScan(t *testing.T) {
 			w := newWorld(t, function(test.first))
 			w.owner = func(string) string { return w.worker }
 			want(t, w.run(), Returned)
-			w.visit.Steps = append(w.visit.Steps, &rkcyv1.Step{Concern: "index", Key: "list", Command: "insert", Owner: "counter/listed", Result: &rkcyv1.StepResult{}})
+			w.visit.Steps = append(w.visit.Steps, &rkcyv1.Step{
+				Concern: "index", Key: "list", Command: "insert", Owner: "counter/listed", Result: &rkcyv1.StepResult{},
+			})
 			w.f = function(test.replay)
 			want(t, w.run(), test.want)
 		})

@@ -220,7 +220,9 @@ func (t *tx) count() bool {
 	}
 	t.operations++
 	if t.operations > limit {
-		t.stop(Invalid, txn.Errorf(errcode.InvalidArgument, "function %s makes more than %d calls, which is the limit; split the work, or fix its loop", t.call.GetFunction(), limit))
+		t.stop(Invalid, txn.Errorf(errcode.InvalidArgument,
+			"function %s makes more than %d calls, which is the limit; split the work, or fix its loop",
+			t.call.GetFunction(), limit))
 	}
 	if t.operations > 2*txnlimit.MaxSteps {
 		panic(t.stopped)
@@ -377,7 +379,8 @@ func repeats(s, recorded *rkcyv1.Step, payload proto.Message) bool {
 }
 
 func sameTarget(a, b *rkcyv1.Step) bool {
-	return protocol.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() && (a.GetWait() == nil) == (b.GetWait() == nil)
+	return protocol.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() &&
+		(a.GetWait() == nil) == (b.GetWait() == nil)
 }
 
 func (t *tx) errDifferent(s, recorded *rkcyv1.Step) *txn.Error {
@@ -414,7 +417,8 @@ func (t *tx) errDiverged(format string, args ...any) *txn.Error {
 	if t.saga {
 		code, remedy = errcode.FailedPrecondition, "roll it back, or keep the old calls for sagas with an older Version"
 	}
-	return txn.Errorf(code, "a replay of function %s differs from its earlier run: "+format+"; %s", slices.Concat([]any{t.call.GetFunction()}, args, []any{remedy})...)
+	return txn.Errorf(code, "a replay of function %s differs from its earlier run: "+format+"; %s",
+		slices.Concat([]any{t.call.GetFunction()}, args, []any{remedy})...)
 }
 
 // Get implements txn.RawFuture.
@@ -536,7 +540,10 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 	}
 	value, _, err := t.arena.Encode(response)
 	if err != nil {
-		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Internal, "the response of function %s cannot be serialized: %w", t.call.GetFunction(), err)}
+		return Outcome{
+			State: Invalid, Err: txn.Errorf(errcode.Internal, "the response of function %s cannot be serialized: %w",
+				t.call.GetFunction(), err),
+		}
 	}
 	return Outcome{State: Returned, Result: t.arena.Result(value, t.subjectVersion())}
 }

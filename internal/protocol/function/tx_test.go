@@ -107,7 +107,8 @@ func TestReplayAcceptsAnotherEncodingOfPayload(t *testing.T) {
 	w := newWorld(t, calling(add("a", 1)))
 	w.run()
 	s := w.visit.GetSteps()[0]
-	s.Payload = append(protowire.AppendVarint(protowire.AppendTag(nil, 2, protowire.VarintType), 9), s.GetPayload()...) // the last value wins
+	// The last value wins.
+	s.Payload = append(protowire.AppendVarint(protowire.AppendTag(nil, 2, protowire.VarintType), 9), s.GetPayload()...)
 	want(t, w.finish(), Returned)
 }
 
@@ -214,10 +215,12 @@ func TestGeneratedValuesAreStable(t *testing.T) {
 	w.visit = protocol.Restart(w.visit)
 	w.finish()
 	first := runs[0]
-	if slices.ContainsFunc(runs, func(r []any) bool { return !slices.Equal(r, first) }) || first[5] != any(time.UnixMilli(1000).UTC()) || first[6] != any(anna) {
+	if slices.ContainsFunc(runs, func(r []any) bool { return !slices.Equal(r, first) }) ||
+		first[5] != any(time.UnixMilli(1000).UTC()) || first[6] != any(anna) {
 		t.Errorf("got %v", runs)
 	}
-	if key, err := txn.ParseID(fmt.Sprint(first[0])); err != nil || key[6]>>4 != 7 || key[8]>>6 != 2 || !bytes.HasPrefix(w.visit.GetTxn().GetId(), key[:6]) {
+	if key, err := txn.ParseID(fmt.Sprint(first[0])); err != nil || key[6]>>4 != 7 || key[8]>>6 != 2 ||
+		!bytes.HasPrefix(w.visit.GetTxn().GetId(), key[:6]) {
 		t.Errorf("the key %v is not a UUIDv7 with the time of the transaction: %v", first[0], err)
 	}
 
@@ -247,7 +250,9 @@ func TestNewKeysAreMarked(t *testing.T) {
 		one, two, published, late := tx.NewKey(), tx.NewKey(), tx.NewKey(), tx.NewKey()
 		publish := add("a", 0)
 		publish.Payload = &rkcyv1.Participant{Topic: published}
-		for _, s := range []txn.TypedStep[*number]{add(one, 1), add("1/"+two, 1), add(txn.NewID().String(), 1), add(one, 1), publish, add(published, 1)} {
+		for _, s := range []txn.TypedStep[*number]{
+			add(one, 1), add("1/"+two, 1), add(txn.NewID().String(), 1), add(one, 1), publish, add(published, 1),
+		} {
 			txn.Call(tx, s)
 		}
 		if s := tx.(txn.Saga); s.Version() > 0 { //nolint:forcetypeassert // every Tx of this package is a Saga
@@ -294,7 +299,9 @@ func TestSubject(t *testing.T) {
 		"About in a saga":    {f: asSaga(about("b", calling(add("a", 1), add("b", 2)))), version: 2, required: 1},
 		"subject not called": {f: about("b", calling(add("a", 1))), invalid: "does not call its subject"},
 		"no calls":           {f: calling(), invalid: "does not call its subject"},
-		"own precondition":   {f: calling(add("a", 1).Require(&txn.Precondition{Absent: true})), version: 1, invalid: "cannot have another"},
+		"own precondition": {
+			f: calling(add("a", 1).Require(&txn.Precondition{Absent: true})), version: 1, invalid: "cannot have another",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if out := newWorld(t, c.f).finish(); out.State != Returned || out.Result.GetVersion() != c.version {
@@ -324,8 +331,13 @@ func TestRulesOfTransactions(t *testing.T) {
 		"call it from a saga":                        calling(add("b", 1).External(time.Second)),
 		"cannot be delayed":                          calling(add("b", 1).At(time.Now())),
 		"only a saga can wait, or call a function":   calling(txn.Invoke[*number](calling(), nil)),
-		"About must precede the first call":          body(func(tx txn.Tx) error { txn.Call(tx, read("a")); tx.About("counter", "a"); return nil }).function(),
-		"only a saga can wait":                       body(func(tx txn.Tx) error { return tx.(txn.Saga).Sleep(0) }).function(), //nolint:forcetypeassert // the misuse under test
+		"About must precede the first call": body(func(tx txn.Tx) error {
+			txn.Call(tx, read("a"))
+			tx.About("counter", "a")
+			return nil
+		}).function(),
+		//nolint:forcetypeassert // the misuse under test
+		"only a saga can wait": body(func(tx txn.Tx) error { return tx.(txn.Saga).Sleep(0) }).function(),
 	} {
 		w := newWorld(t, f)
 		w.worker = "b"
@@ -380,9 +392,11 @@ func TestPlacementDoesNotChangeOutcome(t *testing.T) {
 			w := newWorld(t, local.f)
 			w.owner = func(key string) string { return fmt.Sprint((seed + 1) * uint64(key[0]) % 7 % workers) }
 			got := w.finish()
-			same := got.State == expected.State && proto.Equal(got.Result, expected.Result) && txn.CodeOf(got.Err) == txn.CodeOf(expected.Err)
+			same := got.State == expected.State && proto.Equal(got.Result, expected.Result) &&
+				txn.CodeOf(got.Err) == txn.CodeOf(expected.Err)
 			if !same || got.State == Returned && !maps.Equal(w.counters, local.counters) {
-				t.Fatalf("seed %d, %d workers: got %+v and %v; one worker gets %+v and %v", seed, workers, got, w.counters, expected, local.counters)
+				t.Fatalf("seed %d, %d workers: got %+v and %v; one worker gets %+v and %v",
+					seed, workers, got, w.counters, expected, local.counters)
 			}
 		}
 	}

@@ -85,7 +85,8 @@ func (s *stored) check(rng *rand.Rand, probe Entry) {
 	want, _ := slices.BinarySearchFunc(s.want, probe, Entry.Compare)
 	rank, err := l.Rank(probe)
 	if length, _ := l.Len(); err != nil || rank != uint64(want) || length != n || len(reached) != len(s.pages) {
-		s.t.Fatalf("rank %d (%v), want %d; length %d, want %d; %d of %d pages are in use", rank, err, want, length, n, len(reached), len(s.pages))
+		s.t.Fatalf("rank %d (%v), want %d; length %d, want %d; %d of %d pages are in use",
+			rank, err, want, length, n, len(reached), len(s.pages))
 	}
 }
 

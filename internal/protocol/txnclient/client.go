@@ -415,7 +415,8 @@ func (c *Client) enter(call *Call, s *txn.Step) error {
 		return txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
 	}
 	if len(c.waiting) >= c.cfg.MaxInFlight {
-		return txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
+		return txn.Errorf(errcode.ResourceExhausted,
+			"this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
 	}
 	for _, claim := range call.claims {
 		if err := c.checkShare(claim, s); err != nil {
@@ -480,7 +481,8 @@ func (c *Client) Deliver(value []byte) error {
 	if err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
-	for known := c.cutNumber.Load(); r.GetCutNumber() > known && !c.cutNumber.CompareAndSwap(known, r.GetCutNumber()); known = c.cutNumber.Load() {
+	for known := c.cutNumber.Load(); r.GetCutNumber() > known &&
+		!c.cutNumber.CompareAndSwap(known, r.GetCutNumber()); known = c.cutNumber.Load() {
 	}
 	if c.cfg.OnResponse != nil && r.GetPartition() == nil {
 		c.cfg.OnResponse(r)

@@ -146,7 +146,8 @@ func TestClientLimitsWritersPerInstance(t *testing.T) {
 		})
 		<-sent
 	}
-	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), `20 transactions in flight that write thing "k"`) {
+	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted ||
+		!strings.Contains(err.Error(), `20 transactions in flight that write thing "k"`) {
 		t.Errorf("one more: %v", err)
 	}
 	waiting.Go(func() { // the limit does not apply to reads
@@ -179,7 +180,9 @@ func TestClientRejectsInvalidTransactions(t *testing.T) {
 		_, err := c.Run(t.Context(), step)
 		return err
 	}
-	if err := run(txn.Step{Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.UpdatePayload{Value: make([]byte, 1000)}}); txn.CodeOf(err) != errcode.InvalidArgument {
+	if err := run(txn.Step{
+		Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.UpdatePayload{Value: make([]byte, 1000)},
+	}); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("too large: %v", err)
 	}
 	if err := run(txn.Step{Concern: "nothing", Key: "k", Command: "Do"}); txn.CodeOf(err) != errcode.Unimplemented {
@@ -205,12 +208,16 @@ func TestClientRejectsInvalidTransactions(t *testing.T) {
 func TestClientReturnsErrorResponses(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
-		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "poor").With("a", "b"))})
+		deliver(t, c, &rkcyv1.Response{
+			TxnId: v.GetTxn().GetId(), Edge: 7,
+			Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "poor").With("a", "b")),
+		})
 		return nil
 	}
 	_, err := c.Run(t.Context(), oneStep())
 	e := txn.AsError(err)
-	if txn.CodeOf(err) != errcode.FailedPrecondition || e.Message != "poor" || e.Details["a"] != "b" || e.Details[errdetail.TxnID] == "" || isUnknown(err) {
+	if txn.CodeOf(err) != errcode.FailedPrecondition || e.Message != "poor" || e.Details["a"] != "b" ||
+		e.Details[errdetail.TxnID] == "" || isUnknown(err) {
 		t.Errorf("%v", err)
 	}
 	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
@@ -242,7 +249,8 @@ func TestClientDeadlines(t *testing.T) {
 		// Once the transaction has been sent, its outcome is unknown.
 		soon, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		if _, err := c.Run(soon, oneStep()); txn.CodeOf(err) != errcode.DeadlineExceeded || !isUnknown(err) || txn.AsError(err).Details[errdetail.TxnID] == "" {
+		if _, err := c.Run(soon, oneStep()); txn.CodeOf(err) != errcode.DeadlineExceeded || !isUnknown(err) ||
+			txn.AsError(err).Details[errdetail.TxnID] == "" {
 			t.Errorf("no response: %v", err)
 		}
 		if d := sentDeadline(); d != 5*time.Second {
@@ -286,7 +294,8 @@ func TestClientDeadlines(t *testing.T) {
 		before := len(log.sent)
 		farther, cancel := context.WithTimeout(t.Context(), txn.MaxTimeout+time.Second)
 		defer cancel()
-		if _, err := c.Run(farther, oneStep()); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "24h") || len(log.sent) != before {
+		if _, err := c.Run(farther, oneStep()); txn.CodeOf(err) != errcode.InvalidArgument ||
+			!strings.Contains(err.Error(), "24h") || len(log.sent) != before {
 			t.Errorf("a deadline past the limit: %v, %d sent", err, len(log.sent)-before)
 		}
 		if c.InFlight() != 0 {
@@ -466,7 +475,8 @@ func TestClientRunFor(t *testing.T) {
 		if result, id, err := c.RunFor(t.Context(), oneStep(), time.Second); err != nil || result.ID != id || result.Version != 4 {
 			t.Errorf("%v, %v", result, err)
 		}
-		if result, _, err := c.RunFor(txn.WithExplain(t.Context()), oneStep(), 0); result != nil || txn.AsError(err).Details[errdetail.Plan] == "" {
+		if result, _, err := c.RunFor(txn.WithExplain(t.Context()), oneStep(), 0); result != nil ||
+			txn.AsError(err).Details[errdetail.Plan] == "" {
 			t.Errorf("%v, %v", result, err)
 		}
 	})
@@ -489,7 +499,8 @@ func TestWithSubmitted(t *testing.T) {
 		t.Errorf("reported %v, sent %v", reported, log.sent)
 	}
 	log.respond = func(context.Context, *rkcyv1.Visit) error { return errors.New("away") }
-	if _, err := c.Run(WithSubmitted(t.Context(), func(txn.ID) { t.Error("the callback ran although the send failed") }), oneStep()); err == nil {
+	if _, err := c.Run(WithSubmitted(t.Context(), func(txn.ID) { t.Error("the callback ran although the send failed") }),
+		oneStep()); err == nil {
 		t.Error("Run succeeded although the send failed")
 	}
 }

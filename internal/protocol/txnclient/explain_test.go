@@ -33,7 +33,9 @@ func explainedWith(t *testing.T, change func(*Config), step txn.Step, failure *t
 			t.Errorf("submitted a transaction that may commit, or is delayed: %v", v)
 		}
 		raw, err := proto.Marshal(&rkcyv1.StepList{Steps: calls})
-		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: protocol.ErrorToProto(failure), Calls: raw, Value: []byte("v")})
+		deliver(t, c, &rkcyv1.Response{
+			TxnId: v.GetTxn().GetId(), Edge: 7, Error: protocol.ErrorToProto(failure), Calls: raw, Value: []byte("v"),
+		})
 		return err
 	}
 	_, err := c.Submit(txn.WithExplain(t.Context()), step)
@@ -49,7 +51,10 @@ func TestExplainDescribesCalls(t *testing.T) {
 	take := txntest.Thing("take", "k")
 	calls := []*rkcyv1.Step{
 		{Concern: "thing", Key: "k", Command: "take", Precondition: &txn.Precondition{Versions: []uint64{3}}},
-		{Concern: "thing", Key: "b", Command: "read", Access: rkcyv1.Access_ACCESS_READ, Result: &rkcyv1.StepResult{Error: &rkcyv1.Error{Code: errcode.NotFound}}},
+		{
+			Concern: "thing", Key: "b", Command: "read", Access: rkcyv1.Access_ACCESS_READ,
+			Result: &rkcyv1.StepResult{Error: &rkcyv1.Error{Code: errcode.NotFound}},
+		},
 		{Concern: "name", Key: "n", Command: "create", Owner: "thing/k"},
 	}
 	for _, c := range []struct{ got, want string }{
@@ -67,8 +72,10 @@ would commit; it was rolled back
 1. thing "k" take at things[1]: writes; fails with FAILED_PRECONDITION
 fails with FAILED_PRECONDITION: "too few"
 `},
-		{explained(t, function.SagaList(take.CompensatedBy("give").Step, txntest.Thing("pay", "a").WithoutCompensation().External(time.Minute).Step).Step, errRolledBack,
-			&rkcyv1.Step{Concern: "thing", Key: "k", Command: "take", Compensation: "give"}, &rkcyv1.Step{Concern: "thing", Key: "a", Command: "pay", ExternalMs: 1}), `saga rkcy.SagaList
+		{explained(t, function.SagaList(take.CompensatedBy("give").Step,
+			txntest.Thing("pay", "a").WithoutCompensation().External(time.Minute).Step).Step, errRolledBack,
+			&rkcyv1.Step{Concern: "thing", Key: "k", Command: "take", Compensation: "give"},
+			&rkcyv1.Step{Concern: "thing", Key: "a", Command: "pay", ExternalMs: 1}), `saga rkcy.SagaList
 1. thing "k" take at things[1]: writes; undone by give
 2. thing "a" pay at things[1]: makes an external call
 a saga is not run, so the calls that follow the first result are unknown
@@ -94,7 +101,8 @@ func TestExplainShowsResponseOfProcessor(t *testing.T) {
 // Keys and error messages may come from a client, so they must not inject lines into the plan.
 func TestPlanCannotBeForged(t *testing.T) {
 	text := explained(t, function.List(oneStep()).Step, txn.Errorf(errcode.NotFound, "a\n2. forged"),
-		&rkcyv1.Step{Concern: "thing", Key: "a\n2. forged", Command: "take"}, &rkcyv1.Step{Concern: "name", Key: "n", Command: "create", Owner: "thing/a\n2. forged"})
+		&rkcyv1.Step{Concern: "thing", Key: "a\n2. forged", Command: "take"},
+		&rkcyv1.Step{Concern: "name", Key: "n", Command: "create", Owner: "thing/a\n2. forged"})
 	if strings.Contains(text, "\n2. forged") {
 		t.Errorf("the plan is\n%s", text)
 	}
@@ -134,12 +142,14 @@ func TestExplainRunsReadOnlyTransactions(t *testing.T) {
 			}
 			continue
 		}
-		if txn.AsError(err).Details[errdetail.Plan] == "" || !strings.Contains(err.Error(), `"k" look`) || (ended != nil) != strings.Contains(err.Error(), `rejected: "there is no\nb"`) {
+		if txn.AsError(err).Details[errdetail.Plan] == "" || !strings.Contains(err.Error(), `"k" look`) ||
+			(ended != nil) != strings.Contains(err.Error(), `rejected: "there is no\nb"`) {
 			t.Errorf("a request that ended with %v: %v", ended, err)
 		}
 	}
 	_, err = txn.Do(ctx, c, txntest.Thing("take", "k"))
-	if text := txn.AsError(err).Message; !strings.Contains(text, "changes nothing\nthen") || !strings.Contains(text, `"k" take`) || len(log.sent) != 2 {
+	if text := txn.AsError(err).Message; !strings.Contains(text, "changes nothing\nthen") ||
+		!strings.Contains(text, `"k" take`) || len(log.sent) != 2 {
 		t.Errorf("%d were submitted; the plan is\n%s", len(log.sent), text)
 	}
 	if again := ExplainedBy(ctx, err); again != err { //nolint:errorlint // the test requires this exact error, not a wrapped one

@@ -25,7 +25,9 @@ func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcy
 // the wait specified by w ends first. It attaches an idempotency record to t, runs the request's write
 // transactions one at a time, and fails if a retry has diverged from the original request. See txnctx.Request for
 // the rules.
-func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *txn.Step, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
+func (c *Client) exchangeKeyed(
+	ctx context.Context, request *txnctx.Request, s *txn.Step, t *rkcyv1.Transaction, w waitMode,
+) (*rkcyv1.Response, error) {
 	var err error
 	if !writes(t) {
 		t.Idempotency, err = request.Read(t)
@@ -64,7 +66,8 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *
 			err = c.verify(ctx, request, t)
 		}
 		if err != nil && request.Stopped() == nil {
-			err = txn.Errorf(errcode.Unavailable, "transaction %v was submitted, but could not be verified against its idempotency key; its outcome is unknown", txn.ID(t.GetId())).
+			err = txn.Errorf(errcode.Unavailable, "transaction %v was submitted, "+
+				"but could not be verified against its idempotency key; its outcome is unknown", txn.ID(t.GetId())).
 				With(errdetail.TxnID, txn.ID(t.GetId()).String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 			request.Stop(err)
 		}
@@ -126,7 +129,8 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 		case ctx.Err() != nil:
 			return notSubmitted(ctx.Err())
 		case err != nil:
-			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted: cannot check the idempotency record of the previous transaction in this request: %w", err)
+			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted: "+
+				"cannot check the idempotency record of the previous transaction in this request: %w", err)
 		case keyReused(r):
 			return stop(request, errorOf(id, r))
 		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:
@@ -168,6 +172,7 @@ func errDiverged(original *rkcyv1.Response) *txn.Error {
 		outcome = "was accepted"
 	}
 	return txn.Errorf(errcode.AlreadyExists,
-		"an earlier request with this idempotency key ran a different transaction, %v, which %s; this retry makes no further changes; look up the result by that id",
+		"an earlier request with this idempotency key ran a different transaction, %v, which %s; "+
+			"this retry makes no further changes; look up the result by that id",
 		id, outcome).With(errdetail.OriginalTxnID, id.String())
 }

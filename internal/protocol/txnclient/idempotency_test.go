@@ -42,7 +42,9 @@ func (l *coordinatorLog) Send(_ context.Context, _ string, _ int32, key, value [
 	}
 	if probe := r.GetVisit().GetTxn(); probe.GetIdempotency().GetProbe() {
 		last := l.visits[len(l.visits)-1].GetTxn()
-		l.respond(&rkcyv1.Response{TxnId: probe.GetId(), Edge: 7, OriginalTxnId: last.GetId(), Signature: last.GetIdempotency().GetSignature()})
+		l.respond(&rkcyv1.Response{
+			TxnId: probe.GetId(), Edge: 7, OriginalTxnId: last.GetId(), Signature: last.GetIdempotency().GetSignature(),
+		})
 		return nil
 	}
 	l.keys, l.visits = append(l.keys, string(key)), append(l.visits, r.GetVisit())
@@ -78,7 +80,8 @@ func TestIdempotencyRecordsOfKeyedRequests(t *testing.T) {
 	submit(t.Context(), "k1")
 
 	record := func(i int) *rkcyv1.Idempotency { return log.visits[i].GetTxn().GetIdempotency() }
-	if log.keys[0] != protocol.CoordinatorKey("K") || !log.visits[0].GetCheckIdempotency() || record(0).GetKey() != "K" || record(0).GetCoordinator().GetTopic() != "things" {
+	if log.keys[0] != protocol.CoordinatorKey("K") || !log.visits[0].GetCheckIdempotency() ||
+		record(0).GetKey() != "K" || record(0).GetCoordinator().GetTopic() != "things" {
 		t.Errorf("first: %q %v", log.keys[0], log.visits[0])
 	}
 	if err := protocol.CheckVisit(log.visits[0]); err != nil {

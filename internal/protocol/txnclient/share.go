@@ -122,11 +122,13 @@ func (c *Client) checkShare(claim claim, s *txn.Step) error {
 	switch n := c.writers[claim.instance]; {
 	case n < InstanceShare(c.cfg.Capacity):
 	case claim.field == "":
-		return txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight that write %s %q; nothing was submitted, try again later",
+		return txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight "+
+			"that write %s %q; nothing was submitted, try again later",
 			n, s.Concern, s.Key).With(errdetail.Concern, s.Concern).With(errdetail.Key, s.Key)
 	case len(c.waiting) >= c.cfg.Capacity-c.cfg.Capacity/4:
 		return txn.Errorf(errcode.ResourceExhausted,
-			"%d transactions in flight have the same value as this request's %s, and the edge keeps its remaining capacity for other instances; nothing was submitted, try again later",
+			"%d transactions in flight have the same value as this request's %s, "+
+				"and the edge keeps its remaining capacity for other instances; nothing was submitted, try again later",
 			n, claim.field)
 	}
 	return nil

@@ -45,7 +45,8 @@ func TestFunctionsOnOneInstanceCannotFillClient(t *testing.T) {
 				for i := range 200 {
 					err = start(trade("k", strconv.Itoa(i)))
 				}
-				if n := c.InFlight(); n != 48 || txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), "same value") {
+				if n := c.InFlight(); n != 48 || txn.CodeOf(err) != errcode.ResourceExhausted ||
+					!strings.Contains(err.Error(), "same value") {
 					t.Fatalf("%d trades are in flight, want 48; the last one got %v", n, err)
 				}
 				if err := start(write("k")); txn.CodeOf(err) != errcode.ResourceExhausted {

@@ -34,7 +34,10 @@ func TestTraceHeaders(t *testing.T) {
 	if txnctx.TraceHeaders(t.Context()) != nil {
 		t.Error("got headers without a trace")
 	}
-	for _, bad := range []string{"", "00", h[txnctx.HeaderTraceparent] + "-more", "zz" + h[txnctx.HeaderTraceparent][2:], "00-00000000000000000000000000000000-0300000000000000-01"} {
+	for _, bad := range []string{
+		"", "00", h[txnctx.HeaderTraceparent] + "-more", "zz" + h[txnctx.HeaderTraceparent][2:],
+		"00-00000000000000000000000000000000-0300000000000000-01",
+	} {
 		if sc := txnctx.Trace(bad, ""); sc.IsValid() {
 			t.Errorf("%q became %v", bad, sc)
 		}
@@ -61,7 +64,9 @@ func TestTransactionsCarryTheirTrace(t *testing.T) {
 	}
 	for _, sampled := range []bool{true, false} {
 		ctx, want := traced(t.Context(), sampled)
-		if _, err := c.Submit(ctx, txn.Step{Concern: "thing", Key: "key", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}); err != nil {
+		if _, err := c.Submit(ctx, txn.Step{
+			Concern: "thing", Key: "key", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ,
+		}); err != nil {
 			t.Fatal(err)
 		}
 		r := &rkcyv1.ProcessRecord{}
@@ -69,7 +74,8 @@ func TestTransactionsCarryTheirTrace(t *testing.T) {
 			t.Fatal(err)
 		}
 		h := r.GetVisit().GetTxn().GetHeaders()
-		if got := txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]); got.IsValid() != sampled || sampled && got.TraceID() != want.TraceID() {
+		if got := txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]); got.IsValid() != sampled ||
+			sampled && got.TraceID() != want.TraceID() {
 			t.Errorf("sampled %v: the transaction carries %v", sampled, h)
 		}
 	}

@@ -17,7 +17,8 @@ func plainMessage(t *testing.T) protoreflect.Message {
 	f, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
 		Name: proto.String("plain.proto"), Syntax: proto.String("proto3"),
 		MessageType: []*descriptorpb.DescriptorProto{{
-			Name: proto.String("Plain"), ReservedRange: []*descriptorpb.DescriptorProto_ReservedRange{{Start: proto.Int32(3), End: proto.Int32(4)}},
+			Name:          proto.String("Plain"),
+			ReservedRange: []*descriptorpb.DescriptorProto_ReservedRange{{Start: proto.Int32(3), End: proto.Int32(4)}},
 		}},
 	}, nil)
 	if err != nil {
@@ -59,7 +60,8 @@ func TestUnknownFieldInNestedMessages(t *testing.T) {
 		"list in a list": func(d *descriptorpb.FileDescriptorProto) proto.Message { return d.GetMessageType()[1].GetField()[0] },
 	} {
 		d := &descriptorpb.FileDescriptorProto{
-			Options: &descriptorpb.FileOptions{}, MessageType: []*descriptorpb.DescriptorProto{{}, {Field: []*descriptorpb.FieldDescriptorProto{{}}}},
+			Options:     &descriptorpb.FileOptions{},
+			MessageType: []*descriptorpb.DescriptorProto{{}, {Field: []*descriptorpb.FieldDescriptorProto{{}}}},
 		}
 		if in, _ := UnknownField(d); in != nil {
 			t.Errorf("%s: found something in %v", name, d)

@@ -22,5 +22,6 @@ func (OneTopic) IdempotencyCoordinator() string { return "thing" }
 // Thing returns a write step with the given command and key on the Concern "thing". Its payload and result are
 // Visit messages, only because that type is at hand.
 func Thing(command, key string) txn.TypedStep[*rkcyv1.Visit] {
-	return txn.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1}, func() *rkcyv1.Visit { return &rkcyv1.Visit{} })
+	return txn.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1},
+		func() *rkcyv1.Visit { return &rkcyv1.Visit{} })
 }

@@ -67,7 +67,8 @@ func TestNewest(t *testing.T) {
 		number uint64
 		want   bool
 	}{
-		{"a", 3, true}, {"b", 5, true}, {"a", 4, true}, {"a", 3, false}, {"b", 5, true}, {"c", 2, true}, {"a", 0, true}, {"s", 9, true}, {"c", 3, true},
+		{"a", 3, true}, {"b", 5, true}, {"a", 4, true}, {"a", 3, false}, {"b", 5, true}, {"c", 2, true}, {"a", 0, true},
+		{"s", 9, true}, {"c", 3, true},
 	} {
 		if got := n.Take(&record.Record{Key: []byte(c.key), Sequence: c.number}); got != c.want {
 			t.Errorf("record %d, %v: %v", i, c, got)
@@ -94,7 +95,10 @@ func TestState(t *testing.T) {
 			map[string]string{"b": "4"},
 		},
 		"snapshot drops older keys": {
-			[]rec{{"a", 1, "1"}, {"b", 4, "4"}, {"c", 7, "7"}, {"s", 5, "2"}, {"b", 5, "5"}, {"b", 5, "5"}, {"d", 5, "5"}, {"a", 2, "2"}, {"s", 3, "0"}},
+			[]rec{
+				{"a", 1, "1"}, {"b", 4, "4"}, {"c", 7, "7"}, {"s", 5, "2"}, {"b", 5, "5"}, {"b", 5, "5"}, {"d", 5, "5"},
+				{"a", 2, "2"}, {"s", 3, "0"},
+			},
 			map[string]string{"b": "5", "c": "7", "d": "5"},
 		},
 		"incomplete snapshot drops nothing": {
@@ -110,11 +114,15 @@ func TestState(t *testing.T) {
 				if r.key == order.SnapshotKey {
 					n, _ := strconv.Atoi(r.value)
 					var err error
-					if value, err = proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: uint32(n)}}}); err != nil { //nolint:gosec // the value is too small to overflow
+					//nolint:gosec // the value is too small to overflow
+					if value, err = proto.Marshal(&rkcyv1.StateRecord{
+						Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: uint32(n)}},
+					}); err != nil {
 						t.Fatal(err)
 					}
 				}
-				if order.Replace(&s, live, &record.Record{Key: []byte(r.key), Sequence: r.stamp, Value: value}) && r.value != "" && r.key != order.SnapshotKey {
+				if order.Replace(&s, live, &record.Record{Key: []byte(r.key), Sequence: r.stamp, Value: value}) &&
+					r.value != "" && r.key != order.SnapshotKey {
 					live[r.key] = r.value
 				}
 			}

@@ -40,7 +40,8 @@ func Edge(now time.Time) uint64 {
 // on the dead letter's time, because offsets repeat if the topic is deleted and recreated.
 func Redrive(topic string, offset, timeMs int64) (id, number uint64) {
 	const block = 4096
-	return hash(topic, offset/block, timeMs/time.Hour.Milliseconds()) | kindRedrive, uint64(offset%block) + 1 //nolint:gosec // the value is never negative
+	//nolint:gosec // the value is never negative
+	return hash(topic, offset/block, timeMs/time.Hour.Milliseconds()) | kindRedrive, uint64(offset%block) + 1
 }
 
 // SendsRequests reports whether id belongs to an edge or a redrive.

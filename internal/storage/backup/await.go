@@ -55,8 +55,9 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 		}
 		select {
 		case <-ctx.Done():
-			return at, txn.Errorf(errcode.Unavailable, "the database has not applied %d acknowledged changes within %v: its storage workers are stopped, "+
-				"paused, lagging or blocked; run \"status\" to find the cause", missing, cfg.Wait)
+			return at, txn.Errorf(errcode.Unavailable,
+				"the database has not applied %d acknowledged changes within %v: its storage workers are stopped, "+
+					"paused, lagging or blocked; run \"status\" to find the cause", missing, cfg.Wait)
 		case <-time.After(pollInterval):
 		}
 		switch now, err := cfg.Target.Position(ctx); {
@@ -95,7 +96,8 @@ func (cfg Config) acknowledged(ctx context.Context, published *rkcyv1.PlatformCo
 		group.Go(func() error {
 			response, err := client.Position(ctx, names.Of(p.Concern, topology.KindProcess, p.Generation), p.Partition)
 			if err != nil {
-				return fmt.Errorf("the last change in partition %d of %s is unknown, so the database may be held back, as \"status\" shows: %w", p.Partition, p.Concern, err)
+				return fmt.Errorf("the last change in partition %d of %s is unknown, so the database may be held back, "+
+					"as \"status\" shows: %w", p.Partition, p.Concern, err)
 			}
 			numbers[i] = response.GetChanges()
 			return nil

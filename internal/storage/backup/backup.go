@@ -95,7 +95,8 @@ func Open(dir string) (*Backup, error) {
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, manifestFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has no %s, so it is either not a backup or an unfinished one; use another backup", dir, manifestFile)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"%s has no %s, so it is either not a backup or an unfinished one; use another backup", dir, manifestFile)
 	}
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "backup: %w", err)
@@ -104,7 +105,8 @@ func Open(dir string) (*Backup, error) {
 	m := &b.manifest
 	switch err := json.Unmarshal(raw, m); {
 	case m.Format > format:
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup in %s has format %d, but this program reads only format %d; use a newer program", dir, m.Format, format)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the backup in %s has format %d, but this program reads only format %d; use a newer program", dir, m.Format, format)
 	case err != nil:
 		return nil, b.corrupt("%s: %w", manifestFile, err)
 	case m.Format != format, m.Log == "", m.Checksums[dumpFile] == "":
@@ -127,7 +129,9 @@ func Open(dir string) (*Backup, error) {
 func (b *Backup) path(name string) string { return filepath.Join(b.Dir, name) }
 
 func (b *Backup) corrupt(format string, args ...any) error {
-	return txn.Errorf(errcode.FailedPrecondition, "the backup in %s is corrupt: %w; copy it again from its source, or use another backup", b.Dir, fmt.Errorf(format, args...))
+	return txn.Errorf(errcode.FailedPrecondition,
+		"the backup in %s is corrupt: %w; copy it again from its source, or use another backup",
+		b.Dir, fmt.Errorf(format, args...))
 }
 
 func checksum(path string) (string, error) {
@@ -149,7 +153,9 @@ func (b *Backup) Position() sink.Position {
 		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[sink.Partition]sink.AppliedOffset{},
 	}
 	for _, a := range m.Applied {
-		at.Applied[sink.Partition{Concern: a.Concern, Generation: a.Generation, Partition: a.Partition}] = sink.AppliedOffset{Next: a.Next, Number: a.Number}
+		at.Applied[sink.Partition{
+			Concern: a.Concern, Generation: a.Generation, Partition: a.Partition,
+		}] = sink.AppliedOffset{Next: a.Next, Number: a.Number}
 	}
 	return at
 }

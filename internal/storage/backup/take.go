@@ -105,7 +105,8 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 		b.manifest.Warnings = append(b.manifest.Warnings, "the backup lacks the platform file and the config Concerns: "+err.Error())
 	}
 	if cfg.Wait == 0 {
-		b.manifest.Warnings = append(b.manifest.Warnings, "the backup was taken without waiting, so it may lack transactions that were acknowledged before it began")
+		b.manifest.Warnings = append(b.manifest.Warnings,
+			"the backup was taken without waiting, so it may lack transactions that were acknowledged before it began")
 	}
 	for name, content := range files {
 		if err := b.write(name, content); err != nil {
@@ -114,7 +115,8 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 	}
 	if state != nil {
 		if err := cfg.updateCopy(ctx, before.Log, state); err != nil {
-			b.manifest.Warnings = append(b.manifest.Warnings, "the backup may lack the latest pauses and entries of the audit log: "+err.Error())
+			b.manifest.Warnings = append(b.manifest.Warnings,
+				"the backup may lack the latest pauses and entries of the audit log: "+err.Error())
 		}
 	}
 	cfg.Progress("running pg_dump")
@@ -123,7 +125,8 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if at.Log != before.Log || at.CutNumber < before.CutNumber || at.Diverged != before.Diverged {
-		return txn.Errorf(errcode.Aborted, "the database was restored, recovered or marked as diverged during the backup; check \"status\", and try again")
+		return txn.Errorf(errcode.Aborted,
+			"the database was restored, recovered or marked as diverged during the backup; check \"status\", and try again")
 	}
 	if err := pg.CheckClientVersion(ctx, cfg.Target, version); txn.CodeOf(err) == errcode.FailedPrecondition {
 		b.manifest.Warnings = append(b.manifest.Warnings, "pg_dump is too new for this server: "+err.Error())
@@ -144,9 +147,11 @@ func (cfg Config) position(ctx context.Context) (sink.Position, error) {
 	switch {
 	case err != nil:
 	case at.Log == sink.Log{}:
-		err = txn.Errorf(errcode.FailedPrecondition, "no platform has written to the database, so there is nothing to back up; correct its address")
+		err = txn.Errorf(errcode.FailedPrecondition,
+			"no platform has written to the database, so there is nothing to back up; correct its address")
 	case at.Log.Platform != cfg.Platform.GetName() || at.Log.Environment != cfg.Platform.GetEnvironment():
-		err = txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to platform %s in %s; correct its address, or use that platform's file",
+		err = txn.Errorf(errcode.FailedPrecondition,
+			"the database belongs to %v, not to platform %s in %s; correct its address, or use that platform's file",
 			at.Log, cfg.Platform.GetName(), cfg.Platform.GetEnvironment())
 	}
 	return at, err

@@ -21,7 +21,9 @@ func (r *reviewer) columns() {
 		case c.Identity == "a", c.Generated != "":
 			r.add(Fatal, "", "remove its field", "column %s is GENERATED ALWAYS, so the platform cannot write it", c.Name)
 		case c.Sequence != "":
-			r.add(Acceptable, c.Name, "remove its field", "column %s takes its values from the sequence %s, but the platform would write the value of its field", c.Name, c.Sequence)
+			r.add(Acceptable, c.Name, "remove its field",
+				"column %s takes its values from the sequence %s, but the platform would write the value of its field",
+				c.Name, c.Sequence)
 		}
 		for _, label := range r.Labels[c.Name] {
 			if len(c.Labels) > 0 && !slices.Contains(c.Labels, label) {
@@ -35,7 +37,8 @@ func (r *reviewer) columns() {
 func (r *reviewer) omitted(c Column) {
 	switch {
 	case c.Constrained:
-		r.add(Acceptable, c.Name, "change the column to the domain's base type", "column %s has no field, and its domain %s may reject the value that a new row gets", c.Name, c.Type)
+		r.add(Acceptable, c.Name, "change the column to the domain's base type",
+			"column %s has no field, and its domain %s may reject the value that a new row gets", c.Name, c.Type)
 	case c.Generated == "v" && !c.NotNull: // computed only when it is read
 	case c.Generated != "":
 		if !c.NotNull && infallible(c.Default) && slices.Contains([]string{pgtype.Text, pgtype.Boolean, pgtype.JSONB, "tsvector"}, c.Type) {
@@ -47,12 +50,15 @@ func (r *reviewer) omitted(c Column) {
 		if c.NotNull {
 			nulls = 0
 		}
-		r.check(c.Name, "the expression of generated column "+c.Name, fmt.Sprintf("(num_nulls((%s)::%s) <= %d)", c.Default, c.Type, nulls), "run ALTER COLUMN ... DROP EXPRESSION")
+		r.check(c.Name, "the expression of generated column "+c.Name,
+			fmt.Sprintf("(num_nulls((%s)::%s) <= %d)", c.Default, c.Type, nulls), "run ALTER COLUMN ... DROP EXPRESSION")
 	case c.Sequence != "" && c.Identity != "": // unlike nextval, an identity column needs no privilege on its sequence
 	case c.Sequence != "":
-		r.add(Advisory, c.Name, "the role of the storage workers needs USAGE on "+c.Sequence, "PostgreSQL sets column %s when it inserts the row", c.Name)
+		r.add(Advisory, c.Name, "the role of the storage workers needs USAGE on "+c.Sequence,
+			"PostgreSQL sets column %s when it inserts the row", c.Name)
 	case !infallible(c.Default):
-		r.add(Acceptable, c.Name, "give the column a field or a simpler default", "column %s has no field, and its default %s may fail in the session of a storage worker", c.Name, c.Default)
+		r.add(Acceptable, c.Name, "give the column a field or a simpler default",
+			"column %s has no field, and its default %s may fail in the session of a storage worker", c.Name, c.Default)
 	}
 }
 
@@ -60,14 +66,17 @@ const castPattern = `::[\w."]+(?: varying| precision)?(?:\([\d,]+\))?(?: with(?:
 
 var (
 	// safeOperand matches constants with their casts, quoted names, casts to text, and the JSON operators.
-	safeOperand = regexp.MustCompile(`(?:'(?:[^']|'')*'|\([\d.]+\)|\bNULL|\bARRAY\[\])` + castPattern + `|'(?:[^']|'')*'|"(?:[^"]|"")*"|::text\b(?:\[\])?|[-#]>>?`)
+	safeOperand = regexp.MustCompile(`(?:'(?:[^']|'')*'|\([\d.]+\)|\bNULL|\bARRAY\[\])` + castPattern +
+		`|'(?:[^']|'')*'|"(?:[^"]|"")*"|::text\b(?:\[\])?|[-#]>>?`)
 	// safeRest matches names, numbers, comparisons and concatenation.
 	safeRest = regexp.MustCompile(`^[\w\s(),.=<>|\[\]$]*$`)
 	call     = regexp.MustCompile(`([\w.$]+)\(`)
 
 	safeFunctions = []string{
-		"btrim", "char_length", "clock_timestamp", "coalesce", "current_timestamp", "gen_random_uuid", "greatest", "least", "length", "localtimestamp", "lower", "md5", "now",
-		"nullif", "setweight", "statement_timestamp", "timezone", "to_tsvector", "transaction_timestamp", "trim", "upper", "uuid_generate_v4", "uuidv4", "uuidv7",
+		"btrim", "char_length", "clock_timestamp", "coalesce", "current_timestamp", "gen_random_uuid", "greatest",
+		"least", "length", "localtimestamp", "lower", "md5", "now",
+		"nullif", "setweight", "statement_timestamp", "timezone", "to_tsvector", "transaction_timestamp", "trim",
+		"upper", "uuid_generate_v4", "uuidv4", "uuidv7",
 	}
 )
 

@@ -19,18 +19,21 @@ func (r *reviewer) constraints() {
 		case "p", "u", "x", "t": // reviewed as indexes and triggers
 		case "n":
 			if !c.Validated && slices.ContainsFunc(c.Columns, r.maps) {
-				r.add(Acceptable, c.Name, "run ALTER TABLE ... VALIDATE CONSTRAINT", "constraint %s is NOT VALID, so rows may hold a NULL that the platform cannot read", c.Name)
+				r.add(Acceptable, c.Name, "run ALTER TABLE ... VALIDATE CONSTRAINT",
+					"constraint %s is NOT VALID, so rows may hold a NULL that the platform cannot read", c.Name)
 			}
 		case "c":
 			if c.Custom {
-				r.add(Acceptable, c.Name, "drop the constraint", "constraint %s cannot be checked before the commit: CHECK %s: %s", c.Name, c.Expr, errCustom)
+				r.add(Acceptable, c.Name, "drop the constraint",
+					"constraint %s cannot be checked before the commit: CHECK %s: %s", c.Name, c.Expr, errCustom)
 			} else {
 				r.check(c.Name, "constraint "+c.Name, r.within(c.Partition, c.Expr), "drop the constraint")
 			}
 		case "f":
 			r.foreignKey(c)
 		default:
-			r.add(Acceptable, c.Name, "drop the constraint", "constraint %s is of kind %q, which the platform does not know", c.Name, c.Kind)
+			r.add(Acceptable, c.Name, "drop the constraint", "constraint %s is of kind %q, which the platform does not know",
+				c.Name, c.Kind)
 		}
 	}
 }
@@ -38,8 +41,10 @@ func (r *reviewer) constraints() {
 // check adds the rule that every row meets a condition. what describes the source of the condition.
 func (r *reviewer) check(name, what, expr, remedy string) {
 	err := r.parse(expr, func(storage.Column) bool { return true })
-	if err == nil && r.parse(expr, func(c storage.Column) bool { return !c.ReadOnly }) != nil && r.parse(expr, func(c storage.Column) bool { return c.ReadOnly || c.Key }) != nil {
-		err = errors.New("the constraint spans columns that the platform writes and columns that other programs write, so concurrent changes could violate it")
+	if err == nil && r.parse(expr, func(c storage.Column) bool { return !c.ReadOnly }) != nil &&
+		r.parse(expr, func(c storage.Column) bool { return c.ReadOnly || c.Key }) != nil {
+		err = errors.New("the constraint spans columns that the platform writes and columns that other programs write, " +
+			"so concurrent changes could violate it")
 	}
 	if err != nil {
 		r.add(Acceptable, name, remedy, "%s cannot be checked before the commit: CHECK %s: %s", what, expr, err)
@@ -79,12 +84,14 @@ func (r *reviewer) foreignKey(k Constraint) {
 	// If the platform deletes the parents, their rule referenced_by applies, and the target never cascades.
 	if !managed(parent) && (k.OnDelete == "c" && !r.InsertOnly || owned && acts(k.OnDelete)) {
 		r.add(Acceptable, k.Name, "change the foreign key to ON DELETE NO ACTION",
-			"foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform", k.Name, r.Table.Name, k.Table)
+			"foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform",
+			k.Name, r.Table.Name, k.Table)
 	}
 	// The platform never changes a key, but other programs can.
 	if owned && acts(k.OnUpdate) && parent != nil && parent.ReadOnly {
 		r.add(Acceptable, k.Name, "change the foreign key to ON UPDATE NO ACTION",
-			"foreign key %s makes PostgreSQL change rows of %s when a key of %s changes, bypassing the platform", k.Name, r.Table.Name, k.Table)
+			"foreign key %s makes PostgreSQL change rows of %s when a key of %s changes, bypassing the platform",
+			k.Name, r.Table.Name, k.Table)
 	}
 	if !slices.ContainsFunc(k.Columns, func(name string) bool { return !r.staysNull(name) }) {
 		return
@@ -94,13 +101,15 @@ func (r *reviewer) foreignKey(k Constraint) {
 		r.add(Acceptable, k.Name, remedy, "foreign key %s cannot be checked before the commit, because %s", k.Name, why)
 		return
 	}
-	r.enforce(k.Name, "foreign key "+k.Name, &rkcyv1.ConcernOptions{Reference: []*rkcyv1.Reference{{Column: columns, Concern: parent.Message}}})
+	r.enforce(k.Name, "foreign key "+k.Name,
+		&rkcyv1.ConcernOptions{Reference: []*rkcyv1.Reference{{Column: columns, Concern: parent.Message}}})
 	if k.Match == "f" && len(columns) > 1 && r.Table.anyNullable(columns) {
 		quoted := make([]string, len(columns))
 		for i, name := range columns {
 			quoted[i] = pgtype.Quote(name)
 		}
-		r.check(k.Name, "MATCH FULL of foreign key "+k.Name, fmt.Sprintf("((num_nulls(%[1]s) = 0) OR (num_nonnulls(%[1]s) = 0))", strings.Join(quoted, ", ")), "use MATCH SIMPLE")
+		r.check(k.Name, "MATCH FULL of foreign key "+k.Name, fmt.Sprintf("((num_nulls(%[1]s) = 0) OR (num_nonnulls(%[1]s) = 0))",
+			strings.Join(quoted, ", ")), "use MATCH SIMPLE")
 	}
 	if !k.Deferrable && parent.Table != r.Table && r.leadsBack(*parent, map[*Table]bool{}) {
 		r.add(Acceptable, k.Name, "make one foreign key of the cycle DEFERRABLE",
@@ -140,7 +149,8 @@ func (r *reviewer) reference(k Constraint, parent *Use) (columns []string, why, 
 	for _, name := range key {
 		own, other := r.Table.Column(k.Columns[slices.Index(k.Refers, name)]), parent.Table.Column(name)
 		if textFormat(own.Type) != textFormat(other.Type) || own.Collation != "" {
-			return nil, fmt.Sprintf("column %s differs from %s.%s in its type or collation", own.Name, k.Table, name), "give both columns the same type and collation"
+			return nil, fmt.Sprintf("column %s differs from %s.%s in its type or collation", own.Name, k.Table, name),
+				"give both columns the same type and collation"
 		}
 		columns = append(columns, own.Name)
 	}
@@ -180,11 +190,13 @@ func (r *reviewer) referrers() {
 	key := r.keyColumns()
 	for _, k := range r.Table.Referrers {
 		if !k.Yields || managed(r.find(k.Schema, k.Table)) {
-			r.enforce(k.Name, fmt.Sprintf("foreign key %s of table %s", k.Name, k.Table), &rkcyv1.ConcernOptions{ReferencedBy: []string{k.Name}})
+			r.enforce(k.Name, fmt.Sprintf("foreign key %s of table %s", k.Name, k.Table),
+				&rkcyv1.ConcernOptions{ReferencedBy: []string{k.Name}})
 		}
 		if i := slices.IndexFunc(k.Refers, func(name string) bool { return r.owns(name) && !slices.Contains(key, name) }); i >= 0 {
 			r.add(Acceptable, k.Name, "make it refer to the key",
-				"foreign key %s of table %s refers to column %s, so PostgreSQL can reject a change of that column after the commit", k.Name, k.Table, k.Refers[i])
+				"foreign key %s of table %s refers to column %s, so PostgreSQL can reject a change of that column after the commit",
+				k.Name, k.Table, k.Refers[i])
 		}
 	}
 }

@@ -18,11 +18,13 @@ func (r *reviewer) indexes() {
 		reserved := false
 		switch {
 		case x.Exclusion:
-			r.add(Acceptable, x.Name, "drop the constraint", "constraint %s cannot be checked before the commit: it is an EXCLUDE or WITHOUT OVERLAPS constraint", x.Name)
+			r.add(Acceptable, x.Name, "drop the constraint",
+				"constraint %s cannot be checked before the commit: it is an EXCLUDE or WITHOUT OVERLAPS constraint", x.Name)
 		case x.Unique && !r.cannotConflict(x):
 			reserved = r.unique(x)
 		case x.Custom || !infallible(x.Expressions) || !infallible(x.Where):
-			r.add(Acceptable, x.Name, "drop the index", "index %s evaluates %s, which may fail after the commit", x.Name, strings.TrimSpace(x.Expressions+" "+x.Where))
+			r.add(Acceptable, x.Name, "drop the index", "index %s evaluates %s, which may fail after the commit",
+				x.Name, strings.TrimSpace(x.Expressions+" "+x.Where))
 		}
 		r.entrySize(x, reserved)
 	}

@@ -10,7 +10,10 @@ import (
 )
 
 // kinds describes the values of pg_class.relkind that are not tables.
-var kinds = map[string]string{"v": "a view", "m": "a materialized view", "f": "a foreign table", "S": "a sequence", "i": "an index", "I": "an index", "c": "a type"}
+var kinds = map[string]string{
+	"v": "a view", "m": "a materialized view", "f": "a foreign table", "S": "a sequence", "i": "an index",
+	"I": "an index", "c": "a type",
+}
 
 // IsTable reports whether t is an ordinary or a partitioned table.
 func (t *Table) IsTable() bool { return t.Kind == "r" || t.Kind == "p" }
@@ -19,7 +22,8 @@ func (t *Table) IsTable() bool { return t.Kind == "r" || t.Kind == "p" }
 func (r *reviewer) relation() bool {
 	t := r.Table
 	if !t.IsTable() {
-		r.add(Fatal, "", "use an ordinary or a partitioned table", "it is not a table but %s", cmp.Or(kinds[t.Kind], "a relation of kind "+t.Kind))
+		r.add(Fatal, "", "use an ordinary or a partitioned table", "it is not a table but %s",
+			cmp.Or(kinds[t.Kind], "a relation of kind "+t.Kind))
 		return false
 	}
 	switch {
@@ -35,12 +39,15 @@ func (r *reviewer) relation() bool {
 	}
 	for _, p := range t.Parts {
 		if p.Kind == "f" {
-			r.add(Fatal, "", "detach it", "partition %s is a foreign table, whose writes are not part of the transaction that records them", p.Name)
+			r.add(Fatal, "", "detach it",
+				"partition %s is a foreign table, whose writes are not part of the transaction that records them", p.Name)
 		} else if p.Persistence != "p" && p.Kind != "p" {
-			r.add(Fatal, "", "use a permanent table, with ALTER TABLE ... SET LOGGED", "%s is unlogged or temporary, so a crash of the server would empty it", p.Name)
+			r.add(Fatal, "", "use a permanent table, with ALTER TABLE ... SET LOGGED",
+				"%s is unlogged or temporary, so a crash of the server would empty it", p.Name)
 		}
 		if p.Method != "" && p.Method != "heap" {
-			r.add(Acceptable, p.Method, "run ALTER TABLE ... SET ACCESS METHOD heap", "%s uses the access method %s, which the platform does not know", p.Name, p.Method)
+			r.add(Acceptable, p.Method, "run ALTER TABLE ... SET ACCESS METHOD heap",
+				"%s uses the access method %s, which the platform does not know", p.Name, p.Method)
 		}
 		for _, object := range p.Unknown {
 			r.add(Acceptable, object, "drop it", "%s depends on %s, and the platform does not know that kind of object", object, p.Name)
@@ -60,7 +67,8 @@ func (r *reviewer) key() {
 			r.add(Fatal, "", "give the column a deterministic collation",
 				"column %s of its key has the nondeterministic collation %s, so different keys can name the same row", name, c.Collation)
 		case c.Generated != "" && !r.ReadOnly:
-			r.add(Fatal, "", "run ALTER COLUMN ... DROP EXPRESSION", "column %s of its key is generated, so the platform cannot insert a row with a given key", name)
+			r.add(Fatal, "", "run ALTER COLUMN ... DROP EXPRESSION",
+				"column %s of its key is generated, so the platform cannot insert a row with a given key", name)
 		default:
 			if remedy := pgtype.KeyRemedy(c.Type, c.Labels); remedy != "" {
 				r.add(Fatal, "", remedy, "column %s of its key is of type %s, whose values have no unique text form", name, c.Type)
@@ -74,9 +82,11 @@ func (r *reviewer) key() {
 		switch {
 		case slices.ContainsFunc(x.Inexact, func(name string) bool { return r.Table.Column(name).Collation == "" }):
 			r.add(Fatal, "", "create the index with the default operator class and collation",
-				"index %s of its key has its own way of comparing %s, so different keys can name the same row", x.Name, strings.Join(x.Inexact, ", "))
+				"index %s of its key has its own way of comparing %s, so different keys can name the same row",
+				x.Name, strings.Join(x.Inexact, ", "))
 		case !x.Immediate && !r.ReadOnly:
-			r.add(Fatal, "", "create the constraint again as NOT DEFERRABLE", "constraint %s on its key is deferrable, which INSERT ... ON CONFLICT does not support", x.Name)
+			r.add(Fatal, "", "create the constraint again as NOT DEFERRABLE",
+				"constraint %s on its key is deferrable, which INSERT ... ON CONFLICT does not support", x.Name)
 		}
 	}
 }
@@ -88,10 +98,12 @@ func (r *reviewer) writes() {
 		r.add(Fatal, "", "drop or disable the rule", "rule %s rewrites statements, so rows may not be written as they were committed", name)
 	}
 	if t.Encoding != "UTF8" {
-		r.add(Acceptable, "encoding", "move the table to a database with the encoding UTF8", "the database has the encoding %s, so it can reject text that the platform accepts", t.Encoding)
+		r.add(Acceptable, "encoding", "move the table to a database with the encoding UTF8",
+			"the database has the encoding %s, so it can reject text that the platform accepts", t.Encoding)
 	}
 	if len(t.Denied) > 0 {
-		r.add(Advisory, "", "grant that to the role of the storage workers", "this role lacks the privilege for %s", strings.Join(t.Denied, ", "))
+		r.add(Advisory, "", "grant that to the role of the storage workers", "this role lacks the privilege for %s",
+			strings.Join(t.Denied, ", "))
 	}
 }
 
@@ -114,7 +126,8 @@ func (r *reviewer) changes() {
 func (r *reviewer) partitions() {
 	for i, p := range r.Table.Parts {
 		if p.Gaps {
-			r.add(Acceptable, p.Name, "add a DEFAULT partition or the missing hash partitions", "%s has no partition for some values, and PostgreSQL would reject such a row after the commit", p.Name)
+			r.add(Acceptable, p.Name, "add a DEFAULT partition or the missing hash partitions",
+				"%s has no partition for some values, and PostgreSQL would reject such a row after the commit", p.Name)
 		}
 		if i == 0 && p.Bound != "" {
 			r.check(p.Name, "the bound of partition "+p.Name, p.Bound, "use the partitioned table instead")
@@ -141,11 +154,13 @@ func (r *reviewer) within(partition, expr string) string {
 func (r *reviewer) triggers() {
 	for _, t := range r.Table.Triggers {
 		if t.Before {
-			r.add(Acceptable, t.Name, "drop the trigger", "trigger %s (%s) runs before a row is written and may change it, so the stored row could differ "+
-				"from the committed one, unless the columns that it sets are left out", t.Name, t.Function)
+			r.add(Acceptable, t.Name, "drop the trigger",
+				"trigger %s (%s) runs before a row is written and may change it, so the stored row could differ "+
+					"from the committed one, unless the columns that it sets are left out", t.Name, t.Function)
 		} else {
-			r.add(Acceptable, t.Name, "drop the trigger", "trigger %s (%s) runs after the commit, and only once for several changes of a row; "+
-				"it must not fail, and any column that it changes must be read-only or omitted", t.Name, t.Function)
+			r.add(Acceptable, t.Name, "drop the trigger",
+				"trigger %s (%s) runs after the commit, and only once for several changes of a row; "+
+					"it must not fail, and any column that it changes must be read-only or omitted", t.Name, t.Function)
 		}
 	}
 }

@@ -86,7 +86,8 @@ func (r Rule) Check(u Use, declared *rkcyv1.ConcernOptions) error {
 	case r.Severity == Advisory, slices.Contains(declared.GetAccept(), r.Name):
 		return nil
 	case r.Severity == Acceptable:
-		return fmt.Errorf("%s; either %s, or add accept: %q to the options of %s if your handlers comply with it", r.Problem, r.Remedy, r.Name, u.Message)
+		return fmt.Errorf("%s; either %s, or add accept: %q to the options of %s if your handlers comply with it",
+			r.Problem, r.Remedy, r.Name, u.Message)
 	}
 	if missing := r.missing(u.types(func(storage.Column) bool { return true }), declared); missing != "" {
 		return fmt.Errorf("%s is not enforced before the commit; add %s to the options of %s", r.Problem, missing, u.Message)
@@ -97,7 +98,9 @@ func (r Rule) Check(u Use, declared *rkcyv1.ConcernOptions) error {
 // missing returns the text of an Enforceable rule's option, or "" if a declared option implies it.
 func (r Rule) missing(types map[string]string, declared *rkcyv1.ConcernOptions) string {
 	for _, want := range r.Option.GetCheck() {
-		if !slices.ContainsFunc(declared.GetCheck(), func(c *rkcyv1.Check) bool { return pgtype.SameCheck(c.GetExpression(), want.GetExpression(), types) }) {
+		if !slices.ContainsFunc(declared.GetCheck(), func(c *rkcyv1.Check) bool {
+			return pgtype.SameCheck(c.GetExpression(), want.GetExpression(), types)
+		}) {
 			return CheckOption(want)
 		}
 	}

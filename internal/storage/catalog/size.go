@@ -68,7 +68,8 @@ func (r *reviewer) entrySize(x Index, unique bool) {
 	switch {
 	case limit == nil:
 	case strings.Contains(exprs, "->"), strings.Contains(exprs, "#>"), strings.Contains(exprs, "to_tsvector("), limit.GetMaxBytes() == 0:
-		r.add(Acceptable, x.Name, "use a hash index", "index %s rejects a row whose entry exceeds %d bytes, and the platform cannot compute that entry",
+		r.add(Acceptable, x.Name, "use a hash index",
+			"index %s rejects a row whose entry exceeds %d bytes, and the platform cannot compute that entry",
 			x.Name, pgtype.MaxEntryBytes)
 	default:
 		r.enforce(x.Name, what, &rkcyv1.ConcernOptions{SizeLimit: []*rkcyv1.SizeLimit{limit}})

@@ -61,7 +61,8 @@ func await(ctx context.Context, until time.Time, check func() error) error {
 func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 	for _, pause := range p.state.Pauses {
 		if scope := pause.GetScope(); scope.GetConcern() != "" && scope.GetTarget() == "" {
-			return txn.Errorf(errcode.FailedPrecondition, "%s is paused, so its state topic is not trimmed; resume it first", registry.ScopeText(scope))
+			return txn.Errorf(errcode.FailedPrecondition, "%s is paused, so its state topic is not trimmed; resume it first",
+				registry.ScopeText(scope))
 		}
 	}
 	until := time.Now().Add(p.Wait)
@@ -106,7 +107,8 @@ func (p *platform) checkDeleted(ctx context.Context, r Request) error {
 			return err
 		}
 		if len(found) > 0 {
-			return obstacle(fmt.Sprintf("%s %q still exists; delete the instances first", r.Concern, slices.Min(slices.Collect(maps.Keys(found)))))
+			return obstacle(fmt.Sprintf("%s %q still exists; delete the instances first",
+				r.Concern, slices.Min(slices.Collect(maps.Keys(found)))))
 		}
 		_, pending, err := pg.Eraser{Target: t}.CountCommands(ctx, r.Concern, r.Keys)
 		if err == nil && pending > 0 && name == p.Primary {
@@ -122,7 +124,8 @@ func (p *platform) checkPending(ctx context.Context, r Request) error {
 		pending, err := pg.ReadPending(ctx, t)
 		for _, v := range pending {
 			if tx := v.GetVisit().GetTxn(); r.isNamedBy(v.GetVisit()) {
-				return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and has not ended; see "txn show"`, txn.ID(tx.GetId())))
+				return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and has not ended; see "txn show"`,
+					txn.ID(tx.GetId())))
 			}
 		}
 		return err
@@ -138,13 +141,15 @@ func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
 	}
 	var requests, results []reading
 	for _, c := range p.published.GetConcerns() {
-		requests = append(requests, reading{"the processors", p.Names.ProcessGroup(), record.Partitions(p.Names.ProcessTopic(c.GetName()), c.GetPartitions())})
+		requests = append(requests, reading{"the processors", p.Names.ProcessGroup(),
+			record.Partitions(p.Names.ProcessTopic(c.GetName()), c.GetPartitions())})
 		for _, name := range topology.Readers(p.published, c) {
 			reader := "storage target " + name
 			if topology.ChangeHandlerOf(c, name) != nil {
 				reader = "change handler " + name
 			}
-			results = append(results, reading{reader, p.Names.ReaderGroup(c, name), record.Partitions(p.Names.StorageTopic(c.GetName()), c.GetPartitions())})
+			results = append(results, reading{reader, p.Names.ReaderGroup(c, name),
+				record.Partitions(p.Names.StorageTopic(c.GetName()), c.GetPartitions())})
 		}
 	}
 	if err := p.probe(ctx, requests); err != nil {
@@ -201,7 +206,8 @@ func (p *platform) awaitEnds(ctx context.Context, readings []reading, until time
 			}
 			for _, tp := range r.partitions {
 				if at := max(positions[tp].Done(), lows[tp]); at < ends[tp] {
-					return obstacle(fmt.Sprintf(`the records of %s[%d] from offset %d on are held back for %s; run "status" to find the cause, and then try again`,
+					return obstacle(fmt.Sprintf(`the records of %s[%d] from offset %d on are held back for %s; `+
+						`run "status" to find the cause, and then try again`,
 						tp.Topic, tp.Partition, at, r.reader))
 				}
 			}
@@ -231,7 +237,8 @@ func (p *platform) checkRetired(ctx context.Context) error {
 				return err
 			}
 			if !done {
-				return obstacle(fmt.Sprintf(`generation %d of Concern %s is retired, but has not been read to its end; run "status" to find the cause, and then try again`,
+				return obstacle(fmt.Sprintf(`generation %d of Concern %s is retired, but has not been read to its end; `+
+					`run "status" to find the cause, and then try again`,
 					r.GetGeneration(), c.GetName()))
 			}
 		}
@@ -314,9 +321,11 @@ func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
 		id := txn.ID(t.GetId()) // Restorer.AddState has checked its length
 		switch {
 		case v.GetStuck():
-			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is a stuck saga; end it with "txn retry" or "txn cancel --force" first`, id)
+			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, `+
+				`and is a stuck saga; end it with "txn retry" or "txn cancel --force" first`, id)
 		case v.GetDueMs() > 0:
-			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is waiting for a timer; let it end, or end it with "txn cancel"`, id)
+			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, `+
+				`and is waiting for a timer; let it end, or end it with "txn cancel"`, id)
 		}
 		return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and is waiting for a lock; see "txn show"`, id))
 	}

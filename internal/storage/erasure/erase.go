@@ -95,7 +95,8 @@ func open(ctx context.Context, cfg Config) (*platform, error) {
 	p.Names = topology.NewNames(p.published)
 	for _, name := range append([]string{cfg.Primary}, p.published.GetStorageTargets()...) {
 		if cfg.Targets[name] == nil {
-			return nil, txn.Errorf(errcode.FailedPrecondition, "the address of storage target %s is not known; use a platform file that has the addresses of all targets", name)
+			return nil, txn.Errorf(errcode.FailedPrecondition,
+				"the address of storage target %s is not known; use a platform file that has the addresses of all targets", name)
 		}
 		at, err := cfg.Targets[name].Position(ctx)
 		if err == nil {
@@ -142,7 +143,8 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	for _, op := range p.state.Operations {
 		// Find the last audit entry that mentions a key. Skip the subject and outcome of earlier
 		// erasures: they never contain keys, but a count in them could match a numeric key.
-		if text := op.GetSubject() + " " + op.GetOutcome(); op == earlier || r.appearsIn(op.GetReason()) || op.GetAction() != action && r.appearsIn(text) {
+		if text := op.GetSubject() + " " + op.GetOutcome(); op == earlier || r.appearsIn(op.GetReason()) ||
+			op.GetAction() != action && r.appearsIn(text) {
 			mention = op
 		}
 	}
@@ -186,7 +188,8 @@ func (r Request) check() error {
 		return txn.Errorf(errcode.InvalidArgument, "a reason is required for the audit log")
 	}
 	if r.appearsIn(r.Reason) {
-		return txn.Errorf(errcode.InvalidArgument, "the reason contains one of the keys, which would stay in the audit log; refer to a ticket instead")
+		return txn.Errorf(errcode.InvalidArgument,
+			"the reason contains one of the keys, which would stay in the audit log; refer to a ticket instead")
 	}
 	return nil
 }
@@ -198,8 +201,11 @@ func (r Request) checkMismatches(mismatches []*rkcyv1.Mismatch) error {
 	for _, m := range mismatches {
 		for _, key := range m.GetKeys() {
 			if m.GetConcern() == r.Concern && slices.Contains(r.Keys, key) {
-				return txn.Errorf(errcode.FailedPrecondition, `%[1]s %[2]q is recorded as different in storage target %[3]s, which keeps its key in the platform topic; `+
-					`delete it and run "db verify %[1]s", and if this error remains, run "instance repair %[1]s KEY --from database"`, r.Concern, key, m.GetTarget())
+				return txn.Errorf(errcode.FailedPrecondition,
+					`%[1]s %[2]q is recorded as different in storage target %[3]s, which keeps its key in the platform topic; `+
+						`delete it and run "db verify %[1]s", and if this error remains, `+
+						`run "instance repair %[1]s KEY --from database"`,
+					r.Concern, key, m.GetTarget())
 			}
 		}
 	}

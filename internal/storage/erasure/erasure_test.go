@@ -28,7 +28,10 @@ events:
 	if err != nil {
 		t.Fatal(err)
 	}
-	existing := []string{"foreign", "rkcy.shop.staging.order.storage.0001", "rkcy.shop.dev.order.storage.0002", "rkcy.shop.dev.order.unknown.0001"}
+	existing := []string{
+		"foreign", "rkcy.shop.staging.order.storage.0001", "rkcy.shop.dev.order.storage.0002",
+		"rkcy.shop.dev.order.unknown.0001",
+	}
 	existing = append(existing, "rkcy.shop.dev.platform.probe-abcd2345.0001")
 	for _, spec := range topology.Topics(cfg.Proto()) {
 		existing = append(existing, spec.Name)
@@ -51,7 +54,9 @@ events:
 }
 
 func TestReasonMustNotContainKey(t *testing.T) {
-	for reason, ok := range map[string]bool{"ticket 4711": true, "annals": true, "ann": false, `key "ann"`: false, "for a.b+c": false, " ": false} {
+	for reason, ok := range map[string]bool{
+		"ticket 4711": true, "annals": true, "ann": false, `key "ann"`: false, "for a.b+c": false, " ": false,
+	} {
 		if err := (Request{Keys: []string{"a.b+c", "ann"}, Reason: reason}).check(); (err == nil) != ok {
 			t.Errorf("reason %q: error %v, want it accepted: %v", reason, err, ok)
 		}
@@ -74,13 +79,15 @@ func TestLiveStateBlocksErasure(t *testing.T) {
 			return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: v}}}
 		}
 		for name, s := range map[string]*rkcyv1.StateRecord{
-			"timer":            {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, DueMs: 1}}},
-			"delayed function": {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: delayed, DueMs: 1}}},
-			"completed step":   saga(&rkcyv1.Visit{Saga: &rkcyv1.Saga{Steps: []*rkcyv1.Step{{Function: "f", Calls: calls}}}}),
-			"current step":     saga(&rkcyv1.Visit{Steps: calls}),
-			"stuck":            {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Stuck: true}}},
-			"waiter":           {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit}}},
-			"lock":             {Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: c.key}}},
+			"timer": {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, DueMs: 1}}},
+			"delayed function": {
+				Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: delayed, DueMs: 1}},
+			},
+			"completed step": saga(&rkcyv1.Visit{Saga: &rkcyv1.Saga{Steps: []*rkcyv1.Step{{Function: "f", Calls: calls}}}}),
+			"current step":   saga(&rkcyv1.Visit{Steps: calls}),
+			"stuck":          {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Stuck: true}}},
+			"waiter":         {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit}}},
+			"lock":           {Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: c.key}}},
 		} {
 			if err := r.checkState("character", s); (err != nil) != c.blocks {
 				t.Errorf("%s on %s: error %v, want one: %v", name, c.key, err, c.blocks)

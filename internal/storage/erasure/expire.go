@@ -17,7 +17,10 @@ const expireInterval = 10 * time.Minute
 // Expire periodically deletes the expired outcome records and inbox commands of a storage target, except
 // while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database. history is the
 // retention of the history.
-func Expire(ctx context.Context, target sink.Target, history time.Duration, published func() *rkcyv1.PlatformConfig, paused func() bool, logger *slog.Logger) {
+func Expire(
+	ctx context.Context, target sink.Target, history time.Duration, published func() *rkcyv1.PlatformConfig,
+	paused func() bool, logger *slog.Logger,
+) {
 	t, ok := target.(*pg.Target)
 	if !ok {
 		return
@@ -47,7 +50,8 @@ func expire(ctx context.Context, t *pg.Target, history time.Duration, config *rk
 	if err != nil {
 		return err
 	}
-	if err := at.Check(topology.LogOf(config)); err != nil { // the database may belong to another platform, with a longer idempotency window
+	// The database may belong to another platform, with a longer idempotency window.
+	if err := at.Check(topology.LogOf(config)); err != nil {
 		return err
 	}
 	return pg.Eraser{Target: t}.DeleteExpired(ctx, topology.IdempotencyWindow(config), time.Now().Add(-history))

@@ -80,7 +80,8 @@ func outcomeOf(deadline time.Time, mention *rkcyv1.Operation) string {
 func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 	parsed, err := uuid.Parse(id)
 	if err != nil || parsed.Version() != 7 {
-		return Report{}, txn.Errorf(errcode.InvalidArgument, `%q is not the ID of an audit entry; use the ID that "instance erase" printed`, id)
+		return Report{}, txn.Errorf(errcode.InvalidArgument,
+			`%q is not the ID of an audit entry; use the ID that "instance erase" printed`, id)
 	}
 	p, err := open(ctx, cfg)
 	if err != nil {
@@ -97,7 +98,8 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 	case op == nil && p.Now().Sub(created) > registry.AuditRetention: // the audit entry has expired, so take the time from its UUIDv7
 		at = created
 	case op.GetAction() != action:
-		return Report{}, txn.Errorf(errcode.NotFound, `the audit log has no erasure with the ID %s; see "platform audit", or run "instance erase" again`, id)
+		return Report{}, txn.Errorf(errcode.NotFound,
+			`the audit log has no erasure with the ID %s; see "platform audit", or run "instance erase" again`, id)
 	case !strings.HasPrefix(op.GetOutcome(), outcomeDone):
 		return Report{}, txn.Errorf(errcode.FailedPrecondition, `erasure %s did not finish; run "instance erase" again`, id)
 	}
@@ -171,7 +173,9 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 		add("topic "+topic, old[topic], at.Add(lifetimes[topic]))
 	}
 	if len(kept) > 0 {
-		return Report{}, txn.Errorf(errcode.FailedPrecondition, `the records of %s are kept forever; set a finite retention in the platform file, and run "platform update"`, strings.Join(kept, ", "))
+		return Report{}, txn.Errorf(errcode.FailedPrecondition,
+			`the records of %s are kept forever; set a finite retention in the platform file, and run "platform update"`,
+			strings.Join(kept, ", "))
 	}
 	err = p.eachTarget(func(name string, t *pg.Target) error {
 		records, commands, err := pg.Eraser{Target: t}.Before(ctx, at)

@@ -68,7 +68,8 @@ func (p *platform) checkNotUndone(ctx context.Context) error {
 	}
 	for _, o := range open {
 		if strings.HasPrefix(o.GetId(), obligationPrefix) {
-			return txn.Errorf(errcode.FailedPrecondition, `%s; %s; then run "log recover --settle %s"`, o.GetCause(), o.GetRemedy(), o.GetId())
+			return txn.Errorf(errcode.FailedPrecondition, `%s; %s; then run "log recover --settle %s"`,
+				o.GetCause(), o.GetRemedy(), o.GetId())
 		}
 	}
 	return nil

@@ -54,7 +54,8 @@ func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) error {
 			return err
 		}
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "rows of %s differ from the instances that the processors have; \"db verify %[1]s\" finds them", x.GetOf())
+	return txn.Errorf(errcode.FailedPrecondition,
+		"rows of %s differ from the instances that the processors have; \"db verify %[1]s\" finds them", x.GetOf())
 }
 
 // pass compares the index with the rows once, corrects the differences, and returns their number.

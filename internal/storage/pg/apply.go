@@ -159,7 +159,8 @@ func (t *Target) apply(ctx context.Context, u *sink.Update, sift bool) error {
 	failpoint.Hit(failpoint.DatabaseAfterCommit)
 	for _, r := range rejected {
 		if !r.known {
-			t.cfg.Logger.Error("the target rejected a row; it is set aside and will be retried", "concern", r.partition.Concern, "key", r.change.GetKey(), "error", r.reason)
+			t.cfg.Logger.Error("the target rejected a row; it is set aside and will be retried",
+				"concern", r.partition.Concern, "key", r.change.GetKey(), "error", r.reason)
 		}
 	}
 	return nil
@@ -352,7 +353,8 @@ func (t *table) encode(l batchChange) (row, error) {
 		if in, number := t.extension.unknownField(m, value); in != nil { // the row would silently drop the field
 			// Block the update instead of setting this row aside, because the newer program's other
 			// changes need a newer storage worker too.
-			return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which is neither in this program nor among %w; %s, or reserve the number if the field was removed",
+			return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, "+
+				"which is neither in this program nor among %w; %s, or reserve the number if the field was removed",
 				number, in.FullName(), errModels, recordRemedy))
 		}
 	}

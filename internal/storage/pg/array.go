@@ -156,7 +156,10 @@ func textArray(texts []string) *array {
 
 // int8Array returns an array of type bigint[] or timestamptz[].
 func int8Array(length int, at func(i int) int64) *array {
-	return &array{length: length, element: func(b []byte, i int) []byte { return appendInt8(b, at(i)) }, reserve: arrayHeaderBytes + 12*length}
+	return &array{
+		length: length, element: func(b []byte, i int) []byte { return appendInt8(b, at(i)) },
+		reserve: arrayHeaderBytes + 12*length,
+	}
 }
 
 func appendSized[T string | []byte](b []byte, v T) []byte {
@@ -184,7 +187,8 @@ func registerArrays(_ context.Context, conn *pgx.Conn) error {
 		pgxtype.Float4ArrayOID, pgxtype.Float8ArrayOID, pgxtype.ByteaArrayOID, pgxtype.TimestamptzArrayOID,
 	} {
 		t, _ := types.TypeForOID(oid)
-		types.RegisterType(&pgxtype.Type{Name: t.Name, OID: oid, Codec: arrayCodec{t.Codec.(*pgxtype.ArrayCodec)}}) //nolint:forcetypeassert // built in
+		//nolint:forcetypeassert // built in
+		types.RegisterType(&pgxtype.Type{Name: t.Name, OID: oid, Codec: arrayCodec{t.Codec.(*pgxtype.ArrayCodec)}})
 	}
 	return nil
 }

@@ -71,7 +71,8 @@ func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
 func (b *bulkWriter) encode(ctx context.Context, runs [][]batchChange, probes []*probe) error {
 	replaces := false
 	for i, run := range runs {
-		if probes[i] == nil || probes[i].rejected { // the probe stays valid: adding a rejected row requires the lock on the position, which this transaction holds
+		// The probe stays valid: adding a rejected row requires the lock on the position, which this transaction holds.
+		if probes[i] == nil || probes[i].rejected {
 			queueDeleteRejected(b.work, run)
 		}
 		replaces = replaces || slices.ContainsFunc(run, isReplace)

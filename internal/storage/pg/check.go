@@ -78,7 +78,8 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		return schemaError(err)
 	}
 	for _, m := range silent {
-		errs = append(errs, fmt.Errorf("table %s has no trigger %s, which records changes by other programs, or it is outdated or not enabled with ALWAYS on every partition", nameOf(m), changedTable))
+		errs = append(errs, fmt.Errorf("table %s has no trigger %s, which records changes by other programs, "+
+			"or it is outdated or not enabled with ALWAYS on every partition", nameOf(m), changedTable))
 	}
 	if len(errs) > 0 {
 		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))

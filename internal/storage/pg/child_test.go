@@ -69,7 +69,8 @@ func TestChildForeignKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, changes := range [][2]proto.Message{{worded(k, "a", 2, 0), worded(k, "b", 3, 0)}, {worded(k, "a", 1, 0), worded(k, "c", 3, 0)}} {
-		put := batch("own", storagetest.Put(changes[0], 1), storagetest.Put(changes[1], 1), storagetest.Delete("b"), storagetest.Delete("nobody"))
+		put := batch("own", storagetest.Put(changes[0], 1), storagetest.Put(changes[1], 1), storagetest.Delete("b"),
+			storagetest.Delete("nobody"))
 		if err := storagetest.WriteAll(t.Context(), target, put); err != nil {
 			t.Fatal(err)
 		}
@@ -115,7 +116,9 @@ func TestChildSnapshot(t *testing.T) {
 		})
 	}
 	for n := range 300 {
-		if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(worded(k, "a", n%7, 0), uint64(n+1)))); err != nil { //nolint:gosec // the value is too small to overflow
+		//nolint:gosec // the value is too small to overflow
+		if err := storagetest.WriteAll(t.Context(), target,
+			batch("own", storagetest.Put(worded(k, "a", n%7, 0), uint64(n+1)))); err != nil {
 			t.Error(err)
 			break
 		}
@@ -160,7 +163,10 @@ CREATE TABLE own_note (
 		ALTER TABLE own_part DROP CONSTRAINT own_part_pkey; CREATE UNIQUE INDEX ON own_part (name, thing_id);
 		ALTER TABLE own_word ALTER word TYPE integer USING 0; DROP TABLE own_note`)
 	err := target.CheckSchema(t.Context())
-	for _, want := range []string{"table own_word: column order, thing_id is not the primary key", "column word is integer, want text", "table own_note of own is missing"} {
+	for _, want := range []string{
+		"table own_word: column order, thing_id is not the primary key", "column word is integer, want text",
+		"table own_note of own is missing",
+	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in: %v", want, err)
 		}
@@ -194,7 +200,8 @@ func TestChildRowsOfCompositeKey(t *testing.T) {
 		return decode(append([]any{fmt.Sprint(row[0], "/", row[1])}, row[2:]...))
 	}
 	target := ready(t, []storage.Mapping{m})
-	if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(worded(k, "eu/a", 3, 0), 1), storagetest.Put(worded(k, "us/a", 2, 0), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(worded(k, "eu/a", 3, 0), 1),
+		storagetest.Put(worded(k, "us/a", 2, 0), 1))); err != nil {
 		t.Fatal(err)
 	}
 	if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Delete("eu/a"))); err != nil {

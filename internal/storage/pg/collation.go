@@ -36,7 +36,8 @@ type collation struct {
 func (cs *collations) check(ctx context.Context, db querier, tbl *table, s pgtype.Selection) (override []string, err error) {
 	refuse := func(clause string, p pgtype.Path) error {
 		return txn.Errorf(errcode.FailedPrecondition,
-			`%s: a live list compares text bytewise, but the database has another collation for %s; give its column the collation "C", or use another field`,
+			`%s: a live list compares text bytewise, but the database has another collation for %s; `+
+				`give its column the collation "C", or use another field`,
 			clause, p.Name).With(errdetail.Field, clause)
 	}
 	for _, p := range s.Filter.Paths {

@@ -75,15 +75,20 @@ func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 	target := ready(t, storagetest.Mappings(k))
 	logStatements(t, target, "first")
 	texts := []string{"", `\N`, `\.`, "\n\\.\n", "a\tb\r\n", `\`, `\\x00`, `"'{},`, " 日本語 ", "\b\f\v\x7f"}
-	floats := []float64{0, math.Copysign(0, -1), 0.1, 1e-40, math.MaxFloat32, math.MaxFloat64, math.SmallestNonzeroFloat64, math.Inf(1), math.Inf(-1), math.NaN()}
+	floats := []float64{
+		0, math.Copysign(0, -1), 0.1, 1e-40, math.MaxFloat32, math.MaxFloat64, math.SmallestNonzeroFloat64, math.Inf(1),
+		math.Inf(-1), math.NaN(),
+	}
 	changes := numbered(0, minBulkRows, math.MaxInt64, func(key string, i int) proto.Message {
 		text, f := texts[i%len(texts)], floats[i%len(floats)]
 		if i%11 == 0 {
 			return k.Thing(key, nil)
 		}
 		m := k.Thing(key+text, map[string]any{
-			"user": text, "flag": i%2 == 0, "order": int32(math.MinInt32), "big": int64(math.MinInt64), "unsigned": uint32(math.MaxUint32), "huge": uint64(math.MaxUint64),
-			"real": float32(f), "double": f, "raw": []byte(text + "\x00\xff"), "maybe_text": text, "maybe_raw": []byte(text), "maybe_flag": false,
+			"user": text, "flag": i%2 == 0, "order": int32(math.MinInt32), "big": int64(math.MinInt64),
+			"unsigned": uint32(math.MaxUint32), "huge": uint64(math.MaxUint64),
+			"real": float32(f), "double": f, "raw": []byte(text + "\x00\xff"), "maybe_text": text,
+			"maybe_raw": []byte(text), "maybe_flag": false,
 		}).ProtoReflect()
 		m.Mutable(m.Descriptor().Fields().ByName("words")).List().Append(protoreflect.ValueOfString(text))
 		return m.Interface()
@@ -122,7 +127,8 @@ func TestBulkUpdateWithChildRows(t *testing.T) {
 	}
 	writeInBulk(t, target, batch("own", changes...))
 	wantStatements(t, target, "COPY own, COPY own_word, INSERT own, INSERT own_word")
-	got := query[string](t, target, `SELECT format('%s %s %s %s', count(*), min(id), min(rkcy_version), (SELECT count(*) FROM own_word)) FROM own`)
+	got := query[string](t, target,
+		`SELECT format('%s %s %s %s', count(*), min(id), min(rkcy_version), (SELECT count(*) FROM own_word)) FROM own`)
 	if want := fmt.Sprintf("%d 00010 2 %d", 2*n, 4*n); got != want {
 		t.Errorf("the rows, first key, lowest version and child rows are %s, want %s", got, want)
 	}
@@ -158,10 +164,12 @@ func TestRejectedRowInBulkUpdate(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			target := constrained(t, k, decent)
 			sift(t, target, batch(storagetest.First, append(creations(numbered(0, n, 1, plain)), bad)...))
-			if got := query[string](t, target, `SELECT (SELECT count(*) FROM first) || ' ' || string_agg(key, ' ') FROM `+rejectedTable); got != fmt.Sprint(n, " last") {
+			if got := query[string](t, target, `SELECT (SELECT count(*) FROM first) || ' ' || string_agg(key, ' ') FROM `+
+				rejectedTable); got != fmt.Sprint(n, " last") {
 				t.Errorf("the rows and the rejected keys are %s, want %d last", got, n)
 			}
-			writeInBulk(t, target, batch(storagetest.First, append(creations(numbered(n, n+minBulkRows, 1, plain)), named(k, "last", ""))...))
+			writeInBulk(t, target, batch(storagetest.First, append(creations(numbered(n, n+minBulkRows, 1, plain)),
+				named(k, "last", ""))...))
 			wantRejected(t, target, "")
 		})
 	}
@@ -174,7 +182,8 @@ func TestBulkUpdateIsAtomic(t *testing.T) {
 	changes := creations(numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))
 	last := changes[len(changes)-1].GetAfter()
 	last.Value = append(last.Value, 0xf8, 0x07, 1) // field 127, which only a newer program knows
-	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), "newer program") {
+	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, sink.ErrPermanent) ||
+		!strings.Contains(err.Error(), "newer program") {
 		t.Errorf("got %v, want a permanent error", err)
 	}
 	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, sink.ErrStale) {
@@ -205,7 +214,8 @@ func TestRowSecurityDisablesCopy(t *testing.T) {
 	execute(t, owner.cfg.DSN, fmt.Sprintf(`CREATE ROLE %[1]s; GRANT ALL ON ALL TABLES IN SCHEMA public TO %[1]s;
 ALTER TABLE first ENABLE ROW LEVEL SECURITY; CREATE POLICY everything ON first TO %[1]s USING (true)`, role(name)))
 	target := open(t, Config{DSN: owner.cfg.DSN + "&role=" + url.QueryEscape(name), Mappings: storagetest.Mappings(k)})
-	writeInBulk(t, target, batch(storagetest.First, creations(numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))...))
+	writeInBulk(t, target, batch(storagetest.First, creations(numbered(0, minBulkRows, 1,
+		func(key string, _ int) proto.Message { return k.Thing(key, nil) }))...))
 	wantStatements(t, owner, "INSERT first")
 }
 
@@ -213,9 +223,9 @@ ALTER TABLE first ENABLE ROW LEVEL SECURITY; CREATE POLICY everything ON first T
 func TestArraysCarryCheckedValues(t *testing.T) {
 	target := ready(t, nil)
 	for typ, want := range map[string]string{
-		pgtype.Text: "<nil> string []uint8", pgtype.JSONB: "<nil> string []uint8", pgtype.Bytea: "<nil> []uint8", pgtype.Boolean: "<nil> bool",
-		pgtype.Smallint: "<nil> int32", pgtype.Integer: "<nil> int32", pgtype.Bigint: "<nil> int32 int64",
-		pgtype.Real: "<nil> float32", pgtype.Double: "<nil> float64",
+		pgtype.Text: "<nil> string []uint8", pgtype.JSONB: "<nil> string []uint8", pgtype.Bytea: "<nil> []uint8",
+		pgtype.Boolean: "<nil> bool", pgtype.Smallint: "<nil> int32", pgtype.Integer: "<nil> int32",
+		pgtype.Bigint: "<nil> int32 int64", pgtype.Real: "<nil> float32", pgtype.Double: "<nil> float64",
 	} {
 		columns := []storage.Column{{Type: typ}}
 		var accepted []string

@@ -49,7 +49,9 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 		for i, w := range wanted(m) {
 			if len(have[w.table]) == 0 {
 				if i == 0 && len(orphanTables) > 0 {
-					fmt.Fprintf(&up, "%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
+					fmt.Fprintf(&up,
+						"%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; "+
+							"if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
 						byHand, w.table, strings.Join(orphanTables, " or "))
 				}
 				if i == 0 {
@@ -204,7 +206,8 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		}
 		have = append(have, found{name: c.Name, typ: w.columns[i].Type, notNull: c.NotNull})
 		name := pgtype.Quote(c.Name)
-		add, drop := fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", table, name, c.Type), fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s;\n", table, name)
+		add, drop := fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", table, name, c.Type),
+			fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s;\n", table, name)
 		known := true
 		if c.NotNull {
 			value := "…"
@@ -228,7 +231,8 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		switch {
 		case renamed.Len() > 0:
 			// Renaming the column would stop the running program.
-			fmt.Fprintf(up, "%scolumn %s of table %s is new, or its field was renamed. A renamed field keeps its column: delete this migration, and give the field the option\n%s"+
+			fmt.Fprintf(up, "%scolumn %s of table %s is new, or its field was renamed. "+
+				"A renamed field keeps its column: delete this migration, and give the field the option\n%s"+
 				"-- If the field is new, replace these lines with\n--   %s", byHand, c.Name, w.table, renamed.String(), add)
 			down.WriteString(drop)
 		case !known:
@@ -246,10 +250,12 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		}
 		have[i].typ = c.Type
 		// Keep 26 characters, that is microseconds. Fit truncates, but a cast would round.
-		fmt.Fprintf(up, `%[1]sconverting column %[3]s locks and rewrites table %[2]s, and programs that expect jsonb can no longer use it. Stop them, drop any index on the column, and delete this line
+		fmt.Fprintf(up,
+			`%[1]sconverting column %[3]s locks and rewrites table %[2]s, and programs that expect jsonb can no longer use it. Stop them, drop any index on the column, and delete this line
 ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>> '{}', 'Z'), 26) || 'Z')::timestamptz;
 `, byHand, table, pgtype.Quote(c.Name))
-		fmt.Fprintf(down, `ALTER TABLE %[1]s ALTER COLUMN %[2]s TYPE jsonb USING to_jsonb((to_json(%[2]s AT TIME ZONE 'UTC') #>> '{}') || 'Z');
+		fmt.Fprintf(down,
+			`ALTER TABLE %[1]s ALTER COLUMN %[2]s TYPE jsonb USING to_jsonb((to_json(%[2]s AT TIME ZONE 'UTC') #>> '{}') || 'Z');
 `, table, pgtype.Quote(c.Name))
 	}
 	for _, name := range slices.Sorted(maps.Keys(filled)) {
@@ -265,14 +271,16 @@ ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>
 // (want) that the field may have been renamed.
 func alike(want, have string) bool {
 	number := func(typ string) bool {
-		return slices.Contains([]string{pgtype.Integer, pgtype.Bigint, pgtype.Real, pgtype.Double, "smallint"}, typ) || strings.HasPrefix(typ, "numeric")
+		return slices.Contains([]string{pgtype.Integer, pgtype.Bigint, pgtype.Real, pgtype.Double, "smallint"}, typ) ||
+			strings.HasPrefix(typ, "numeric")
 	}
 	return fits(want, have) || number(want) && number(have) || want == timestamp && strings.HasPrefix(have, "timestamp")
 }
 
 // zeros holds the default, by type, for a column whose field was removed.
 var zeros = map[string]string{
-	pgtype.Text: "''", pgtype.Boolean: "false", pgtype.Integer: "0", pgtype.Bigint: "0", pgtype.Real: "0", pgtype.Double: "0", pgtype.Bytea: `'\x'`,
+	pgtype.Text: "''", pgtype.Boolean: "false", pgtype.Integer: "0", pgtype.Bigint: "0", pgtype.Real: "0",
+	pgtype.Double: "0", pgtype.Bytea: `'\x'`,
 }
 
 // now is a placeholder for the time at which a migration runs.

@@ -102,7 +102,9 @@ func TestDraft(t *testing.T) {
 	}
 	// Existing rows, and rows written by an older program, load with the new fields unset.
 	put(old, parseBefore(`{"id":"h2","name":"Bert"}`))
-	for id, want := range map[string]proto.Message{"h1": parseAfter(`{"id":"h1","name":"Anna"}`), "h2": parseAfter(`{"id":"h2","name":"Bert"}`)} {
+	for id, want := range map[string]proto.Message{
+		"h1": parseAfter(`{"id":"h1","name":"Anna"}`), "h2": parseAfter(`{"id":"h2","name":"Bert"}`),
+	} {
 		found, err := next.Load(t.Context(), "hero", []string{id})
 		if err != nil {
 			t.Fatal(err)
@@ -121,7 +123,8 @@ func TestDraft(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "ALTER TABLE hero ALTER COLUMN level TYPE text"); err != nil {
 		t.Fatal(err)
 	}
-	if text := draft(next); !strings.Contains(text, "-- To be done by hand: table hero: column level is text, want bigint\n") || strings.Contains(text, "ALTER") {
+	if text := draft(next); !strings.Contains(text, "-- To be done by hand: table hero: column level is text, want bigint\n") ||
+		strings.Contains(text, "ALTER") {
 		t.Errorf("the draft is\n%s", text)
 	}
 }
@@ -142,7 +145,8 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := storagetest.WriteAll(t.Context(), open(before), sink.Batch{
-		Partition: sink.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
+		Partition: sink.Partition{Concern: "hero", Generation: 1},
+		Changes:   []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +157,8 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 			t.Fatal(err)
 		}
 		migrations[file] = &fstest.MapFile{Data: []byte(text)}
-		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), file+" is an unfinished draft") {
+		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition ||
+			!strings.Contains(err.Error(), file+" is an unfinished draft") {
 			t.Fatalf("an unfinished draft gave %v:\n%s", err, text)
 		}
 		for i := 0; i < len(replace); i += 2 {
@@ -177,11 +182,13 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 		}
 		found, err := open(m).Load(t.Context(), "hero", []string{"h1"})
 		got := m.New()
-		if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseAfter(`{"id":"h1","gold":50,"name":"Anna"}`)) {
+		if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil ||
+			!proto.Equal(got, parseAfter(`{"id":"h1","gold":50,"name":"Anna"}`)) {
 			t.Errorf("%s: the existing row is %v, %v", file, got, err)
 		}
 	}
-	finish(after, "00002_gold.sql", `--   [(rkcy.v1.field).column = {name: "coins"}]`, "ALTER TABLE hero RENAME COLUMN coins TO gold; ALTER TABLE hero ALTER COLUMN gold TYPE bigint;")
+	finish(after, "00002_gold.sql", `--   [(rkcy.v1.field).column = {name: "coins"}]`,
+		"ALTER TABLE hero RENAME COLUMN coins TO gold; ALTER TABLE hero ALTER COLUMN gold TYPE bigint;")
 	after.Table = "heroes"
 	text, err := open(after).Draft(t.Context())
 	if err != nil {
@@ -195,7 +202,12 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
 	m, parse := hero(t, "string id = 1; string name = 2;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	migrations := fstest.MapFS{"00001_own.sql": {Data: []byte("-- +goose Up\nCREATE TABLE hero (id text PRIMARY KEY, name text NOT NULL);\nINSERT INTO hero VALUES ('h1', 'Anna');\n")}}
+	migrations := fstest.MapFS{
+		"00001_own.sql": {
+			Data: []byte("-- +goose Up\nCREATE TABLE hero (id text PRIMARY KEY, name text NOT NULL);\n" +
+				"INSERT INTO hero VALUES ('h1', 'Anna');\n"),
+		},
+	}
 	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -214,7 +226,8 @@ func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
 	}
 	found, err := target.Load(t.Context(), "hero", []string{"h1"})
 	got := m.New()
-	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parse(`{"id":"h1","name":"Anna"}`)) {
+	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil ||
+		!proto.Equal(got, parse(`{"id":"h1","name":"Anna"}`)) {
 		t.Errorf("the row is %v, %v\n%s", got, err, text)
 	}
 }
@@ -242,13 +255,15 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 		t.Error(err)
 	}
 	if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-		Partition: sink.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
+		Partition: sink.Partition{Concern: "hero", Generation: 1},
+		Changes:   []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
 	}); err != nil {
 		t.Fatal(err)
 	}
 	found, err := open(before).Load(t.Context(), "hero", []string{"h1"})
 	got := before.New()
-	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseBefore(`{"id":"h1","name":"Anna"}`)) {
+	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil ||
+		!proto.Equal(got, parseBefore(`{"id":"h1","name":"Anna"}`)) {
 		t.Errorf("an older program reads %v, %v\n%s", got, err, text)
 	}
 }

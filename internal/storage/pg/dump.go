@@ -141,7 +141,9 @@ func CheckEmpty(ctx context.Context, t *Target) error {
 	case err != nil:
 		return schemaError(err)
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "%w: it has the relation %s; create a new database, and do not run \"db migrate\" before the restore", ErrNotEmpty, name)
+	return txn.Errorf(errcode.FailedPrecondition,
+		"%w: it has the relation %s; create a new database, and do not run \"db migrate\" before the restore",
+		ErrNotEmpty, name)
 }
 
 // CheckRestore returns an error if Restore would reject a dump that the given major version of pg_dump
@@ -176,7 +178,8 @@ func CheckClientVersion(ctx context.Context, t *Target, client int) error {
 		return unavailable(fmt.Errorf("postgres: %w", Describe(err)))
 	}
 	if server < transactionTimeoutSince && client >= transactionTimeoutSince {
-		return txn.Errorf(errcode.FailedPrecondition, "pg_restore %d cannot restore to PostgreSQL %d; take and restore backups with the client programs of PostgreSQL %[2]d, "+
+		return txn.Errorf(errcode.FailedPrecondition, "pg_restore %d cannot restore to PostgreSQL %d; "+
+			"take and restore backups with the client programs of PostgreSQL %[2]d, "+
 			"or restore to a server of version %[1]d", client, server)
 	}
 	return nil
@@ -189,7 +192,8 @@ func Restore(ctx context.Context, t *Target, file string, version int) error {
 	if err != nil {
 		return err
 	}
-	if err := runClient(ctx, t.cfg.DSN, path, "--single-transaction", "--no-owner", "--no-privileges", "--no-tablespaces", "--", file); err != nil {
+	if err := runClient(ctx, t.cfg.DSN, path, "--single-transaction", "--no-owner", "--no-privileges",
+		"--no-tablespaces", "--", file); err != nil {
 		return err
 	}
 	// Empty changedTable, because its PostgreSQL transaction IDs mean nothing on another server. Then run ANALYZE,
@@ -226,8 +230,10 @@ func checkOwnSessions(ctx context.Context, t *Target) error {
 			return unavailable(fmt.Errorf("postgres: %w", Describe(err)))
 		}
 		if pid == backends[1-i] || backends[i] != "" && pid != backends[i] {
-			return txn.Errorf(errcode.FailedPrecondition, "%s leads to a connection pooler in transaction mode, where pg_dump and pg_restore would change the sessions of other clients; "+
-				"use the address of the server itself for this command: set it as the target's dsn in a copy of the platform file or, for the primary, in RKCY_POSTGRES_DSN", Redact(t.cfg.DSN))
+			return txn.Errorf(errcode.FailedPrecondition, "%s leads to a connection pooler in transaction mode, "+
+				"where pg_dump and pg_restore would change the sessions of other clients; "+
+				"use the address of the server itself for this command: set it as the target's dsn in a copy of the "+
+				"platform file or, for the primary, in RKCY_POSTGRES_DSN", Redact(t.cfg.DSN))
 		}
 		backends[i] = pid
 	}

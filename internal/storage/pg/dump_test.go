@@ -28,10 +28,13 @@ func TestLibpqConnectionHasNoSecretsOrDriverParameters(t *testing.T) {
 	if err := os.WriteFile(file, []byte(secret+" it's\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	const want = `connect_timeout='30' dbname='it\'s' host='one,two' options='-c work_mem=8MB -c role=owner' port='1,2' sslmode='prefer' target_session_attrs='primary' user='me' `
+	const want = `connect_timeout='30' dbname='it\'s' host='one,two' options='-c work_mem=8MB -c role=owner' ` +
+		`port='1,2' sslmode='prefer' target_session_attrs='primary' user='me' `
 	for _, dsn := range []string{
-		"postgres://me:" + secret + "?@one:1,two:2/it's?sslmode=prefer&pool_max_conns=3&default_query_exec_mode=exec&role=owner&options=-c%20work_mem%3D8MB&sslpassword=" + secret + "&password_file=" + file,
-		`host=one,two port=1,2 user=me password='` + secret + ` sslmode=disable' dbname=it\'s sslmode = prefer statement_cache_capacity=0 role=owner options='-c work_mem=8MB' sslpassword=` + secret + " password_file=" + file,
+		"postgres://me:" + secret + "?@one:1,two:2/it's?sslmode=prefer&pool_max_conns=3&default_query_exec_mode=exec&" +
+			"role=owner&options=-c%20work_mem%3D8MB&sslpassword=" + secret + "&password_file=" + file,
+		`host=one,two port=1,2 user=me password='` + secret + ` sslmode=disable' dbname=it\'s sslmode = prefer ` +
+			`statement_cache_capacity=0 role=owner options='-c work_mem=8MB' sslpassword=` + secret + " password_file=" + file,
 	} {
 		got, err := libpqConnectionOf(dsn)
 		if err != nil || got.conninfo != want || got.sslPassword != secret || !slices.Contains(got.env, "PGPASSWORD="+secret+" it's") {
@@ -41,7 +44,8 @@ func TestLibpqConnectionHasNoSecretsOrDriverParameters(t *testing.T) {
 }
 
 func TestLibpqConnectionTrustsSystemAuthorities(t *testing.T) {
-	if got, err := libpqConnectionOf("postgres://me@db/name?sslmode=verify-full"); err != nil || !strings.Contains(got.conninfo, "sslrootcert=") {
+	if got, err := libpqConnectionOf("postgres://me@db/name?sslmode=verify-full"); err != nil ||
+		!strings.Contains(got.conninfo, "sslrootcert=") {
 		t.Errorf("the connection is %q, want one with sslrootcert (%v)", got.conninfo, err)
 	}
 }
@@ -84,7 +88,8 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 // if and only if the server would reject that statement.
 func TestCheckRestoreRejectsClientThatIsTooNew(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "pg_restore"), []byte("#!/bin/sh\necho 'pg_restore (PostgreSQL) 17.6'\n"), 0o700); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "pg_restore"), []byte("#!/bin/sh\necho 'pg_restore (PostgreSQL) 17.6'\n"),
+		0o700); err != nil {
 		t.Fatal(err)
 	}
 	target := openBare(t, devpostgres.Test(t).NewDatabase(t))
@@ -93,7 +98,8 @@ func TestCheckRestoreRejectsClientThatIsTooNew(t *testing.T) {
 	switch err := CheckRestore(t.Context(), target, 15); {
 	case rejected == nil && err != nil:
 		t.Errorf("the server accepts the statement, but the restore is rejected: %v", err)
-	case rejected != nil && (txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "pg_restore 17 cannot restore")):
+	case rejected != nil &&
+		(txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "pg_restore 17 cannot restore")):
 		t.Errorf("the server rejects the statement (%v), but the check returns %v", rejected, err)
 	}
 }

@@ -27,7 +27,8 @@ const (
 // writer is a database role used only by storage workers. If it is "", the guard prevents mistakes
 // but can be bypassed deliberately. Use Grant to run the statements and Eject to undo them.
 func Guards(mappings []storage.Mapping, writer string) []string {
-	statements := []string{`CREATE OR REPLACE FUNCTION ` + guardFunction + `() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+	statements := []string{`CREATE OR REPLACE FUNCTION ` + guardFunction +
+		`() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' OR TG_ARGV[1] NOT IN ('', current_user) THEN
         RAISE EXCEPTION '% of table % is reserved for the Concern %', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
@@ -62,7 +63,8 @@ AND pg_get_function_identity_arguments(oid) = CASE proname WHEN '` + insertedFun
 // unfinished lists the kinds of work that would be lost with the platform's tables.
 var unfinished = []struct{ rows, problem string }{
 	{rejectedTable, `%d rows were rejected, so the tables lack their changes; see the application's "status" command`},
-	{inboxTable + " WHERE answered IS NULL", "%d commands in " + inboxTable + " have not been processed yet; run the application until they have"},
+	{inboxTable + " WHERE answered IS NULL",
+		"%d commands in " + inboxTable + " have not been processed yet; run the application until they have"},
 	{pendingTable, `%d sagas or delayed transactions have not ended; let them end or cancel them, as listed by "txn list"`},
 }
 
@@ -75,7 +77,8 @@ var unfinished = []struct{ rows, problem string }{
 func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped []string, err error) {
 	err = t.transact(ctx, func(tx pgx.Tx) error {
 		// Without the lock, another program could add a command to the inbox after it has been found empty.
-		if _, err := tx.Exec(ctx, "LOCK TABLE "+strings.Join([]string{positionTable, pendingTable, rejectedTable, inboxTable}, ", ")); err != nil {
+		if _, err := tx.Exec(ctx, "LOCK TABLE "+
+			strings.Join([]string{positionTable, pendingTable, rejectedTable, inboxTable}, ", ")); err != nil {
 			return fmt.Errorf("cannot read the platform's tables in this database: %w", err)
 		}
 		for _, u := range unfinished {
@@ -91,7 +94,8 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 		if err != nil {
 			return err
 		}
-		if dropped, err = queryNames(ctx, tx, readOwnTables, append([]string{platformVersions, applicationVersions}, platformTables...)); err != nil {
+		if dropped, err = queryNames(ctx, tx, readOwnTables, append([]string{platformVersions, applicationVersions},
+			platformTables...)); err != nil {
 			return err
 		}
 		// Without CASCADE, the statement fails if a view or a foreign key of the user depends on a table.

@@ -16,10 +16,12 @@ const (
 
 	// namingInbox selects all inbox commands of each transaction that has a command on one of the
 	// instances.
-	namingInbox  = ` FROM ` + inboxTable + ` WHERE transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE concern = $1 AND key = ANY($2::text[]))`
+	namingInbox = ` FROM ` + inboxTable + ` WHERE transaction IN (SELECT transaction FROM ` + inboxTable +
+		` WHERE concern = $1 AND key = ANY($2::text[]))`
 	countInbox   = `SELECT count(*), count(*) FILTER (WHERE answered IS NULL)` + namingInbox
 	eraseInbox   = `DELETE` + namingInbox + ` AND (answered IS NOT NULL OR $3::boolean)`
-	selectBefore = `SELECT EXISTS (SELECT FROM ` + outcomeTable + ` WHERE NOT history AND written < $1), EXISTS (SELECT FROM ` + inboxTable + ` WHERE answered < $1)`
+	selectBefore = `SELECT EXISTS (SELECT FROM ` + outcomeTable +
+		` WHERE NOT history AND written < $1), EXISTS (SELECT FROM ` + inboxTable + ` WHERE answered < $1)`
 )
 
 // Eraser removes copies of application data from the platform's own tables in a Target. It is safe for

@@ -30,9 +30,14 @@ func hero(t *testing.T, fields string) (m storage.Mapping, parse func(json strin
 
 func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(json string) proto.Message) {
 	t.Helper()
-	compiler := protocompile.Compiler{Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(map[string]string{
-		"hero.proto": `syntax = "proto3"; import "google/protobuf/timestamp.proto"; message Hero { ` + fields + ` } message Place { ` + place + ` }`,
-	})})}
+	compiler := protocompile.Compiler{
+		Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{
+			Accessor: protocompile.SourceAccessorFromMap(map[string]string{
+				"hero.proto": `syntax = "proto3"; import "google/protobuf/timestamp.proto"; message Hero { ` + fields +
+					` } message Place { ` + place + ` }`,
+			}),
+		}),
+	}
 	files, err := compiler.Compile(context.Background(), "hero.proto")
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +69,8 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 // columns it does not know, also in the changes of the new program.
 func TestSchemaEvolution(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; string name = 2;")
-	after, parseAfter := hero(t, "string id = 1; string name = 2; int64 level = 3; optional string title = 4; repeated string skills = 5; Place home = 6;")
+	after, parseAfter := hero(t, "string id = 1; string name = 2; int64 level = 3; optional string title = 4; "+
+		"repeated string skills = 5; Place home = 6;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
@@ -137,7 +143,8 @@ func TestSchemaEvolution(t *testing.T) {
 
 // Fields that no release has recorded are detected anywhere in an instance.
 func TestFieldsOfNewerPrograms(t *testing.T) {
-	const fields = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; map<string, string> notes = 5; "
+	const fields = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; " +
+		"map<string, string> notes = 5; "
 	before, _ := heroAt(t, fields+"reserved 9;", "string city = 1;")
 	_, parse := heroAt(t, fields+"string gone = 9; int64 level = 10;", "string city = 1; string zip = 2;")
 	dsn := devpostgres.Test(t).NewDatabase(t)

@@ -88,12 +88,14 @@ func (e *extension) consider(mine, other *model, fd protoreflect.FieldDescriptor
 		d.compare(own.Message(), fd.Message())
 		switch gained = d.gained; {
 		case d.renamed != nil && columns != nil:
-			return fmt.Errorf("another release stores nested field number %d as %s, and column %s has that name in its JSON; keep the name, or give the field another number",
+			return fmt.Errorf("another release stores nested field number %d as %s, "+
+				"and column %s has that name in its JSON; keep the name, or give the field another number",
 				d.renamed.Number(), d.renamed.FullName(), columns[0].Name)
 		case gained == nil:
 			return nil
 		case d.lost != nil && columns != nil:
-			return fmt.Errorf("another release stores the nested field %s, but not %s, so neither can write column %s for both; define the first, or reserve its number",
+			return fmt.Errorf("another release stores the nested field %s, but not %s, "+
+				"so neither can write column %s for both; define the first, or reserve its number",
 				gained.FullName(), d.lost.FullName(), columns[0].Name)
 		}
 	}
@@ -101,7 +103,8 @@ func (e *extension) consider(mine, other *model, fd protoreflect.FieldDescriptor
 	switch {
 	case taken: // the column now belongs to another field
 	case columns == nil && (!other.isGenerated() || ownColumns != nil), columns != nil && own != nil && e.position(columns[0].Name) < 0:
-		return fmt.Errorf("another release stores field %s with a hand-written mapping, which only that release can read and write; run that release, or define the field",
+		return fmt.Errorf("another release stores field %s with a hand-written mapping, "+
+			"which only that release can read and write; run that release, or define the field",
 			gained.FullName())
 	default:
 		e.add(fd, columns)

@@ -199,7 +199,8 @@ func (f *filter) contains(at field, text string) string {
 			break
 		}
 		fallthrough
-	case protoreflect.StringKind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.Sint64Kind, protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
+	case protoreflect.StringKind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.Sint64Kind,
+		protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
 		raw, _ := json.Marshal(text) // marshaling a string cannot fail
 		text = string(raw)
 	default:

@@ -66,27 +66,55 @@ func modelColumns() []modelColumn {
 		{name: "id", typ: "integer key", literals: []string{"0", "9", "10", "25"}, compare: compareDecimals},
 		{name: "title", typ: "text null", stored: texts, compare: strings.Compare, fold: same},
 		{name: "name", typ: "character varying(3) null", stored: texts, literals: []string{"a_bcd"}, compare: strings.Compare, fold: same},
-		{name: "code", typ: "character(2) null", stored: []string{"", "a", "ab"}, literals: []string{"abc"}, compare: strings.Compare, fold: same},
-		{name: "nick", typ: "public.citext null", stored: []string{"Ab", "aB", "C", "b", ""}, compare: comparing(strings.ToLower), fold: strings.ToLower},
-		{name: "owner", typ: "uuid null", stored: []string{uuid + "1", uuid + "a"}, literals: []string{"", uuid + "0"}, compare: strings.Compare, unsortable: true},
+		{
+			name: "code", typ: "character(2) null", stored: []string{"", "a", "ab"}, literals: []string{"abc"},
+			compare: strings.Compare, fold: same,
+		},
+		{
+			name: "nick", typ: "public.citext null", stored: []string{"Ab", "aB", "C", "b", ""},
+			compare: comparing(strings.ToLower), fold: strings.ToLower,
+		},
+		{
+			name: "owner", typ: "uuid null", stored: []string{uuid + "1", uuid + "a"},
+			literals: []string{"", uuid + "0"}, compare: strings.Compare, unsortable: true,
+		},
 		{
 			name: "mood", typ: "app.mood null", stored: []string{"low", "high"}, literals: []string{"", "mid"}, unsortable: true,
 			compare: comparing(func(s string) int { return slices.Index([]string{"low", "mid", "high"}, s) }),
 		},
-		{name: "due", typ: "date null", stored: []string{"2026-01-02", "2026-02-01", "2026-01-13"}, literals: []string{""}, compare: strings.Compare},
-		{name: "alarm", typ: "time without time zone null", stored: []string{"09:00:00", "10:00:00.5"}, literals: []string{""}, compare: strings.Compare, unsortable: true},
 		{
-			name: "at", typ: "timestamp(0) with time zone", stored: []string{"2026-11-01T05:30:00Z", "2026-11-01T05:30:01Z", "2026-02-11T05:30:00Z"},
-			literals: []string{"2026-11-01T05:30:00.5Z", "2026-11-01T07:30:00+02:00", "2026-11-01T05:30:00.0000001Z"}, compare: comparing(nanoseconds),
+			name: "due", typ: "date null", stored: []string{"2026-01-02", "2026-02-01", "2026-01-13"},
+			literals: []string{""}, compare: strings.Compare,
 		},
 		{
-			name: "done", typ: "timestamp without time zone null", stored: []string{"2026-11-01T05:59:59.9994", "2026-11-01T05:59:59.999401"},
+			name: "alarm", typ: "time without time zone null", stored: []string{"09:00:00", "10:00:00.5"},
+			literals: []string{""}, compare: strings.Compare, unsortable: true,
+		},
+		{
+			name: "at", typ: "timestamp(0) with time zone",
+			stored:   []string{"2026-11-01T05:30:00Z", "2026-11-01T05:30:01Z", "2026-02-11T05:30:00Z"},
+			literals: []string{"2026-11-01T05:30:00.5Z", "2026-11-01T07:30:00+02:00", "2026-11-01T05:30:00.0000001Z"},
+			compare:  comparing(nanoseconds),
+		},
+		{
+			name: "done", typ: "timestamp without time zone null",
+			stored:   []string{"2026-11-01T05:59:59.9994", "2026-11-01T05:59:59.999401"},
 			literals: []string{"", "2026-11-01T05:59:59.9994Z", "2026-11-01T05:59:59.9994009"}, compare: comparing(nanoseconds),
 		},
-		{name: "score", typ: "double precision null", stored: []string{"0.3", "0.30000000000000004", "NaN", "-Inf", "-0", "1e-300"}, literals: []string{"0"}, unset: "0", compare: compareFloats},
+		{
+			name: "score", typ: "double precision null",
+			stored: []string{"0.3", "0.30000000000000004", "NaN", "-Inf", "-0", "1e-300"}, literals: []string{"0"},
+			unset: "0", compare: compareFloats,
+		},
 		{name: "ratio", typ: "real null", stored: []string{"0.33333334", "0.3333333", "Inf", "0"}, unset: "0", compare: compareFloats},
-		{name: "amount", typ: "numeric(4,2) null", stored: []string{"0.00", "-1.25", "9.50", "10.00"}, literals: []string{"0", "9.5", "9.501", "1e3"}, unset: "0", compare: compareDecimals},
-		{name: "pieces", typ: "smallint null", stored: []string{"0", "-3", "20"}, literals: []string{"100000", "+0"}, unset: "0", compare: compareDecimals},
+		{
+			name: "amount", typ: "numeric(4,2) null", stored: []string{"0.00", "-1.25", "9.50", "10.00"},
+			literals: []string{"0", "9.5", "9.501", "1e3"}, unset: "0", compare: compareDecimals,
+		},
+		{
+			name: "pieces", typ: "smallint null", stored: []string{"0", "-3", "20"}, literals: []string{"100000", "+0"},
+			unset: "0", compare: compareDecimals,
+		},
 		{name: "urgent", typ: "boolean null", stored: []string{"true", "false"}, unset: "false", compare: strings.Compare},
 	}
 }
@@ -131,7 +159,9 @@ func randomFilter(rng *rand.Rand, columns []modelColumn, rows []modelRow, depth 
 	operator := pick(rng, []string{"=", "!=", "<", "<=", ">", ">="})
 	return fmt.Sprintf(`%s %s "%s"`, c.name, operator, escaped), func(r modelRow) bool {
 		order := c.compare(c.of(r), literal)
-		return map[string]bool{"=": order == 0, "!=": order != 0, "<": order < 0, "<=": order <= 0, ">": order > 0, ">=": order >= 0}[operator]
+		return map[string]bool{
+			"=": order == 0, "!=": order != 0, "<": order < 0, "<=": order <= 0, ">": order > 0, ">=": order >= 0,
+		}[operator]
 	}
 }
 
@@ -165,7 +195,9 @@ func randomRows(t *testing.T, rng *rand.Rand, target *Target, columns []modelCol
 	var tuples []string
 	for id := range 30 {
 		r, values := modelRow{}, []string{}
-		for _, c := range append(slices.Clip(columns), modelColumn{name: "tags", typ: "text[] null", stored: []string{"{}", "{x}", "{x,y}"}}) {
+		for _, c := range append(slices.Clip(columns), modelColumn{
+			name: "tags", typ: "text[] null", stored: []string{"{}", "{x}", "{x,y}"},
+		}) {
 			switch {
 			case c.name == "id":
 				r[c.name] = strconv.Itoa(id)
@@ -196,7 +228,8 @@ func TestListsMatchEvaluator(t *testing.T) {
 		mapped, defined = append(mapped, c.name+" "+c.typ), append(defined, definition)
 	}
 	underHostileSettings(t, func(t *testing.T, fresh func(*testing.T) string) {
-		target := withTables(t, fresh(t), "CREATE TYPE mood AS ENUM ('low', 'mid', 'high'); CREATE TABLE task ("+strings.Join(defined, ", ")+", tags text[], PRIMARY KEY (region, id))",
+		target := withTables(t, fresh(t), "CREATE TYPE mood AS ENUM ('low', 'mid', 'high'); CREATE TABLE task ("+
+			strings.Join(defined, ", ")+", tags text[], PRIMARY KEY (region, id))",
 			existing(t, "task", append(mapped, "tags text[] null")...))
 		for seed := range seeds(2, 5) {
 			rng := rand.New(rand.NewPCG(seed, uint64(len(t.Name()))))
@@ -236,7 +269,8 @@ func TestFilterForSetFields(t *testing.T) {
 	nested.Set(nested.Descriptor().Fields().ByName("raw"), protoreflect.ValueOfBytes([]byte{1}))
 	nested.Mutable(nested.Descriptor().Fields().ByName("parts")).List().Append(protoreflect.ValueOfMessage(part(k, "y", 1)))
 	target := ready(t, []storage.Mapping{k.Mapping("thing", "thing")})
-	writeChanges(t, target, batch("thing", storagetest.Put(k.Thing("b", nil), 1), storagetest.Put(k.Thing("c", map[string]any{"part": part(k, "", 0)}), 1),
+	writeChanges(t, target, batch("thing", storagetest.Put(k.Thing("b", nil), 1),
+		storagetest.Put(k.Thing("c", map[string]any{"part": part(k, "", 0)}), 1),
 		storagetest.Put(k.Thing("a", map[string]any{"user": "u", "flag": true, "huge": uint64(1), "raw": []byte{0}, "part": nested}), 1)))
 	for _, field := range []string{"user", "flag", "huge", "raw", "part.name", "part.raw", "part.parts"} {
 		for filter, want := range map[string]string{field + ":*": "a", "NOT " + field + ":*": "bc"} {

@@ -51,7 +51,9 @@ func (k foreignKey) managedBy(child storage.Mapping) (managed, hidden bool) {
 	if _, readOnly := child.Shared(); readOnly || child.InsertOnly {
 		return false, false
 	}
-	if k.fromChildTable || slices.ContainsFunc(child.Columns, func(c storage.Column) bool { return !c.ReadOnly && slices.Contains(k.columns, c.Name) }) {
+	if k.fromChildTable || slices.ContainsFunc(child.Columns, func(c storage.Column) bool {
+		return !c.ReadOnly && slices.Contains(k.columns, c.Name)
+	}) {
 		return true, false
 	}
 	return k.action == cascade, k.action == cascade
@@ -103,12 +105,16 @@ func (t *table) queueUnreferenced(work *pgx.Batch, k foreignKey, condition strin
 		if !rows.Next() {
 			return rows.Err()
 		}
-		return &pgconn.PgError{Severity: "ERROR", Code: foreignKeyViolation, Message: problem, Detail: string(rows.RawValues()[0]), TableName: k.table, ConstraintName: k.name}
+		return &pgconn.PgError{
+			Severity: "ERROR", Code: foreignKeyViolation, Message: problem, Detail: string(rows.RawValues()[0]),
+			TableName: k.table, ConstraintName: k.name,
+		}
 	})
 }
 
 // cascadeProblem explains why a row is not deleted although PostgreSQL would delete it.
-const cascadeProblem = "deleting the row would make PostgreSQL change the rows of instances that still refer to it; delete or change those instances"
+const cascadeProblem = "deleting the row would make PostgreSQL change the rows of instances that still refer to it; " +
+	"delete or change those instances"
 
 // queueNoCascade adds the statements that fail if deleting the given rows would change the rows of other instances,
 // which the processors would never learn.

@@ -27,7 +27,8 @@ func TestFrozenWriterLosesItsLocks(t *testing.T) {
 		ended <- frozen.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
 	}()
 	<-there
-	if err := next.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "heir"}), 1))); err != nil {
+	if err := next.Apply(t.Context(), update(0, storagetest.First,
+		storagetest.Put(k.Thing("a", map[string]any{"user": "heir"}), 1))); err != nil {
 		t.Errorf("the next writer: %v", err)
 	}
 	close(wake)
@@ -67,7 +68,8 @@ func TestServerTimesOutDeadClients(t *testing.T) {
 		user = "0"
 	}
 	for name, want := range map[string]string{
-		"idle_in_transaction_session_timeout": "5s", "tcp_keepalives_idle": "3", "tcp_keepalives_interval": "1", "tcp_keepalives_count": "5", "tcp_user_timeout": user,
+		"idle_in_transaction_session_timeout": "5s", "tcp_keepalives_idle": "3", "tcp_keepalives_interval": "1",
+		"tcp_keepalives_count": "5", "tcp_user_timeout": user,
 	} {
 		var got string
 		if err := tx.QueryRow(t.Context(), "SELECT current_setting($1)", name).Scan(&got); err != nil || got != want {

@@ -37,7 +37,8 @@ BEGIN
         END IF;
         RAISE EXCEPTION '% of table % is reserved for the Concern %; submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege',
-            HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting + ` = ''on'' in the same transaction, and then "instance repair --from database" for each instance.';
+            HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting +
+		` = ''on'' in the same transaction, and then "instance repair --from database" for each instance.';
     END IF;
     RETURN NULL;
 END $$`
@@ -89,7 +90,8 @@ func createGuard(function, table, events, concern, writer string) string {
 	call := fmt.Sprintf("EXECUTE FUNCTION %s(%s, %s)", function, literal("", concern), literal("", writer))
 	rowLevel := fmt.Sprintf("DROP TRIGGER IF EXISTS %s_row ON %s", function, table)
 	if rowEvents, ok := strings.CutPrefix(events, "TRUNCATE OR "); ok {
-		rowLevel = fmt.Sprintf("CREATE OR REPLACE TRIGGER %s_row AFTER %s ON %s FOR EACH ROW WHEN (current_setting('%s', true) IS DISTINCT FROM 'on' OR %s NOT IN ('', current_user)) %s",
+		rowLevel = fmt.Sprintf("CREATE OR REPLACE TRIGGER %s_row AFTER %s ON %s "+
+			"FOR EACH ROW WHEN (current_setting('%s', true) IS DISTINCT FROM 'on' OR %s NOT IN ('', current_user)) %s",
 			function, rowEvents, table, guardSetting, literal("", writer), call)
 	}
 	return fmt.Sprintf(`DO $rkcy$ DECLARE root regclass := %s; part regclass; BEGIN
@@ -99,7 +101,8 @@ END LOOP;
 IF EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = root) OR EXISTS (SELECT FROM pg_inherits WHERE inhrelid = root) THEN
     %s;
 END IF;
-END $rkcy$`, literal("", table), literal("", fmt.Sprintf("CREATE OR REPLACE TRIGGER %s BEFORE %s ON ", function, events)), literal("", " FOR EACH STATEMENT "+call), rowLevel)
+END $rkcy$`, literal("", table), literal("", fmt.Sprintf("CREATE OR REPLACE TRIGGER %s BEFORE %s ON ", function, events)),
+		literal("", " FOR EACH STATEMENT "+call), rowLevel)
 }
 
 // ownGuards returns the quoted names of the tables that are not imported, and for each the statement

@@ -66,7 +66,9 @@ func TestGuardRejectsOtherPrograms(t *testing.T) {
 	wantGuarded(t, target, "DELETE FROM first", true)
 
 	files := migrations(mappings)
-	files["00002_data.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up\nUPDATE first SET flag = true;\nALTER TABLE first ALTER \"order\" TYPE bigint, DROP big;\n")}
+	files["00002_data.sql"] = &fstest.MapFile{
+		Data: []byte("-- +goose Up\nUPDATE first SET flag = true;\nALTER TABLE first ALTER \"order\" TYPE bigint, DROP big;\n"),
+	}
 	files["00003_more.sql"] = &fstest.MapFile{Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nDELETE FROM own_word;\n")}
 	if applied, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err != nil || len(applied) != 2 {
 		t.Errorf("applied %v, want both migrations (%v)", applied, err)
@@ -81,7 +83,8 @@ CREATE TABLE early PARTITION OF thing FOR VALUES IN ('b')`)
 	installGuards(t, target)
 	wantGuarded(t, target, "TRUNCATE early", true)
 	execute(t, target.cfg.DSN, "CREATE TABLE late PARTITION OF thing DEFAULT")
-	if err := storagetest.WriteAll(t.Context(), target, batch("thing", storagetest.Put(storagetest.NewKind().Thing("a", nil), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target,
+		batch("thing", storagetest.Put(storagetest.NewKind().Thing("a", nil), 1))); err != nil {
 		t.Fatal(err)
 	}
 	wantGuarded(t, target, "DELETE FROM late", true)

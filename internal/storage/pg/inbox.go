@@ -20,9 +20,11 @@ const (
 	// readInbox reads the oldest pending commands. It never splits the commands that one database
 	// transaction inserted, because they must run as one transaction.
 	readInbox = `SELECT number, transaction::text, concern, key, command, payload::text, coalesce(begun, 'epoch') FROM ` + inboxTable + `
-WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE answered IS NULL ORDER BY number LIMIT 1000) ORDER BY number`
+WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTable +
+		` WHERE answered IS NULL ORDER BY number LIMIT 1000) ORDER BY number`
 	beginInbox  = `UPDATE ` + inboxTable + ` SET begun = now() WHERE number = ANY($1::bigint[]) AND begun IS NULL`
-	answerInbox = `UPDATE ` + inboxTable + ` AS i SET answered = CASE WHEN a.code <> '' THEN now() END, begun = CASE WHEN a.code <> '' THEN i.begun END,
+	answerInbox = `UPDATE ` + inboxTable +
+		` AS i SET answered = CASE WHEN a.code <> '' THEN now() END, begun = CASE WHEN a.code <> '' THEN i.begun END,
  result = nullif(a.result, '')::jsonb, code = nullif(a.code, ''), error = nullif(a.error, '')
 FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[]) AS a(number, result, code, error) WHERE i.number = a.number`
 	trimInbox = `DELETE FROM ` + inboxTable + ` WHERE answered < now() - $1::interval`

@@ -18,7 +18,8 @@ const (
 	// recordInsert is the statement with which a guard records that it has allowed an insert, or an update, which can change
 	// a key. An insert by a trigger is recorded even in a storage worker's transaction. The function is missing until the
 	// platform's migrations have run.
-	recordInsert = `IF (TG_OP IN ('INSERT', 'UPDATE') AND current_setting('` + workerSetting + `', true) IS DISTINCT FROM 'on' OR TG_OP = 'INSERT' AND pg_trigger_depth() > 1)
+	recordInsert = `IF (TG_OP IN ('INSERT', 'UPDATE') AND current_setting('` + workerSetting +
+		`', true) IS DISTINCT FROM 'on' OR TG_OP = 'INSERT' AND pg_trigger_depth() > 1)
         AND to_regproc('` + insertedFunction + `') IS NOT NULL THEN
         PERFORM ` + insertedFunction + `(TG_ARGV[0]);
     END IF;`
@@ -29,7 +30,8 @@ const (
 	// Users keep the guard of imported tables in their own migrations, so the query checks that it records inserts.
 	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.changed) FROM unnest($1::text[], $2::text[]) AS t(concern, name)
 JOIN pg_class r ON r.oid = to_regclass(t.name) AND r.relkind = 'r' AND NOT r.relispartition AND NOT r.relhassubclass
-JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` + guardFunction + `') AND g.tgenabled IN ('O', 'A') AND g.tgtype & 4 <> 0
+JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` + guardFunction +
+		`') AND g.tgenabled IN ('O', 'A') AND g.tgtype & 4 <> 0
 JOIN pg_proc f ON f.oid = g.tgfoid AND strpos(f.prosrc, '` + insertedFunction + `') > 0
 LEFT JOIN ` + changedTable + ` c ON c.concern = t.concern AND c.key = '{}' ORDER BY g.oid`
 )

@@ -82,7 +82,8 @@ func TestInsertOnlyTableNeedsNoGuardForItsFilter(t *testing.T) {
 func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 	kind := storagetest.NewKind()
 	target := readyAt(t, Config{
-		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{kind.Mapping("thing", "thing")}, MaxConns: 2, LoadTimeout: time.Minute,
+		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{kind.Mapping("thing", "thing")},
+		MaxConns: 2, LoadTimeout: time.Minute,
 	})
 	if err := storagetest.WriteAll(t.Context(), target, batch("thing", storagetest.Put(kind.Thing("a", nil), 1))); err != nil {
 		t.Fatal(err)
@@ -91,7 +92,8 @@ func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 	err := target.ScanInstanceKeys(t.Context(), "thing", func([]string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		if target.ScanInstanceKeys(ctx, "thing", func([]string) error { return nil }) == nil || target.ScanKeys(ctx, 1, 0, func([]int64) {}) == nil {
+		if target.ScanInstanceKeys(ctx, "thing", func([]string) error { return nil }) == nil ||
+			target.ScanKeys(ctx, 1, 0, func([]int64) {}) == nil {
 			t.Error("a second scan has taken the last connection")
 		}
 		found, err := target.Load(t.Context(), "thing", []string{"a"})

@@ -88,7 +88,8 @@ func libpqConnectionOf(dsn string) (libpqConnection, error) {
 		out.env = append(out.env, "PGSERVICEFILE="+file)
 	}
 	if out.sslPassword != "" && params["service"]+os.Getenv("PGSERVICE") != "" {
-		return libpqConnection{}, errors.New("a DSN that uses a service cannot pass its sslpassword to another program; move that parameter to the service file")
+		return libpqConnection{}, errors.New("a DSN that uses a service cannot pass its sslpassword to another program; " +
+			"move that parameter to the service file")
 	}
 	for _, key := range slices.Sorted(maps.Keys(params)) {
 		if params[key] != "" {
@@ -101,7 +102,10 @@ func libpqConnectionOf(dsn string) (libpqConnection, error) {
 // systemRoots returns a value of sslrootcert that selects the system's root CAs. It prefers a file,
 // because libpq accepts "system" only since version 16.
 func systemRoots() string {
-	for _, file := range []string{os.Getenv("SSL_CERT_FILE"), "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"} {
+	for _, file := range []string{
+		os.Getenv("SSL_CERT_FILE"), "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt",
+		"/etc/ssl/cert.pem",
+	} {
 		if _, err := os.Stat(file); err == nil { //nolint:gosec // the operator has chosen the file
 			return file
 		}

@@ -56,7 +56,8 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	case in.Complete:
 		err = t.Read(ctx, true, func(tx pgx.Tx) error { return read(tx) })
 	case tbl.several() || q.scope.inexact: // several queries must read from one snapshot
-		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error { return read(tx) })
+		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
+			func(tx pgx.Tx) error { return read(tx) })
 	default:
 		err = read(t.pool)
 	}
@@ -132,7 +133,8 @@ type listQuery struct {
 
 func (t *table) query(in ListRequest) (*listQuery, error) {
 	if t.mapping.InsertOnly {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%s cannot be listed, because its table has no key; query table %s with SQL", t.mapping.Concern, nameOf(t.mapping))
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"%s cannot be listed, because its table has no key; query table %s with SQL", t.mapping.Concern, nameOf(t.mapping))
 	}
 	q := &listQuery{table: t, filter: filter{table: t}, size: in.PageSize}
 	switch {
@@ -188,7 +190,8 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 		}
 		values, by = append(values, o.SQL+"::text"), append(by, sql+o.Direction())
 	}
-	q.sql = fmt.Sprintf("SELECT %s, %s FROM %s AS t%s ORDER BY %s LIMIT %d", t.selected, strings.Join(values, ", "), nameOf(t.mapping), where, strings.Join(by, ", "), q.size+1)
+	q.sql = fmt.Sprintf("SELECT %s, %s FROM %s AS t%s ORDER BY %s LIMIT %d",
+		t.selected, strings.Join(values, ", "), nameOf(t.mapping), where, strings.Join(by, ", "), q.size+1)
 	return q, nil
 }
 
@@ -226,7 +229,8 @@ type pageToken struct {
 }
 
 func errPageToken() error {
-	return txn.Errorf(errcode.InvalidArgument, "page_token: the token does not match this Concern, filter and order_by; start again without a token").
+	return txn.Errorf(errcode.InvalidArgument,
+		"page_token: the token does not match this Concern, filter and order_by; start again without a token").
 		With(errdetail.Field, "page_token")
 }
 
@@ -332,7 +336,10 @@ func (q *listQuery) collectPage(rows pgx.Rows, found map[string]*loaded) (items 
 		platform := len(values) - len(q.orders)
 		key := q.mapping.KeyOf(values)
 		items = append(items, PageItem{Key: key, sort: values[platform:]})
-		found[key] = &loaded{rows: storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.children))}, platform: values[n:platform:platform]}
+		found[key] = &loaded{
+			rows:     storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.children))},
+			platform: values[n:platform:platform],
+		}
 	}
 	rows.Close()
 	return items, next, rows.Err()

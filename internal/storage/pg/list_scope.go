@@ -94,7 +94,8 @@ func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.Field
 	shared := rule.Public || rule.Tenant != nil && len(rule.Owner) == 0
 	for _, clause := range []string{"filter", "order_by"} {
 		if i := slices.IndexFunc(paths[clause], func(p pgtype.Path) bool { return within(p, nesting) }); i >= 0 {
-			return txn.Errorf(errcode.PermissionDenied, "%s: %s can hold instances that you may not see; use another field", clause, paths[clause][i].Name).
+			return txn.Errorf(errcode.PermissionDenied, "%s: %s can hold instances that you may not see; use another field",
+				clause, paths[clause][i].Name).
 				With(errdetail.Field, clause)
 		}
 		i := slices.IndexFunc(paths[clause], func(p pgtype.Path) bool { return within(p, rule.Private) })
@@ -111,7 +112,8 @@ func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.Field
 		if len(rule.Owner) > 0 {
 			remedy += fmt.Sprintf(", or list only your own instances with the filter %s = %q", rule.Owner[0].Name(), c.Name)
 		}
-		return txn.Errorf(errcode.PermissionDenied, "%s: %s is private; %s", clause, paths[clause][i].Name, remedy).With(errdetail.Field, clause)
+		return txn.Errorf(errcode.PermissionDenied, "%s: %s is private; %s",
+			clause, paths[clause][i].Name, remedy).With(errdetail.Field, clause)
 	}
 	return nil
 }
@@ -197,7 +199,8 @@ func sealToken(log *sink.Log, c txn.Caller, token string) (string, error) {
 		return "", err
 	}
 	padded := token + strings.Repeat(" ", tokenBlock-len(token)%tokenBlock)
-	return base64.RawURLEncoding.EncodeToString(aead.Seal(nil, nil, []byte(padded), nil)), nil //nolint:gosec // the cipher generates a random nonce
+	//nolint:gosec // the cipher generates a random nonce
+	return base64.RawURLEncoding.EncodeToString(aead.Seal(nil, nil, []byte(padded), nil)), nil
 }
 
 // openToken is the inverse of sealToken.

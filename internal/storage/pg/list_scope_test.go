@@ -47,7 +47,10 @@ func ruled(t *testing.T, k storagetest.Kind, v *rkcyv1.Visibility, c txn.Caller)
 func TestListAppliesVisibilityRule(t *testing.T) {
 	k := storagetest.NewKind()
 	var things []*rkcyv1.Change
-	for i, f := range [][3]string{{"ann", "", "t1"}, {"bob", "ann", "t1"}, {"bob", "", "t1"}, {"ann", "", "t2"}, {"", "", ""}, {"ann", "", "t1"}, {"bob", "", "t1"}} {
+	for i, f := range [][3]string{
+		{"ann", "", "t1"}, {"bob", "ann", "t1"}, {"bob", "", "t1"}, {"ann", "", "t2"}, {"", "", ""},
+		{"ann", "", "t1"}, {"bob", "", "t1"},
+	} {
 		things = append(things, storagetest.Put(k.Thing(string(rune('a'+i)), map[string]any{
 			"user": f[0], "maybe_text": f[1], "left": f[2], "flag": i%3 != 0, "part": part(k, "SECRET-"+f[0], int64(-i)),
 		}), 1))
@@ -137,7 +140,8 @@ func TestListAppliesRuleWithoutOwnerColumn(t *testing.T) {
 	}
 	in := ruled(t, k, &rkcyv1.Visibility{Owner: []string{"user"}}, endUser("ann", ""))
 	in.PageSize = 2
-	if page, err := target.List(t.Context(), in); err != nil || len(page.Instances) != 2 || page.Instances[0].Key != "2" || page.Instances[1].Key != "4" || page.Next != "" {
+	if page, err := target.List(t.Context(), in); err != nil || len(page.Instances) != 2 ||
+		page.Instances[0].Key != "2" || page.Instances[1].Key != "4" || page.Next != "" {
 		t.Errorf("%+v, %v; want 2 and 4, and no token", page, err)
 	}
 }
@@ -157,7 +161,9 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, filter := range []string{"owner = ANN AND gold > 49", "owner = ANN AND gold > 50"} {
-		page, err := target.List(t.Context(), ListRequest{Concern: "purse", Filter: filter, PageSize: 1, Caller: endUser("ANN", ""), Rules: rules})
+		page, err := target.List(t.Context(), ListRequest{
+			Concern: "purse", Filter: filter, PageSize: 1, Caller: endUser("ANN", ""), Rules: rules,
+		})
 		if err != nil || len(page.Instances) != 1 || page.Next != "" {
 			t.Errorf("%s: %+v, %v; want one instance and no token", filter, page, err)
 		}
@@ -168,7 +174,8 @@ func TestListOfEndUserInLargeTable(t *testing.T) {
 	k, dsn := storagetest.NewKind(), devpostgres.Test(t).NewDatabase(t)
 	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{k.Mapping("thing", "thing")}})
 	fillThings(t, target, dsn, map[string]string{
-		"id": "'HIDDEN' || lpad(i::text, 6, '0')", "left": "'u' || i % 5000", "maybe_text": "'u' || i % 4999", "flag": "i = 11000", "parts": "'{}'",
+		"id": "'HIDDEN' || lpad(i::text, 6, '0')", "left": "'u' || i % 5000", "maybe_text": "'u' || i % 4999",
+		"flag": "i = 11000", "parts": "'{}'",
 	})
 	target.Bind(sink.Log{ID: "random"})
 

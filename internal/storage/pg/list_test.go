@@ -59,9 +59,17 @@ func TestListFilters(t *testing.T) {
 	words.Append(protoreflect.ValueOfString(`say "hi"`))
 	words.Append(protoreflect.ValueOfString("b"))
 	target := listable(t,
-		storagetest.Put(k.Thing("a", map[string]any{"user": "Brock", "order": int32(1), "big": int64(-5), "flag": true, "huge": uint64(9), "color": protoreflect.EnumNumber(7), "maybe_int": int32(0)}), 1),
-		storagetest.Put(k.Thing("b", map[string]any{"user": "Brock's 100%", "order": int32(2), "big": int64(5), "huge": uint64(10), "part": part(k, "x", 7), "double": 1.5}), 1),
-		storagetest.Put(k.Thing("c", map[string]any{"user": "", "order": int32(2), "words": words, "maybe_int": int32(3), "maybe_text": "t"}), 1),
+		storagetest.Put(k.Thing("a", map[string]any{
+			"user": "Brock", "order": int32(1), "big": int64(-5), "flag": true, "huge": uint64(9),
+			"color": protoreflect.EnumNumber(7), "maybe_int": int32(0),
+		}), 1),
+		storagetest.Put(k.Thing("b", map[string]any{
+			"user": "Brock's 100%", "order": int32(2), "big": int64(5), "huge": uint64(10),
+			"part": part(k, "x", 7), "double": 1.5,
+		}), 1),
+		storagetest.Put(k.Thing("c", map[string]any{
+			"user": "", "order": int32(2), "words": words, "maybe_int": int32(3), "maybe_text": "t",
+		}), 1),
 	)
 	for filter, want := range map[string]string{
 		"":                                      "abc",
@@ -119,7 +127,8 @@ func TestListFilters(t *testing.T) {
 }
 
 func TestListRejectsInvalidRequests(t *testing.T) {
-	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1), storagetest.Put(storagetest.NewKind().Thing("b", nil), 1))
+	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1),
+		storagetest.Put(storagetest.NewKind().Thing("b", nil), 1))
 	first, err := target.List(t.Context(), ListRequest{Concern: "thing", PageSize: 1})
 	if err != nil || first.Next == "" {
 		t.Fatal(first, err)
@@ -168,7 +177,10 @@ func TestListPages(t *testing.T) {
 	k, rng := storagetest.NewKind(), rand.New(rand.NewPCG(1, 2))
 	var things []*rkcyv1.Change
 	for i := range 60 {
-		fields := map[string]any{"user": strings.Repeat("x", rng.IntN(3)), "order": int32(rng.IntN(3)), "huge": uint64(rng.IntN(12)), "double": float64(rng.IntN(3)) / 3}
+		fields := map[string]any{
+			"user": strings.Repeat("x", rng.IntN(3)), "order": int32(rng.IntN(3)), "huge": uint64(rng.IntN(12)),
+			"double": float64(rng.IntN(3)) / 3,
+		}
 		if i%3 > 0 {
 			fields["maybe_big"], fields["part"] = int64(rng.IntN(3)-1), part(k, "", int64(rng.IntN(3)))
 		}
@@ -191,7 +203,8 @@ func TestListPages(t *testing.T) {
 		if cut := keys(t, target, in); !slices.Equal(cut, whole) {
 			t.Errorf("%+v: in pages %v\nat once %v", in, cut, whole)
 		}
-		if all := slices.Compact(slices.Sorted(slices.Values(whole))); len(all) != len(whole) || in.Filter == "" && len(all) != len(things) {
+		if all := slices.Compact(slices.Sorted(slices.Values(whole))); len(all) != len(whole) ||
+			in.Filter == "" && len(all) != len(things) {
 			t.Errorf("%+v: %d instances, %d different ones", in, len(whole), len(all))
 		}
 	}
@@ -201,16 +214,20 @@ func TestListPages(t *testing.T) {
 func TestListInstances(t *testing.T) {
 	k := storagetest.NewKind()
 	large := k.Thing("a", map[string]any{"user": strings.Repeat("x", 1<<20), "order": int32(4), "part": part(k, "p", 1)})
-	target := listable(t, storagetest.Put(large, 7), storagetest.Put(k.Thing("b", map[string]any{"user": strings.Repeat("y", 3<<20)}), 1), storagetest.Put(k.Thing("c", nil), 1))
+	target := listable(t, storagetest.Put(large, 7),
+		storagetest.Put(k.Thing("b", map[string]any{"user": strings.Repeat("y", 3<<20)}), 1),
+		storagetest.Put(k.Thing("c", nil), 1))
 	page, err := target.List(t.Context(), ListRequest{Concern: "thing"})
 	if err != nil || len(page.Instances) != 2 || page.Next == "" {
 		t.Fatal(len(page.Instances), err)
 	}
 	got := k.New()
-	if err := proto.Unmarshal(page.Instances[0].GetValue(), got); err != nil || !proto.Equal(got, large) || page.Instances[0].GetVersion() != 7 {
+	if err := proto.Unmarshal(page.Instances[0].GetValue(), got); err != nil || !proto.Equal(got, large) ||
+		page.Instances[0].GetVersion() != 7 {
 		t.Error(err, page.Instances[0].GetVersion())
 	}
-	if page, err = target.List(t.Context(), ListRequest{Concern: "thing", PageToken: page.Next}); err != nil || len(page.Instances) != 1 || page.Next != "" {
+	if page, err = target.List(t.Context(), ListRequest{Concern: "thing", PageToken: page.Next}); err != nil ||
+		len(page.Instances) != 1 || page.Next != "" {
 		t.Error(page, err)
 	}
 }
@@ -231,7 +248,9 @@ func fillThings(t *testing.T, target *Target, dsn string, columns map[string]str
 			names, values = append(names, quote(c.Name)), append(values, value)
 		}
 	}
-	execute(t, dsn, fmt.Sprintf("INSERT INTO thing (%s, rkcy_version, rkcy_time) SELECT %s, 1, now() FROM generate_series(1, %d) AS i", strings.Join(names, ", "), strings.Join(values, ", "), largeTable))
+	execute(t, dsn,
+		fmt.Sprintf("INSERT INTO thing (%s, rkcy_version, rkcy_time) SELECT %s, 1, now() FROM generate_series(1, %d) AS i",
+			strings.Join(names, ", "), strings.Join(values, ", "), largeTable))
 	execute(t, dsn, "ANALYZE thing")
 }
 
@@ -239,18 +258,25 @@ func fillThings(t *testing.T, target *Target, dsn string, columns map[string]str
 func TestListNeedsIndex(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}})
-	fillThings(t, target, dsn, map[string]string{"id": "i::text", "user": "'u' || i % 1000", "order": "i % 5000", "double": "i", "flag": "i % 2 = 0", "huge": "i", "parts": "'{}'"})
+	fillThings(t, target, dsn, map[string]string{
+		"id": "i::text", "user": "'u' || i % 1000", "order": "i % 5000", "double": "i", "flag": "i % 2 = 0",
+		"huge": "i", "parts": "'{}'",
+	})
 	list := func(in ListRequest) (*Page, error) {
 		in.Concern, in.PageSize = "thing", 10
 		return target.List(t.Context(), in)
 	}
-	for _, in := range []ListRequest{{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"}, {Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"}} {
+	for _, in := range []ListRequest{
+		{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"},
+		{Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"},
+	} {
 		if _, err := list(in); err != nil {
 			t.Errorf("%+v: %v", in, err)
 		}
 	}
 	for _, in := range []ListRequest{
-		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"}, {Filter: "real > 5"}, {Filter: "user = zz*"},
+		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"},
+		{Filter: "real > 5"}, {Filter: "user = zz*"},
 		{Filter: "words:x"}, {Filter: "part.n = 7"}, {Filter: "order = 7 OR unsigned = 7"},
 	} {
 		_, err := list(in)

@@ -31,7 +31,8 @@ func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
 	}
 	if shared, _ := tbl.mapping.Shared(); shared {
 		return s, txn.Errorf(errcode.FailedPrecondition,
-			"%s has no live lists, because other programs change table %s without the log; poll List instead", in.Concern, nameOf(tbl.mapping))
+			"%s has no live lists, because other programs change table %s without the log; poll List instead",
+			in.Concern, nameOf(tbl.mapping))
 	}
 	q, err := tbl.query(in)
 	if err != nil {

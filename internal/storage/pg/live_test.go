@@ -75,7 +75,8 @@ func TestSelectionAgreesWithSQLOnColumnTypes(t *testing.T) {
 		mapped, defined = append(mapped, c.name+" "+c.typ), append(defined, definition)
 	}
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
-		"CREATE EXTENSION citext; CREATE SCHEMA app; CREATE TYPE app.mood AS ENUM ('low', 'mid', 'high'); CREATE TABLE task ("+strings.Join(defined, ", ")+", tags text[], PRIMARY KEY (region, id))",
+		"CREATE EXTENSION citext; CREATE SCHEMA app; CREATE TYPE app.mood AS ENUM ('low', 'mid', 'high'); CREATE TABLE task ("+
+			strings.Join(defined, ", ")+", tags text[], PRIMARY KEY (region, id))",
 		existing(t, "task", append(mapped, "tags text[] null")...))
 	for seed := range seeds(2, 20) {
 		rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
@@ -96,21 +97,29 @@ func TestSelectionAgreesWithSQLOnFieldKinds(t *testing.T) {
 	k := storagetest.NewKind()
 	target := listable(t,
 		storagetest.Put(k.Thing("a", map[string]any{
-			"user": "u", "big": int64(-5), "flag": true, "huge": uint64(9), "color": protoreflect.EnumNumber(7), "maybe_int": int32(0), "part": part(k, "x", 7),
+			"user": "u", "big": int64(-5), "flag": true, "huge": uint64(9), "color": protoreflect.EnumNumber(7),
+			"maybe_int": int32(0), "part": part(k, "x", 7),
 		}), 1),
-		storagetest.Put(k.Thing("b", map[string]any{"user": "u", "huge": uint64(1 << 63), "maybe_int": int32(3), "maybe_text": "t", "part": part(k, "\x00", 9)}), 1),
+		storagetest.Put(k.Thing("b", map[string]any{
+			"user": "u", "huge": uint64(1 << 63), "maybe_int": int32(3), "maybe_text": "t", "part": part(k, "\x00", 9),
+		}), 1),
 		storagetest.Put(k.Thing("c", nil), 1))
 	for query, want := range map[string]string{
-		";": "abc", "id = a;": "a", `user != "";id desc`: "ba", "user = u* AND flag = false;": "b", "big <= -05;": "a", "huge > 08;huge desc": "ba",
-		"color = COLOR_RED;": "a", ";color desc, flag": "abc", "maybe_int = 0;": "ac", "maybe_int:*;": "ab", `maybe_text = "";`: "ac", "NOT part:*;": "c",
+		";": "abc", "id = a;": "a", `user != "";id desc`: "ba", "user = u* AND flag = false;": "b", "big <= -05;": "a",
+		"huge > 08;huge desc": "ba", "color = COLOR_RED;": "a", ";color desc, flag": "abc", "maybe_int = 0;": "ac",
+		"maybe_int:*;": "ab", `maybe_text = "";`: "ac", "NOT part:*;": "c",
 		"part.n > 0;": "a", ";part.n desc": "acb", // SQL does not see inside the part of b
 	} {
 		filter, orderBy, _ := strings.Cut(query, ";")
-		if got, err := wantSameInMemory(t, target, ListRequest{Concern: "thing", Filter: filter, OrderBy: orderBy}); err != nil || strings.Join(got, "") != want {
+		if got, err := wantSameInMemory(t, target, ListRequest{
+			Concern: "thing", Filter: filter, OrderBy: orderBy,
+		}); err != nil || strings.Join(got, "") != want {
 			t.Errorf("%s selects %q, %v; want %s", query, got, err, want)
 		}
 	}
-	for _, filter := range []string{"words:a", "user:*", "nothing = 1", "big = x", strings.Repeat("big != 1 AND ", maxLiveComparisons) + "big != 1"} {
+	for _, filter := range []string{
+		"words:a", "user:*", "nothing = 1", "big = x", strings.Repeat("big != 1 AND ", maxLiveComparisons) + "big != 1",
+	} {
 		if _, err := target.Selection(ListRequest{Concern: "thing", Filter: filter}); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: got %v", filter, err)
 		}
@@ -159,7 +168,8 @@ func TestScanReadsOneStateWithItsRejectedChanges(t *testing.T) {
 		}
 		return true
 	})
-	if err != nil || !slices.Equal(got, []string{"b2 true", "a1 false", "c1 false"}) || at.CutNumber != 2 || string(at.Frontier) != "after 1" {
+	if err != nil || !slices.Equal(got, []string{"b2 true", "a1 false", "c1 false"}) || at.CutNumber != 2 ||
+		string(at.Frontier) != "after 1" {
 		t.Errorf("got %q at %+v, %v", got, at, err)
 	}
 }

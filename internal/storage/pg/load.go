@@ -32,7 +32,9 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 }
 
 // LoadWithDeleted implements processor.Loader.
-func (t *Target) LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (t *Target) LoadWithDeleted(
+	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	if tbl := t.tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.canHave) {
 		return map[string]*rkcyv1.Instance{}, nil
 	}
@@ -154,7 +156,9 @@ func (e scanError) Unwrap() error { return e.error }
 //
 // It makes one round trip. If an instance spans several tables, it uses a snapshot, because a writer may commit between
 // two statements. Otherwise it is enough to read rejected changes first: a row read afterward is at least as recent.
-func (t *Target) read(ctx context.Context, tbl *table, keys []string, deleted record.DeletedVersions) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+func (t *Target) read(
+	ctx context.Context, tbl *table, keys []string, deleted record.DeletedVersions,
+) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	found := map[string]*loaded{}
 	var rejected map[string]*rkcyv1.Instance
 	work := &pgx.Batch{}
@@ -188,7 +192,9 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string, deleted re
 
 // assemble decodes instances from the rows in found and from the rejected changes, which take
 // precedence. It returns an error for each unreadable instance. It modifies found.
-func (t *table) assemble(found map[string]*loaded, rejected map[string]*rkcyv1.Instance) (out map[string]*rkcyv1.Instance, unreadable []error) {
+func (t *table) assemble(
+	found map[string]*loaded, rejected map[string]*rkcyv1.Instance,
+) (out map[string]*rkcyv1.Instance, unreadable []error) {
 	out = make(map[string]*rkcyv1.Instance, len(found))
 	shared, _ := t.mapping.Shared()
 	for key, instance := range rejected {
@@ -217,7 +223,9 @@ func (t *table) assemble(found map[string]*loaded, rejected map[string]*rkcyv1.I
 }
 
 // bisect isolates the keys whose rows caused a scanError, and reads the others.
-func (t *table) bisect(ctx context.Context, target *Target, keys []string, deleted record.DeletedVersions, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+func (t *table) bisect(
+	ctx context.Context, target *Target, keys []string, deleted record.DeletedVersions, cause error,
+) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {
 		return out, []error{t.errUnreadable(keys[0], cause)}, nil
@@ -260,7 +268,9 @@ func (t *table) collect(rows pgx.Rows, found map[string]*loaded) error {
 		if err != nil {
 			return scanError{err}
 		}
-		found[t.mapping.KeyOf(values)] = &loaded{rows: storage.Rows{Values: values[:n], Children: make([][][]any, len(t.children))}, platform: values[n:]}
+		found[t.mapping.KeyOf(values)] = &loaded{
+			rows: storage.Rows{Values: values[:n], Children: make([][][]any, len(t.children))}, platform: values[n:],
+		}
 	}
 	return rows.Err()
 }

@@ -26,7 +26,8 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 	// Corrupt two instances. The mapping cannot decode the row of "b". The rejected change of "d"
 	// is not valid protobuf, which ends the whole query.
 	execute(t, target.cfg.DSN, `UPDATE first SET words = '{"no":"list"}' WHERE id = 'b';
-		INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('`+storagetest.First+`', 'd', 0, 0, '\xff', '')`)
+		INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('`+storagetest.First+
+		`', 'd', 0, 0, '\xff', '')`)
 	found, err := target.Load(t.Context(), storagetest.First, keys)
 	if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, []string{"a", "c", "e"}) {
 		t.Errorf("loaded %v, %v", got, err)

@@ -34,7 +34,8 @@ const (
 	migrationLock = "8244792916009641842"
 	// tryMigrationLock tries to acquire migrationLock for the current transaction, and disables the
 	// server's idle and transaction timeouts for that transaction.
-	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(` + migrationLock + `), set_config('idle_in_transaction_session_timeout', '0', true),
+	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(` + migrationLock +
+		`), set_config('idle_in_transaction_session_timeout', '0', true),
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', '0', true) END`
 )
 
@@ -106,7 +107,9 @@ func checkPending(ctx context.Context, providers []*goose.Provider, migrations f
 			}
 			for i, line := range strings.Split(string(text), "\n") {
 				if left, ok := strings.CutPrefix(strings.TrimSpace(line), strings.TrimSpace(byHand)); ok {
-					return txn.Errorf(errcode.FailedPrecondition, "%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete that line:%s", s.Source.Path, i+1, left)
+					return txn.Errorf(errcode.FailedPrecondition,
+						"%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete that line:%s",
+						s.Source.Path, i+1, left)
 				}
 			}
 			if pooled {

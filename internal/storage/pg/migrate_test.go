@@ -25,7 +25,11 @@ func TestMigrate(t *testing.T) {
 		"00002_b.sql": file("-- +goose Up\nCREATE TABLE b (n int);\nCREATE TABLE c (n int);\n"),
 		"README.md":   file("not a migration"),
 	}
-	all := []string{"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_changed.sql", "00005_inbox.sql", "00006_outcome.sql", "00007_position.sql", "00008_pending.sql", "00009_platform.sql", "00010_model.sql", "00001_a.sql", "00002_b.sql"}
+	all := []string{
+		"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_changed.sql", "00005_inbox.sql",
+		"00006_outcome.sql", "00007_position.sql", "00008_pending.sql", "00009_platform.sql", "00010_model.sql",
+		"00001_a.sql", "00002_b.sql",
+	}
 	check := func(what string, want []string, do func() ([]string, error)) {
 		t.Helper()
 		if got, err := do(); err != nil || !slices.Equal(got, want) {
@@ -146,7 +150,9 @@ func TestCheckSchema(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	target := open(t, Config{DSN: dsn, Mappings: mappings})
 	err := target.CheckSchema(t.Context())
-	for _, want := range []string{"rkcy_applied_offset is missing", "table first of first is missing", `table "user" of second is missing`, migrateHint} {
+	for _, want := range []string{
+		"rkcy_applied_offset is missing", "table first of first is missing", `table "user" of second is missing`, migrateHint,
+	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in: %v", want, err)
 		}
@@ -163,7 +169,8 @@ func TestCheckSchema(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), target, batch("third", storagetest.Put(k.Thing("a", map[string]any{"order": int32(7)}), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target,
+		batch("third", storagetest.Put(k.Thing("a", map[string]any{"order": int32(7)}), 1))); err != nil {
 		t.Error(err)
 	}
 	if got, err := target.Load(t.Context(), "third", []string{"a"}); err != nil || len(got) != 1 {
@@ -181,7 +188,8 @@ func TestCheckSchema(t *testing.T) {
 		DROP TABLE third`)
 	err = target.CheckSchema(t.Context())
 	for _, want := range []string{
-		"table first: column words jsonb is missing", "table first: column part is NOT NULL", "table first: column id is not the primary key",
+		"table first: column words jsonb is missing", "table first: column part is NOT NULL",
+		"table first: column id is not the primary key",
 		"table first: column surprise is NOT NULL without a default", `table "user": column rkcy_version bigint is missing`,
 		`table "user": column big is integer, want bigint`, `table "user": column user is character varying(3), want text`,
 		"table third of third is missing",

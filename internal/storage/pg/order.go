@@ -82,9 +82,11 @@ func foreignKeysTo(ctx context.Context, db querier, mappings []storage.Mapping) 
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (k foreignKey, err error) {
-		err = row.Scan(&k.name, &k.child, &k.parent, &k.fromChildTable, &k.toChildTable, &k.table, &k.columns, &k.refers, &k.action, &k.readable, &k.stored, &k.numbered)
+		err = row.Scan(&k.name, &k.child, &k.parent, &k.fromChildTable, &k.toChildTable, &k.table, &k.columns,
+			&k.refers, &k.action, &k.readable, &k.stored, &k.numbered)
 		if k.child != "" {
-			k.managed, k.hidden = k.managedBy(mappings[slices.IndexFunc(mappings, func(m storage.Mapping) bool { return m.Concern == k.child })])
+			k.managed, k.hidden = k.managedBy(mappings[slices.IndexFunc(mappings,
+				func(m storage.Mapping) bool { return m.Concern == k.child })])
 		}
 		return k, err
 	})

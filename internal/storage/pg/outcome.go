@@ -21,7 +21,8 @@ import (
 const (
 	outcomeTable = "rkcy_outcome"
 
-	insertOutcomes = `INSERT INTO ` + outcomeTable + ` (generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
+	insertOutcomes = `INSERT INTO ` + outcomeTable +
+		` (generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`
 	// Only the database's clock decides which keys have expired. A row without keys also stays for the window, because
 	// an erasure needs its records to find the copies in other rows.
@@ -31,8 +32,9 @@ WHERE written < now() - $1::interval AND (NOT history OR last < $2) LIMIT $3 FOR
 	// would keep scanning it as it grows. selectKeys phrases its condition on the "written" column
 	// so that the planner cannot choose that column's index.
 	beginKeys  = `SELECT now() - $1::interval, set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
-	selectKeys = `SELECT records FROM ` + outcomeTable + ` WHERE key_terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
-	scanKeys   = `SELECT key_terms FROM ` + outcomeTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
+	selectKeys = `SELECT records FROM ` + outcomeTable +
+		` WHERE key_terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
+	scanKeys = `SELECT key_terms FROM ` + outcomeTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
 
 	// expiryMargin delays the deletion of expired records. The age of a UUIDv7 idempotency key is taken from its
 	// timestamp, which is too late if the client's clock runs fast. With the margin, such a key has also expired
@@ -86,7 +88,9 @@ func queueOutcomes(work *pgx.Batch, batches []sink.Batch) error {
 // LoadKeys returns the idempotency records of the given keys, omitting records older than the
 // window. It also returns the start of the window according to the database's clock. It returns the
 // same errors as Load.
-func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
+func (t *Target) LoadKeys(
+	ctx context.Context, keys []string, window time.Duration,
+) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
 	terms, hashes := idempotency.Probe(keys)
 	err = t.guarded(ctx, outcomeTable, func(ctx context.Context) error {
 		search := idempotency.NewSearch(keys...)

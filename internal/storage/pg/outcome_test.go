@@ -40,7 +40,8 @@ func TestIdempotencyRecords(t *testing.T) {
 	target := readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(k)})
 	dated, future := txn.NewID().String(), fmt.Sprintf("%08x-0000-7000-8000-000000000000", time.Now().Add(time.Hour).UnixMilli()>>16)
 	stored := []string{"order-1", "with\x00NUL", dated, future}
-	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, stored[:2]...), keyBlock(t, stored[2:]...))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, stored[:2]...),
+		keyBlock(t, stored[2:]...))); err != nil {
 		t.Fatal(err)
 	}
 	wantFound := func(window time.Duration, want ...string) {
@@ -91,7 +92,8 @@ func TestEraserDeletesOnlyExpiredRows(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	e := Eraser{readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(storagetest.NewKind())})}
 	// More rows have expired than one statement deletes.
-	execute(t, dsn, `INSERT INTO rkcy_outcome (written, generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
+	execute(t, dsn,
+		`INSERT INTO rkcy_outcome (written, generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
 SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, false, now(), now(), '{1}', '{1}', '{}', ''
 FROM generate_series(0, 2500) AS n`)
 	execute(t, dsn, `INSERT INTO rkcy_inbox (concern, key, command, created, answered) VALUES
@@ -129,7 +131,8 @@ func TestOutcomesOutliveWindowAndHistory(t *testing.T) {
 		window, history time.Duration
 		want            int
 	}{
-		{"k", true, 3 * day, day, 1}, {"k", true, day, 3 * day, 1}, {"k", true, day, day, 0}, {"k", false, 3 * day, 0, 1}, {"k", false, day, 3 * day, 0},
+		{"k", true, 3 * day, day, 1}, {"k", true, day, 3 * day, 1}, {"k", true, day, day, 0},
+		{"k", false, 3 * day, 0, 1}, {"k", false, day, 3 * day, 0},
 		{"", true, day, 3 * day, 1}, {"", true, 3 * day, day, 1}, {"", false, 3 * day, 3 * day, 0}, {"k", true, day, math.MaxInt64, 1},
 	} {
 		dsn := devpostgres.Test(t).NewDatabase(t)
@@ -151,7 +154,8 @@ func TestOutcomesOutliveWindowAndHistory(t *testing.T) {
 func TestErasedOutcomesKeepTheirKeys(t *testing.T) {
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(storagetest.NewKind())})
 	keys := []string{"order-1", txn.NewID().String(), "order-2", txn.NewID().String()}
-	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, keys[:3]...), keyBlock(t, keys[3]))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, keys[:3]...),
+		keyBlock(t, keys[3]))); err != nil {
 		t.Fatal(err)
 	}
 	found, _, err := target.LoadKeys(t.Context(), keys, time.Hour)
@@ -166,7 +170,8 @@ func TestErasedOutcomesKeepTheirKeys(t *testing.T) {
 	found, _, err = target.LoadKeys(t.Context(), keys, time.Hour)
 	for i, erased := range []bool{false, true, true, false} {
 		r := found[keys[i]].GetOutcome()
-		if err != nil || string(found[keys[i]].GetFingerprint()) != keys[i] || (r.GetValue() == nil) != erased || (r.GetError() != nil) != erased {
+		if err != nil || string(found[keys[i]].GetFingerprint()) != keys[i] || (r.GetValue() == nil) != erased ||
+			(r.GetError() != nil) != erased {
 			t.Errorf("record of %q = %v, %v; erased should be %t", keys[i], found[keys[i]], err, erased)
 		}
 	}

@@ -14,9 +14,11 @@ import (
 const (
 	pendingTable = "rkcy_pending"
 
-	upsertPending = `INSERT INTO ` + pendingTable + ` (txn_id, visit) SELECT encode(id, 'hex')::uuid, visit FROM unnest($1::bytea[], $2::bytea[]) AS u(id, visit)
+	upsertPending = `INSERT INTO ` + pendingTable +
+		` (txn_id, visit) SELECT encode(id, 'hex')::uuid, visit FROM unnest($1::bytea[], $2::bytea[]) AS u(id, visit)
 ON CONFLICT (txn_id) DO UPDATE SET visit = EXCLUDED.visit`
-	deletePending    = `DELETE FROM ` + pendingTable + ` WHERE txn_id = ANY(ARRAY(SELECT encode(id, 'hex')::uuid FROM unnest($1::bytea[]) AS id))`
+	deletePending = `DELETE FROM ` + pendingTable +
+		` WHERE txn_id = ANY(ARRAY(SELECT encode(id, 'hex')::uuid FROM unnest($1::bytea[]) AS id))`
 	deleteAllPending = `DELETE FROM ` + pendingTable
 	selectPending    = `SELECT visit FROM ` + pendingTable + ` ORDER BY txn_id`
 )

@@ -18,7 +18,8 @@ const (
 	platformOutdated = `EXISTS (SELECT FROM ` + positionTable + ` WHERE log_id = $1 AND diverged = '')
 AND NOT EXISTS (SELECT FROM ` + platformTable + ` WHERE log_id = $1 AND next_offset >= $2)`
 	insertPlatform = `INSERT INTO ` + platformTable + ` AS p (log_id, next_offset, state) SELECT $1::text, $2::bigint, $3::bytea`
-	onPlatformRow  = ` ON CONFLICT (single) DO UPDATE SET log_id = EXCLUDED.log_id, next_offset = EXCLUDED.next_offset, state = EXCLUDED.state`
+	onPlatformRow  = ` ON CONFLICT (single) DO UPDATE SET log_id = EXCLUDED.log_id, ` +
+		`next_offset = EXCLUDED.next_offset, state = EXCLUDED.state`
 	// updatePlatform repeats the comparison on the locked row, because several storage processes write it.
 	updatePlatform = insertPlatform + ` WHERE ` + platformOutdated + onPlatformRow + ` WHERE p.log_id <> $1 OR p.next_offset < $2`
 )

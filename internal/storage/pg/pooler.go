@@ -86,7 +86,8 @@ func detectPooler(ctx context.Context, conn *pgconn.PgConn, parameters map[strin
 	conn.CustomData()[pooledKey] = true
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		// set_config returns the value in its canonical form.
-		r := conn.ExecParams(ctx, "SELECT current_setting($1, true), set_config($1, $2, true)", [][]byte{[]byte(name), []byte(parameters[name])}, nil, nil, nil).Read()
+		r := conn.ExecParams(ctx, "SELECT current_setting($1, true), set_config($1, $2, true)",
+			[][]byte{[]byte(name), []byte(parameters[name])}, nil, nil, nil).Read()
 		if r.Err != nil {
 			return r.Err
 		}

@@ -119,7 +119,8 @@ func TestApplicationNameIsNotInherited(t *testing.T) {
 	dsn := pooledDatabase(t, 1)
 	for _, c := range [][2]string{{"&application_name=other", "other"}, {"", "rocketcycle"}} {
 		var got string
-		if err := open(t, Config{DSN: dsn + c[0]}).pool.QueryRow(t.Context(), "SHOW application_name").Scan(&got); err != nil || got != c[1] {
+		if err := open(t, Config{DSN: dsn + c[0]}).pool.QueryRow(t.Context(), "SHOW application_name").Scan(&got); err != nil ||
+			got != c[1] {
 			t.Errorf("got %q, %v; want %q", got, err, c[1])
 		}
 	}
@@ -155,7 +156,8 @@ func TestPoolerErrorsNameTheRemedy(t *testing.T) {
 	_, err := CheckPooler(t.Context(), open(t, Config{DSN: through(1)}))
 	wantError(t, err, errcode.FailedPrecondition, "at least 2")
 	// The pooler passes these parameters on, or they have the value already.
-	if err := open(t, Config{DSN: ignoring + "&timezone=asia/tokyo&application_name=a&options=--lock-timeout%3D0s"}).Ping(t.Context()); err != nil {
+	if err := open(t, Config{DSN: ignoring + "&timezone=asia/tokyo&application_name=a&options=--lock-timeout%3D0s"}).
+		Ping(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
@@ -163,10 +165,12 @@ func TestPoolerErrorsNameTheRemedy(t *testing.T) {
 func TestConcurrentMigrateThroughPooler(t *testing.T) {
 	direct := devpostgres.Test(t).NewDatabase(t)
 	// With this default, the lock's transaction would keep a snapshot and block the index.
-	execute(t, direct, "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_isolation = serializable', current_database()); END $$")
+	execute(t, direct, "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_isolation = serializable', "+
+		"current_database()); END $$")
 	dsn := devpostgres.StartPooler(t, direct, 2).DSN()
 	app := fstest.MapFS{
-		"00001_a.sql": file("-- +goose Up\nSET LOCAL lock_timeout = '1min';\nCREATE TABLE a (n int);\n-- +goose Down\nSET lock_timeout = '1s';\n"),
+		"00001_a.sql": file("-- +goose Up\nSET LOCAL lock_timeout = '1min';\nCREATE TABLE a (n int);\n" +
+			"-- +goose Down\nSET lock_timeout = '1s';\n"),
 		"00002_b.sql": file("-- +goose NO TRANSACTION\n-- +goose Up\nCREATE INDEX CONCURRENTLY by_n ON a (n);\n"),
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -225,7 +229,10 @@ func TestSessionIsReadOnly(t *testing.T) {
 		if _, err := exec(true, "CREATE TABLE a (n int); INSERT INTO a VALUES (1)"); err != nil {
 			t.Fatal(err)
 		}
-		for _, sql := range []string{"DELETE FROM a", "BEGIN; SELECT 1; COMMIT; DELETE FROM a", "ROLLBACK; DELETE FROM a", "COMMIT AND CHAIN; DELETE FROM a"} {
+		for _, sql := range []string{
+			"DELETE FROM a", "BEGIN; SELECT 1; COMMIT; DELETE FROM a", "ROLLBACK; DELETE FROM a",
+			"COMMIT AND CHAIN; DELETE FROM a",
+		} {
 			_, err := exec(false, sql)
 			wantError(t, err, errcode.FailedPrecondition, "read-only")
 		}
@@ -246,7 +253,8 @@ func TestSessionLeavesPoolerUnchanged(t *testing.T) {
 		defer func() { _ = s.Close(t.Context()) }()
 		_, err = s.Exec(t.Context(), "SET search_path = shop; COMMIT", 1)
 		wantError(t, err, errcode.FailedPrecondition, "SET LOCAL")
-		if got, err := s.Exec(t.Context(), "SET LOCAL search_path = shop; SHOW search_path", 1); err != nil || *got[1].Rows[0][0] != "shop" {
+		if got, err := s.Exec(t.Context(), "SET LOCAL search_path = shop; SHOW search_path", 1); err != nil ||
+			*got[1].Rows[0][0] != "shop" {
 			t.Errorf("got %v, %v", got, err)
 		}
 	}

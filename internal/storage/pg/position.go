@@ -22,7 +22,8 @@ const (
 	selectPosition = `SELECT platform, environment, log_id, cut_number, time, frontier, diverged FROM ` + positionTable
 	selectBinding  = `SELECT platform, environment, log_id, cut_number, diverged FROM ` + positionTable
 	// selectUsable is like selectBinding, but always has a row, and adds the number of the recorded models.
-	selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
+	selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), ` +
+		`COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
 		modelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + positionTable + ` ON true`
 	// advancePosition is a compare-and-set. A missing row counts as cut number 0. As in
 	// sink.Position.Check, a missing row or an empty log identity matches any log.
@@ -36,7 +37,8 @@ AND p.cut_number = $8 AND p.diverged = ''`
 	// selectAppliedOffsets reads the applied offsets of the storage topics. It omits two other kinds of rows in
 	// the same table: the offsets of the transaction history, whose names begin with ":", and the rows with
 	// partition -1, which mark a unique index as backfilled (see markComplete).
-	selectAppliedOffsets = `SELECT concern, generation, partition, next_offset, last_number FROM ` + appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`
+	selectAppliedOffsets = `SELECT concern, generation, partition, next_offset, last_number FROM ` +
+		appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`
 	upsertAppliedOffsets = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
 SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[], $5::bigint[])
 ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now()`
@@ -61,7 +63,9 @@ func queueReadPosition(work *pgx.Batch, p *sink.Position) {
 	p.Applied = map[sink.Partition]sink.AppliedOffset{}
 	work.Queue(selectPosition).Query(func(rows pgx.Rows) error {
 		var at *time.Time
-		_, err := pgx.ForEachRow(rows, []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &at, &p.Frontier, &p.Diverged}, func() error {
+		_, err := pgx.ForEachRow(rows, []any{
+			&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &at, &p.Frontier, &p.Diverged,
+		}, func() error {
 			if at != nil {
 				p.Time = *at
 			}
@@ -91,7 +95,8 @@ func queuePosition(work *pgx.Batch, u *sink.Update) {
 	if !to.Time.IsZero() {
 		at = &to.Time
 	}
-	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, at, to.Frontier, to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
+	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, at, to.Frontier,
+		to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
 		if tag.RowsAffected() != 1 {
 			return sink.ErrStale
 		}
@@ -139,8 +144,9 @@ func (t *Target) queueCheck(work *pgx.Batch) {
 			}
 		}
 		if p.CutNumber < required {
-			return txn.Errorf(errcode.Unavailable, "the database is behind the log, probably because it was restored or a standby was promoted; "+
-				"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
+			return txn.Errorf(errcode.Unavailable,
+				"the database is behind the log, probably because it was restored or a standby was promoted; "+
+					"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
 		}
 		return checkNumber(t, number)
 	})

@@ -115,7 +115,8 @@ func TestVersionAndTime(t *testing.T) {
 	var version int64
 	var at time.Time
 	var null bool
-	err := target.pool.QueryRow(t.Context(), "SELECT rkcy_version, rkcy_time, part IS NULL AND maybe_raw IS NULL AND words = '[]' FROM first").Scan(&version, &at, &null)
+	err := target.pool.QueryRow(t.Context(), "SELECT rkcy_version, rkcy_time, part IS NULL AND maybe_raw IS NULL "+
+		"AND words = '[]' FROM first").Scan(&version, &at, &null)
 	if err != nil || version != 7 || at.UnixMilli() != 1_700_000_000_000 || !null {
 		t.Errorf("version %d, time %v, null %v, %v", version, at, null, err)
 	}
@@ -140,11 +141,13 @@ func TestLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := target.Load(t.Context(), storagetest.First, []string{"a"})
-	if e := txn.AsError(err); e == nil || e.Code != errcode.Internal || e.Details[errdetail.Key] != "a" || !strings.Contains(e.Message, "words") {
+	if e := txn.AsError(err); e == nil || e.Code != errcode.Internal || e.Details[errdetail.Key] != "a" ||
+		!strings.Contains(e.Message, "words") {
 		t.Errorf("got %v", err)
 	}
 	// A migration invalidates the plan of the prepared statement.
-	if _, err := target.pool.Exec(t.Context(), `UPDATE first SET words = '[]'; ALTER TABLE first ALTER COLUMN "order" TYPE bigint`); err != nil {
+	if _, err := target.pool.Exec(t.Context(),
+		`UPDATE first SET words = '[]'; ALTER TABLE first ALTER COLUMN "order" TYPE bigint`); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := target.Load(t.Context(), storagetest.First, []string{"a"}); err != nil || len(got) != 1 {
@@ -153,7 +156,8 @@ func TestLoad(t *testing.T) {
 	if _, err := target.pool.Exec(t.Context(), `DROP TABLE first`); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := target.Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Internal || !strings.Contains(err.Error(), migrateHint) {
+	if _, err := target.Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Internal ||
+		!strings.Contains(err.Error(), migrateHint) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -199,7 +203,8 @@ func TestDatabaseUnavailable(t *testing.T) {
 		var got map[string]*rkcyv1.Instance
 		var err error
 		for ok := false; !ok; ok = err == nil {
-			if got, err = target.Load(ctx, storagetest.First, []string{"0", fmt.Sprint(round)}); err != nil && txn.CodeOf(err) != errcode.Unavailable {
+			if got, err = target.Load(ctx, storagetest.First, []string{"0", fmt.Sprint(round)}); err != nil &&
+				txn.CodeOf(err) != errcode.Unavailable {
 				t.Fatal(err)
 			}
 		}
@@ -301,7 +306,9 @@ func TestLoadWithSlowConnect(t *testing.T) {
 func TestShortDeadlineDoesNotOpenBreaker(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
-	target := readyAt(t, Config{DSN: server.NewDatabase(t), Mappings: storagetest.Mappings(k), LoadTimeout: time.Minute, BreakerPause: time.Hour})
+	target := readyAt(t, Config{
+		DSN: server.NewDatabase(t), Mappings: storagetest.Mappings(k), LoadTimeout: time.Minute, BreakerPause: time.Hour,
+	})
 	if err := server.Pause(); err != nil {
 		t.Fatal(err)
 	}
@@ -330,10 +337,13 @@ func TestStandbyIsSkipped(t *testing.T) {
 	dsn := primary.NewDatabase(t)
 	readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(k)})
 	alone := strings.Replace(dsn, primary.Addr(), standby.Addr(), 1)
-	if _, err := open(t, Config{DSN: alone, Mappings: storagetest.Mappings(k)}).Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Unavailable {
+	if _, err := open(t, Config{DSN: alone, Mappings: storagetest.Mappings(k)}).Load(t.Context(), storagetest.First,
+		[]string{"a"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("a read from a standby gave %v", err)
 	}
-	both := open(t, Config{DSN: strings.Replace(dsn, primary.Addr(), standby.Addr()+","+primary.Addr(), 1), Mappings: storagetest.Mappings(k)})
+	both := open(t, Config{
+		DSN: strings.Replace(dsn, primary.Addr(), standby.Addr()+","+primary.Addr(), 1), Mappings: storagetest.Mappings(k),
+	})
 	if _, err := both.Load(t.Context(), storagetest.First, []string{"a"}); err != nil {
 		t.Error(err)
 	}
@@ -392,7 +402,8 @@ func TestBadConfig(t *testing.T) {
 		"twice": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", "t"), k.Mapping("a", "t")}},
 			[]string{"Concern a has two mappings", "share the table t"}},
 		"reserved": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", appliedOffsetTable)}}, []string{appliedOffsetTable}},
-		"type":     {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}}, []string{"odd", "user", "varchar(9)", "Encode and Decode are required"}},
+		"type": {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}},
+			[]string{"odd", "user", "varchar(9)", "Encode and Decode are required"}},
 	} {
 		target, err := Open(c.cfg)
 		if err == nil {

@@ -15,7 +15,8 @@ func TestListRangeOfCompositeKeys(t *testing.T) {
 	target := ready(t, []storage.Mapping{realm.GuildMapping()})
 	insert := func(from, to int) {
 		execute(t, target.cfg.DSN, fmt.Sprintf(`%s; INSERT INTO guild (id, realm, rules, rkcy_version, rkcy_time)
-SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d, %d) i, unnest('{a/1,b,c}'::text[]) r`, passGuard, from, to))
+SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d, %d) i, unnest('{a/1,b,c}'::text[]) r`,
+			passGuard, from, to))
 	}
 	insert(1, 400)
 	want := keys(t, target, ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize})
@@ -29,7 +30,8 @@ SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d,
 		t.Errorf("got %d keys from %s, want %d from %s", len(got), got[0], 1195, want[4])
 	}
 
-	execute(t, target.cfg.DSN, "INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('guild', 'k', 1, 0, '', '')")
+	execute(t, target.cfg.DSN,
+		"INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('guild', 'k', 1, 0, '', '')")
 	if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("with a rejected row: %v", err)
 	}

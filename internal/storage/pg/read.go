@@ -25,8 +25,9 @@ func (t *Target) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error)
 			if err := row.Scan(&n); err != nil || n == 0 {
 				return err
 			}
-			return txn.Errorf(errcode.FailedPrecondition, "the database has rejected the rows of %d instances, so its tables may contain parts of transactions; "+
-				"the command \"status\" lists those rows", n)
+			return txn.Errorf(errcode.FailedPrecondition,
+				"the database has rejected the rows of %d instances, so its tables may contain parts of transactions; "+
+					"the command \"status\" lists those rows", n)
 		})
 	}
 	if err = tx.SendBatch(ctx, work).Close(); err != nil {

@@ -26,7 +26,8 @@ func TestReadSeesOneStateAndCannotWrite(t *testing.T) {
 	err := target.Read(t.Context(), true, func(tx pgx.Tx) error {
 		put("b")
 		var n int
-		if err := tx.QueryRow(t.Context(), `SELECT (SELECT count(*) FROM first) + (SELECT count(*) FROM "user")`).Scan(&n); err != nil || n != 2 {
+		if err := tx.QueryRow(t.Context(), `SELECT (SELECT count(*) FROM first) + (SELECT count(*) FROM "user")`).
+			Scan(&n); err != nil || n != 2 {
 			t.Errorf("the transaction sees %d rows, %v; want 2", n, err)
 		}
 		if _, err := tx.Exec(t.Context(), `DELETE FROM first`); err == nil {
@@ -80,7 +81,8 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 		t.Helper()
 		for name, read := range reads {
 			err := read()
-			if reason == "" && err != nil || reason != "" && (txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), reason)) {
+			if reason == "" && err != nil ||
+				reason != "" && (txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), reason)) {
 				t.Errorf("%s returned %v, want %q", name, err, reason)
 			}
 		}

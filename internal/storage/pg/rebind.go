@@ -28,7 +28,8 @@ AND (state = 'idle' AND state_change < $1 AND client_addr IS NOT DISTINCT FROM i
 	quietPeriod = 5 * time.Second
 
 	// replacePosition is a compare-and-set on the log ID and the cut number.
-	replacePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, $4, $5)
+	replacePosition = `INSERT INTO ` + positionTable +
+		` AS p (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
  cut_number = EXCLUDED.cut_number, diverged = EXCLUDED.diverged
 WHERE p.log_id = $6 AND p.cut_number = $7`
@@ -43,7 +44,8 @@ WHERE p.log_id = $6 AND p.cut_number = $7`
 	// still found.
 	resetKeys     = `UPDATE ` + outcomeTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
 	resetRejected = `UPDATE ` + rejectedTable + ` SET generation = 1, partition = 0`
-	cancelInbox   = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1, error = 'the database was cloned while the command was pending' WHERE answered IS NULL`
+	cancelInbox   = `UPDATE ` + inboxTable +
+		` SET answered = now(), code = $1, error = 'the database was cloned while the command was pending' WHERE answered IS NULL`
 	// abandonInbox fails the inbox commands that have started but have no response. Running one again could apply
 	// it twice, because the database may have its effect but not its idempotency record.
 	abandonInbox = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1,
@@ -175,7 +177,8 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, w
 // setPosition stores the log, cut number and Diverged field of to in the database's position, by compare-and-set.
 // It returns sink.ErrStale if the stored log ID or cut number differs from that in from.
 func setPosition(ctx context.Context, tx pgx.Tx, from, to sink.Position) error {
-	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, to.Diverged, from.Log.ID, from.CutNumber)
+	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, to.Diverged,
+		from.Log.ID, from.CutNumber)
 	if err == nil && tag.RowsAffected() != 1 {
 		return sink.ErrStale
 	}

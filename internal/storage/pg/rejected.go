@@ -20,7 +20,8 @@ import (
 const (
 	rejectedTable = "rkcy_rejected"
 
-	insertRejected = `INSERT INTO ` + rejectedTable + ` (concern, generation, partition, key, change, reason) VALUES ($1, $2, $3, $4, $5, $6)
+	insertRejected = `INSERT INTO ` + rejectedTable +
+		` (concern, generation, partition, key, change, reason) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, partition = EXCLUDED.partition, change = EXCLUDED.change`
 	rejectedKeys   = `SELECT concern, key FROM ` + rejectedTable
 	selectRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
@@ -57,7 +58,8 @@ type rejection struct {
 func (r rejection) storableReason() string {
 	reason := r.reason.Error()
 	if e, ok := errors.AsType[*pgconn.PgError](r.reason); ok && e.Code == uniqueViolation && r.op == opInsert {
-		reason += "; the instance is new, and does not overwrite a row that has an equal key or unique value: delete either that row or the instance"
+		reason += "; the instance is new, and does not overwrite a row that has an equal key or unique value: " +
+			"delete either that row or the instance"
 	}
 	return storableText(reason)
 }
@@ -206,7 +208,9 @@ func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 
 // RetryRejected implements sink.Target.
 func (t *Target) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
-	if err := writeRows(ctx, t, func(t *Target) error { return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) }) }); err != nil {
+	if err := writeRows(ctx, t, func(t *Target) error {
+		return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) })
+	}); err != nil {
 		return nil, applyError(err)
 	}
 	return t.RejectedRows(ctx)

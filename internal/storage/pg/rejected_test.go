@@ -138,7 +138,8 @@ func TestRetryWaitsForAnotherRetry(t *testing.T) {
 func TestDeferredConstraintIsSifted(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond+deferrable+" INITIALLY DEFERRED")
-	sift(t, target, batch(storagetest.First, named(k, "a", "p"), named(k, "b", "q"), named(k, "c", "p")), batch(storagetest.Second, named(k, "p", "")))
+	sift(t, target, batch(storagetest.First, named(k, "a", "p"), named(k, "b", "q"), named(k, "c", "p")),
+		batch(storagetest.Second, named(k, "p", "")))
 	wantRows(t, target, "a c", "p")
 	wantRejected(t, target, "there", "b")
 	sift(t, target, batch(storagetest.Second, named(k, "q", "")))
@@ -153,7 +154,8 @@ func TestTooManyRejectedRowsFailTheUpdate(t *testing.T) {
 	execute(t, target.cfg.DSN, fmt.Sprintf(`INSERT INTO %s (concern, generation, partition, key, change, reason)
 SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, rejectedTable, maxRejected))
 	err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", "rude")))
-	if !errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) || !strings.Contains(err.Error(), "decent") ||
+	if !errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) ||
+		!strings.Contains(err.Error(), "decent") ||
 		!errors.Is(err, sink.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
 		t.Errorf("one row beyond the limit gave %v", err)
 	}
@@ -182,7 +184,8 @@ func TestConcernsAreWrittenInForeignKeyOrder(t *testing.T) {
 				want          string
 			}{
 				{[]*rkcyv1.Change{named(k, "a", "a")}, []*rkcyv1.Change{named(k, "a", "")}, "a"},
-				{[]*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "b")}, []*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "")}, "b"},
+				{[]*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "b")},
+					[]*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "")}, "b"},
 				{[]*rkcyv1.Change{storagetest.Delete("b")}, []*rkcyv1.Change{storagetest.Delete("b")}, ""},
 			} {
 				u := update(uint64(from), c.child, step.child...) //nolint:gosec // an index is not negative
@@ -259,7 +262,8 @@ func TestSiftIncludesInstancesThatWereRejected(t *testing.T) {
 	sift(t, target, batch(storagetest.First, named(k, "a", "p")), batch(storagetest.Second, named(k, "p", ""), named(k, "rude", "")))
 	sift(t, target, batch(storagetest.First, named(k, "a", "rude"), named(k, "b", "rude")))
 	wantRejected(t, target, "decent", "a", "b")
-	sift(t, target, batch(storagetest.First, storagetest.Delete("a"), named(k, "b", "rude")), batch(storagetest.Second, storagetest.Delete("p")))
+	sift(t, target, batch(storagetest.First, storagetest.Delete("a"), named(k, "b", "rude")),
+		batch(storagetest.Second, storagetest.Delete("p")))
 	wantRows(t, target, "", "rude")
 	wantRejected(t, target, "decent", "b")
 }
@@ -278,9 +282,11 @@ func TestSiftKeepsCyclesTogether(t *testing.T) {
 			target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable, decent)
 			puts, deletes := pairs(k, c.cycles)
 			for i, changes := range [][]*rkcyv1.Change{puts, deletes} {
-				sift(t, target, batch(storagetest.First, changes...), batch(storagetest.First, named(k, "bad", c.user)), batch(storagetest.Second, changes...))
+				sift(t, target, batch(storagetest.First, changes...), batch(storagetest.First, named(k, "bad", c.user)),
+					batch(storagetest.Second, changes...))
 				wantRejected(t, target, c.constraint, "bad")
-				if got, want := query[int](t, target, `SELECT count(*)::int FROM first JOIN "user" USING (id)`), (1-i)*c.cycles; got != want {
+				if got, want := query[int](t, target, `SELECT count(*)::int FROM first JOIN "user" USING (id)`),
+					(1-i)*c.cycles; got != want {
 					t.Errorf("%d cycles after update %d, want %d", got, i, want)
 				}
 			}

@@ -148,7 +148,8 @@ func withReleases(ctx context.Context, t *Target, fn func(*Target) error) error 
 		if readErr != nil && errors.Is(err, errModels) {
 			return readErr
 		}
-		if readErr != nil || next.releases.number == current.releases.number && maps.EqualFunc(next.releases.columns, current.releases.columns, slices.Equal) {
+		if readErr != nil || next.releases.number == current.releases.number &&
+			maps.EqualFunc(next.releases.columns, current.releases.columns, slices.Equal) {
 			return err
 		}
 		current = next
@@ -290,7 +291,8 @@ func incompatibilities(ctx context.Context, t *Target) (map[string][]string, err
 			return nil, err
 		}
 		for _, name := range filled {
-			report("column %s has values that the previous release has not loaded, and would overwrite; stop it, and wait until the tables are current, before you start this one", name)
+			report("column %s has values that the previous release has not loaded, and would overwrite; "+
+				"stop it, and wait until the tables are current, before you start this one", name)
 		}
 	}
 	return reasons, nil

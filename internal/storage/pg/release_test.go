@@ -92,8 +92,9 @@ func batchOf(concern string, changes ...*rkcyv1.Change) sink.Batch {
 // A running program learns the fields of two later releases, at any depth, although neither has all of them.
 func TestOlderReleaseStoresNewerFields(t *testing.T) {
 	const (
-		fields  = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; "
-		more    = "int64 gold = 5; google.protobuf.Timestamp born = 6; optional uint64 rank = 7; enum Mood { CALM = 0; WILD = 1; } Mood mood = 8;"
+		fields = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; "
+		more   = "int64 gold = 5; google.protobuf.Timestamp born = 6; optional uint64 rank = 7; " +
+			"enum Mood { CALM = 0; WILD = 1; } Mood mood = 8;"
 		place   = "string city = 1; string zip = 2;"
 		example = `{"id":"h%d","home":{"city":"Bonn","zip":"1"},"trips":[{},{"zip":"2"}],"friends":{"b":{"zip":"3"}},` +
 			`"gold":"7","born":"2001-02-03T04:05:06Z","rank":"0","mood":"WILD","title":"Dr"}`
@@ -177,14 +178,16 @@ func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
 func TestConflictingReleaseIsRefused(t *testing.T) {
 	first, _ := heroAt(t, "string id = 1; int64 coins = 2; Place home = 3;", "string city = 1; string zip = 2;")
 	for _, c := range []struct{ fields, place, migration, want string }{
-		{"int64 gold = 2;", "string city = 1; string zip = 2;", "ALTER TABLE hero ADD gold bigint NOT NULL DEFAULT 0, ALTER coins SET DEFAULT 0", `column = {name: "coins"}`},
+		{"int64 gold = 2;", "string city = 1; string zip = 2;",
+			"ALTER TABLE hero ADD gold bigint NOT NULL DEFAULT 0, ALTER coins SET DEFAULT 0", `column = {name: "coins"}`},
 		{"int64 coins = 2;", "string town = 1; string zip = 2;", "", "nested field number 1 as Place.city"},
 		{"int64 coins = 2;", "string city = 1; string street = 3;", "", "Place.zip, but not Place.street"},
 	} {
 		d := newSharedDatabase(t, first)
 		d.exec(c.migration)
 		second, _ := heroAt(t, "string id = 1; Place home = 3;"+c.fields, c.place)
-		if err := openOne(t, d.dsn, second).CheckSchema(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), c.want) {
+		if err := openOne(t, d.dsn, second).CheckSchema(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition ||
+			!strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %q", err, c.want)
 		}
 		d.must(d.first.CheckSchema(t.Context()))
@@ -214,10 +217,12 @@ func TestFieldInHandWrittenMappingClosesTheWayBack(t *testing.T) {
 // The instances that an older processor has cached lack the values that a migration gives to existing rows.
 func TestFilledColumnIsIncompatible(t *testing.T) {
 	first, _ := hero(t, "string id = 1;")
-	second, parse := hero(t, "string id = 1; int64 gold = 2; repeated string skills = 3; string title = 4; bytes photo = 5; bool active = 6; double luck = 7;")
+	second, parse := hero(t, "string id = 1; int64 gold = 2; repeated string skills = 3; string title = 4; "+
+		"bytes photo = 5; bool active = 6; double luck = 7;")
 	d := newSharedDatabase(t, first)
 	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 1))))
-	d.exec(`ALTER TABLE hero ADD gold bigint NOT NULL DEFAULT 100, ADD skills jsonb NOT NULL DEFAULT '[]', ADD title text NOT NULL DEFAULT '',
+	d.exec(
+		`ALTER TABLE hero ADD gold bigint NOT NULL DEFAULT 100, ADD skills jsonb NOT NULL DEFAULT '[]', ADD title text NOT NULL DEFAULT '',
 		ADD photo bytea NOT NULL DEFAULT '', ADD active boolean NOT NULL DEFAULT false, ADD luck double precision NOT NULL DEFAULT 0`)
 	next := openOne(t, d.dsn, second)
 	d.wantReasons(next, "column gold has values")

@@ -21,7 +21,8 @@ import (
 // no exported error type.
 const alertOp = "remote error"
 
-const passwordRemedy = "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD" //nolint:gosec // not a credential
+//nolint:gosec // not a credential
+const passwordRemedy = "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD"
 
 // connectRemedy returns the remedy for an authentication or TLS failure, or for a DSN that a pooler
 // rejects. It returns "" for any other error.
@@ -48,7 +49,8 @@ func connectRemedy(err error) string {
 		return "the server's certificate is invalid or expired: install another certificate on the server"
 	}
 	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == alertOp {
-		return "the server rejected the client certificate (sslcert=FILE in the DSN): it must be unexpired and signed by an authority in the server's ssl_ca_file"
+		return "the server rejected the client certificate (sslcert=FILE in the DSN): " +
+			"it must be unexpired and signed by an authority in the server's ssl_ca_file"
 	}
 	if strings.Contains(err.Error(), "server refused TLS connection") {
 		return "the server does not support TLS, which the DSN's sslmode requires: enable it on the server (ssl = on)"
@@ -87,7 +89,8 @@ func isOutage(err error) bool {
 		return classify(err) == classUnavailable
 	}
 	_, network := errors.AsType[*net.OpError](err)
-	return network || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, pgconn.ErrConnClosed)
+	return network || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, pgconn.ErrConnClosed)
 }
 
 // isDisconnect reports whether a statement failed because its connection was lost. It excludes

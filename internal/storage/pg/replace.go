@@ -68,7 +68,8 @@ func isReplace(l batchChange) bool { return l.op == opReplace }
 
 // combined returns a change that has the effect of two consecutive changes of one key.
 func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
-	if origin := record.CombinedOrigin(earlier.GetOrigin(), record.Interrupts(earlier) || record.Interrupts(later)); origin != later.GetOrigin() {
+	if origin := record.CombinedOrigin(earlier.GetOrigin(),
+		record.Interrupts(earlier) || record.Interrupts(later)); origin != later.GetOrigin() {
 		later = proto.CloneOf(later)
 		later.Origin = origin
 	}
@@ -139,7 +140,8 @@ func queueClear(work *pgx.Batch, tables map[string]*table, runs [][]batchChange)
 }
 
 // inheritanceProblem explains why the row of a new instance does not replace that of a deleted one.
-const inheritanceProblem = "the instance was deleted and created again, but rows of other programs may still refer to the old row; delete those rows"
+const inheritanceProblem = "the instance was deleted and created again, " +
+	"but rows of other programs may still refer to the old row; delete those rows"
 
 // queueReplace adds the statements that replace rows which other instances may refer to, so that queueClear may have
 // left them. It deletes and inserts in one statement, which satisfies a foreign key with NO ACTION. args holds the

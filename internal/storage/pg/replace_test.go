@@ -67,7 +67,9 @@ func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 			keyOptions = options
 		}
 		number := protowire.Number(len(numbers) + 1) //nolint:gosec // there are few columns
-		field := &descriptorpb.FieldDescriptorProto{Name: &c.Name, Number: new(int32(number)), Type: &kind, Options: &descriptorpb.FieldOptions{}}
+		field := &descriptorpb.FieldDescriptorProto{
+			Name: &c.Name, Number: new(int32(number)), Type: &kind, Options: &descriptorpb.FieldOptions{},
+		}
 		if null {
 			field.Proto3Optional, field.OneofIndex = new(true), new(int32(len(message.OneofDecl))) //nolint:gosec // there are few columns
 			message.OneofDecl = append(message.OneofDecl, &descriptorpb.OneofDescriptorProto{Name: new("_" + c.Name)})
@@ -151,11 +153,13 @@ func sharedDatabase(t *testing.T) func(t *testing.T, script string, mappings ...
 
 func TestNewInstanceInheritsNothing(t *testing.T) {
 	fresh := sharedDatabase(t)
-	login, post := existing(t, "login", "name text key", "points integer", "rank integer read_only"), existing(t, "post", "id integer key", "author text")
+	login, post := existing(t, "login", "name text key", "points integer", "rank integer read_only"),
+		existing(t, "post", "id integer key", "author text")
 	const logins = `CREATE TABLE login (name text PRIMARY KEY, points int NOT NULL CHECK (points >= 0), rank int NOT NULL, secret text, admin boolean NOT NULL DEFAULT false);
 INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true);`
 	posts := func(action string) string {
-		return `CREATE TABLE post (id int PRIMARY KEY, author text NOT NULL REFERENCES login ON DELETE ` + action + `, note text); INSERT INTO post VALUES (1, 'kim', 'a'), (2, 'kim', 'b');`
+		return `CREATE TABLE post (id int PRIMARY KEY, author text NOT NULL REFERENCES login ON DELETE ` + action +
+			`, note text); INSERT INTO post VALUES (1, 'kim', 'a'), (2, 'kim', 'b');`
 	}
 	sessions := func(action string) string {
 		return `CREATE TABLE session (name text REFERENCES login ON DELETE ` + action + `); INSERT INTO session VALUES ('kim');`
@@ -164,7 +168,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 
 	t.Run("in one update", func(t *testing.T) {
 		target := fresh(t, logins+sessions("CASCADE"), login)
-		writeChanges(t, target, remove(login, "kim"), put(t, login, created, "kim", 1, 1), put(t, login, updated, "kim", 2, 1), put(t, login, updated, "lee", 6, 1))
+		writeChanges(t, target, remove(login, "kim"), put(t, login, created, "kim", 1, 1),
+			put(t, login, updated, "kim", 2, 1), put(t, login, updated, "lee", 6, 1))
 		wantTable(t, target, "TABLE login", "(kim,2,1,,f) (lee,6,9,hash,t)")
 		wantTable(t, target, "TABLE session", "")
 	})
@@ -178,7 +183,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 		valid.Changes[0].After.Incarnation = 1 << 63
 		writeChanges(t, target, valid)
 		wantTable(t, target, kim, "(1,1,,f)")
-		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil || !proto.Equal(got["kim"], valid.Changes[0].GetAfter()) {
+		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil ||
+			!proto.Equal(got["kim"], valid.Changes[0].GetAfter()) {
 			t.Errorf("loaded %v, %v", got, err)
 		}
 	})
@@ -189,7 +195,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 		again.Changes[0].After.Incarnation = 7
 		sift(t, target, again)
 		wantRejected(t, target, "session_name_fkey", "kim")
-		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil || !proto.Equal(got["kim"], again.Changes[0].GetAfter()) {
+		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil ||
+			!proto.Equal(got["kim"], again.Changes[0].GetAfter()) {
 			t.Errorf("loaded %v, %v; want no column of the old row", got, err)
 		}
 		execute(t, target.cfg.DSN, "DELETE FROM session")
@@ -199,7 +206,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 	for _, action := range []string{"NO ACTION", "RESTRICT", "CASCADE"} {
 		t.Run("with referring rows and "+action, func(t *testing.T) {
 			target := fresh(t, logins+posts(action)+sessions("CASCADE"), login, post)
-			writeChanges(t, target, remove(post, "1"), put(t, post, updated, "2", "lee"), put(t, login, replaced, "kim", 1, 1), put(t, post, created, "3", "kim"))
+			writeChanges(t, target, remove(post, "1"), put(t, post, updated, "2", "lee"),
+				put(t, login, replaced, "kim", 1, 1), put(t, post, created, "3", "kim"))
 			wantTable(t, target, kim, "(1,1,,f)")
 			wantTable(t, target, "TABLE post", "(2,lee,b) (3,kim,)")
 			wantTable(t, target, "TABLE session", "")
@@ -208,7 +216,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 	// The posts may have left the old instance and joined the new one since the last update.
 	for _, action := range []string{"NO ACTION", "RESTRICT", "CASCADE", "SET DEFAULT"} {
 		t.Run("with references that stay and "+action, func(t *testing.T) {
-			const computed = "ALTER TABLE login ADD number int GENERATED ALWAYS AS IDENTITY, ADD twice int GENERATED ALWAYS AS (2 * points) STORED;"
+			const computed = "ALTER TABLE login ADD number int GENERATED ALWAYS AS IDENTITY, " +
+				"ADD twice int GENERATED ALWAYS AS (2 * points) STORED;"
 			target := fresh(t, logins+computed+posts(action)+sessions("NO ACTION"), login, post)
 			sift(t, target, put(t, login, replaced, "kim", 1, 1))
 			wantRejected(t, target, "session_name_fkey", "kim")
@@ -220,7 +229,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 	}
 	t.Run("without cascading to itself", func(t *testing.T) {
 		node := existing(t, "node", "id integer key", "parent integer null")
-		target := fresh(t, "CREATE TABLE node (id int PRIMARY KEY, parent int REFERENCES node ON DELETE CASCADE); INSERT INTO node VALUES (1, NULL), (2, 1)", node)
+		target := fresh(t, "CREATE TABLE node (id int PRIMARY KEY, parent int REFERENCES node ON DELETE CASCADE); "+
+			"INSERT INTO node VALUES (1, NULL), (2, 1)", node)
 		writeChanges(t, target, remove(node, "2"), put(t, node, replaced, "1", 1))
 		wantTable(t, target, "TABLE node", "(1,1)")
 	})
@@ -238,9 +248,12 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 func TestCreateNeverOverwritesRow(t *testing.T) {
 	purse := existing(t, "purse", "owner text key", "cents integer")
 	// Old versions of ICU ignore the attributes in a language tag, such as und-u-ks-level2.
-	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE COLLATION anycase (provider = icu, locale = '@colStrength=secondary', deterministic = false);
-CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL); INSERT INTO purse VALUES ('anna', 500), ('bert', 200), ('carl', 300)`, purse)
-	sift(t, target, put(t, purse, created, "ANNA", 0), put(t, purse, created, "bert", 0), put(t, purse, created, "carl", 0), remove(purse, "carl"), put(t, purse, created, "dora", 0))
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
+		`CREATE COLLATION anycase (provider = icu, locale = '@colStrength=secondary', deterministic = false);
+CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL); INSERT INTO purse VALUES ('anna', 500), ('bert', 200), ('carl', 300)`,
+		purse)
+	sift(t, target, put(t, purse, created, "ANNA", 0), put(t, purse, created, "bert", 0),
+		put(t, purse, created, "carl", 0), remove(purse, "carl"), put(t, purse, created, "dora", 0))
 	sift(t, target, put(t, purse, updated, "ANNA", 1), put(t, purse, replaced, "bert", 1))
 	retryRejected(t, target)
 	wantRejected(t, target, "purse_pkey", "ANNA", "bert")
@@ -257,7 +270,8 @@ CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL);
 func TestRepeatedCreationIsNotRejected(t *testing.T) {
 	k := storagetest.NewKind()
 	own, purse := k.Mapping("thing", "thing"), existing(t, "purse", "owner text key", "cents integer")
-	target := withTables(t, devpostgres.Test(t).NewDatabase(t), Schema(own)+"CREATE TABLE purse (owner text PRIMARY KEY, cents int NOT NULL)", own, purse)
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
+		Schema(own)+"CREATE TABLE purse (owner text PRIMARY KEY, cents int NOT NULL)", own, purse)
 	for cents := range 2 {
 		thing := named(k, "a", strconv.Itoa(cents))
 		thing.Origin = created
@@ -282,7 +296,8 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 		{"integer", "integer", "NOT NULL UNIQUE", tickets, 1, 2},
 		{"NULL", "integer null", "UNIQUE CHECK (place IN (1, 2))", tickets, 1, 2},
 		{"gap", "integer", "NOT NULL UNIQUE CHECK (place BETWEEN 1 AND 4)", tickets, 1, 4},
-		{"no spare value", "integer", "NOT NULL UNIQUE CHECK (place IN (1, 2))", "CREATE TABLE ticket (seat int REFERENCES seat); INSERT INTO ticket VALUES (1);", 1, 2},
+		{"no spare value", "integer", "NOT NULL UNIQUE CHECK (place IN (1, 2))",
+			"CREATE TABLE ticket (seat int REFERENCES seat); INSERT INTO ticket VALUES (1);", 1, 2},
 		{"format", "text", "NOT NULL UNIQUE CHECK (place LIKE '%@%')", tickets, "a@x", "b@x"},
 		{"length", "character varying(9)", "NOT NULL UNIQUE", tickets, "a", "b"},
 		{"expression", "text", "NOT NULL", tickets + "CREATE UNIQUE INDEX ON seat (lower(place));", "a", "B"},
@@ -293,7 +308,8 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			seat := existing(t, "seat", "id integer key", "place "+c.typ)
-			target := fresh(t, fmt.Sprintf("CREATE TABLE seat (id int PRIMARY KEY, place %s %s); INSERT INTO seat VALUES (1, '%v'), (2, '%v'); %s",
+			target := fresh(t, fmt.Sprintf(
+				"CREATE TABLE seat (id int PRIMARY KEY, place %s %s); INSERT INTO seat VALUES (1, '%v'), (2, '%v'); %s",
 				strings.TrimSuffix(c.typ, " null"), c.constraints, c.a, c.b, c.more), seat)
 			writeChanges(t, target, put(t, seat, updated, "1", c.b), put(t, seat, updated, "2", c.a))
 			wantTable(t, target, "TABLE seat", fmt.Sprintf("(1,%v) (2,%v)", c.b, c.a))
@@ -302,7 +318,8 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	}
 	seat := existing(t, "seat", "id integer key", "place integer")
 	seats := func(n int) string {
-		return fmt.Sprintf("CREATE TABLE seat (id int PRIMARY KEY, place int NOT NULL UNIQUE, sold int); INSERT INTO seat SELECT i, i, i FROM generate_series(1, %d) AS i;", n)
+		return fmt.Sprintf("CREATE TABLE seat (id int PRIMARY KEY, place int NOT NULL UNIQUE, sold int); "+
+			"INSERT INTO seat SELECT i, i, i FROM generate_series(1, %d) AS i;", n)
 	}
 	t.Run("more rows than can be rejected", func(t *testing.T) {
 		const n = 2 * maxRejected
@@ -324,7 +341,8 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	})
 	t.Run("in a partition", func(t *testing.T) {
 		m := existing(t, "seat", "hall integer key", "id integer key", "place integer")
-		target := fresh(t, `CREATE TABLE seat (hall int, id int, place int NOT NULL, PRIMARY KEY (hall, id), UNIQUE (hall, place)) PARTITION BY LIST (hall);
+		target := fresh(t,
+			`CREATE TABLE seat (hall int, id int, place int NOT NULL, PRIMARY KEY (hall, id), UNIQUE (hall, place)) PARTITION BY LIST (hall);
 CREATE TABLE seat_1 PARTITION OF seat DEFAULT; INSERT INTO seat VALUES (1, 1, 1), (1, 2, 2)`, m)
 		writeChanges(t, target, put(t, m, updated, "1", "1", 2), put(t, m, updated, "1", "2", 1))
 		wantTable(t, target, "TABLE seat", "(1,1,2) (1,2,1)")
@@ -336,14 +354,16 @@ CREATE TABLE seat_1 PARTITION OF seat DEFAULT; INSERT INTO seat VALUES (1, 1, 1)
 func TestUpdatesEqualTheirOperations(t *testing.T) {
 	fresh := sharedDatabase(t)
 	mappings := []storage.Mapping{
-		existing(t, "owner", "id integer key", "place integer", "parent integer null"), existing(t, "pet", "id integer key", "place integer", "parent integer null"),
+		existing(t, "owner", "id integer key", "place integer", "parent integer null"),
+		existing(t, "pet", "id integer key", "place integer", "parent integer null"),
 	}
 	const tables = `CREATE TABLE %[1]sowner (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int REFERENCES %[1]sowner %[2]s, secret int);
 CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int REFERENCES %[1]sowner %[2]s, secret int);`
 	for seed := range seeds(4, 12) {
 		// No operation deletes a row to which another one refers, so the action must make no difference.
 		action := "ON DELETE " + []string{"NO ACTION", "RESTRICT", "CASCADE", "SET NULL"}[seed%4]
-		target, rng := fresh(t, fmt.Sprintf(tables, "", action)+fmt.Sprintf(tables, "sql_", ""), mappings...), rand.New(rand.NewPCG(seed, 0))
+		target, rng := fresh(t, fmt.Sprintf(tables, "", action)+fmt.Sprintf(tables, "sql_", ""), mappings...),
+			rand.New(rand.NewPCG(seed, 0))
 		for round := range 15 {
 			var batches []sink.Batch
 			var log []string
@@ -355,7 +375,8 @@ CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int
 				case 0:
 					sql, args, b = "INSERT INTO sql_%s VALUES ($1, $2, $3)", []any{id, place, parent}, put(t, m, created, id, place, parent)
 				case 1:
-					sql, args, b = "UPDATE sql_%s SET place = $2, parent = $3 WHERE id = $1", []any{id, place, parent}, put(t, m, updated, id, place, parent)
+					sql, args, b = "UPDATE sql_%s SET place = $2, parent = $3 WHERE id = $1", []any{id, place, parent},
+						put(t, m, updated, id, place, parent)
 				}
 				tag, err := target.pool.Exec(t.Context(), fmt.Sprintf(sql, m.Table), args...)
 				if err != nil && classify(err) != classRow {
@@ -371,7 +392,8 @@ CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int
 			}
 			for _, m := range mappings {
 				wantTable(t, target, "TABLE "+m.Table, rowsOf(t, target, "TABLE sql_"+m.Table))
-				if _, err := target.pool.Exec(t.Context(), fmt.Sprintf("UPDATE %[1]s SET secret = %[2]d; UPDATE sql_%[1]s SET secret = %[2]d", m.Table, round)); err != nil {
+				if _, err := target.pool.Exec(t.Context(), fmt.Sprintf(
+					"UPDATE %[1]s SET secret = %[2]d; UPDATE sql_%[1]s SET secret = %[2]d", m.Table, round)); err != nil {
 					t.Fatal(err)
 				}
 			}

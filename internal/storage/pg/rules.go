@@ -49,7 +49,9 @@ func (t *table) queueVisible(work *pgx.Batch) {
 // the application's migrations create, only fatal rules count: its constraints and triggers are the
 // application's own, and a violation becomes a rejected row.
 func checkRules(ctx context.Context, t *Target) error {
-	return checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool { return m.Existing || rule.Severity == catalog.Fatal })
+	return checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+		return m.Existing || rule.Severity == catalog.Fatal
+	})
 }
 
 // CheckIndexes returns an error that wraps ErrUnsafeSchema if a table has an SQL index that can reject a long value,
@@ -69,7 +71,10 @@ func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Ma
 	for _, m := range t.cfg.Mappings {
 		desc := m.New().ProtoReflect().Descriptor()
 		_, readOnly := m.Shared()
-		u := catalog.Use{Message: string(desc.Name()), Columns: m.Columns, ReadOnly: readOnly, InsertOnly: m.InsertOnly, Labels: map[string][]string{}}
+		u := catalog.Use{
+			Message: string(desc.Name()), Columns: m.Columns, ReadOnly: readOnly, InsertOnly: m.InsertOnly,
+			Labels: map[string][]string{},
+		}
 		for i := range desc.Fields().Len() {
 			for _, c := range pgtype.Described(desc.Fields().Get(i)) {
 				u.Labels[c.GetName()] = c.GetLabels()

@@ -98,7 +98,8 @@ func indexOf(c storage.Column) string {
 
 // readIndexes returns a table's index definitions from USING onward, so that they can be compared
 // across tables.
-const readIndexes = `SELECT substring(pg_get_indexdef(indexrelid) from ' USING .*') FROM pg_index WHERE indrelid = to_regclass($1) AND indisvalid`
+const readIndexes = `SELECT substring(pg_get_indexdef(indexrelid) from ' USING .*') FROM pg_index ` +
+	`WHERE indrelid = to_regclass($1) AND indisvalid`
 
 // missingIndexes returns the indexes of a mapping that its table lacks. PostgreSQL normalizes index
 // expressions, so they are created on an empty temporary table for comparison and then rolled back.

@@ -17,14 +17,16 @@ func hostileDatabase(t *testing.T) string {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	script := "CREATE SCHEMA app; CREATE EXTENSION citext SCHEMA public; DO $$ BEGIN "
 	for _, setting := range []string{
-		"extra_float_digits = -3", "DateStyle = 'SQL, DMY'", "TimeZone = 'Asia/Kolkata'", "IntervalStyle = sql_standard", "bytea_output = escape",
+		"extra_float_digits = -3", "DateStyle = 'SQL, DMY'", "TimeZone = 'Asia/Kolkata'", "IntervalStyle = sql_standard",
+		"bytea_output = escape",
 		"client_encoding = LATIN1", "backslash_quote = off", "array_nulls = off", "quote_all_identifiers = on",
 		"transform_null_equals = on", "default_transaction_isolation = serializable", "gin_fuzzy_search_limit = 1", "search_path = app",
 	} {
 		script += fmt.Sprintf("EXECUTE format('ALTER DATABASE %%I SET %s', current_database()); ", strings.ReplaceAll(setting, "'", "''"))
 	}
 	// PostgreSQL 19 no longer allows this setting.
-	script += "IF " + majorVersion + " < 19 THEN EXECUTE format('ALTER DATABASE %I SET standard_conforming_strings = off', current_database()); END IF; "
+	script += "IF " + majorVersion +
+		" < 19 THEN EXECUTE format('ALTER DATABASE %I SET standard_conforming_strings = off', current_database()); END IF; "
 	execute(t, dsn, script+"END $$")
 	return dsn
 }
@@ -53,14 +55,16 @@ func TestConformanceUnderHostileSettings(t *testing.T) {
 func TestValuesUnderHostileSettings(t *testing.T) {
 	underHostileSettings(t, func(t *testing.T, fresh func(*testing.T) string) {
 		m := existing(t, "sample", "day date key", "name text", "tags text[]", "id uuid", "nick public.citext")
-		target := withTables(t, fresh(t), "CREATE TABLE sample (day date PRIMARY KEY, name text NOT NULL, tags text[] NOT NULL, id uuid NOT NULL, nick public.citext NOT NULL)", m)
+		target := withTables(t, fresh(t), "CREATE TABLE sample (day date PRIMARY KEY, name text NOT NULL, "+
+			"tags text[] NOT NULL, id uuid NOT NULL, nick public.citext NOT NULL)", m)
 		if err := target.CheckSchema(t.Context()); err != nil {
 			t.Error(err)
 		}
 		const id = "00000000-0000-0000-0000-000000000001"
 		writeChanges(t, target, put(t, m, created, "2026-01-02", "ä€", "{a,NULL}", id, ""))
 		wantTable(t, target, "SELECT length(name), tags[2] IS NULL FROM sample", "(2,t)")
-		wantTable(t, target, fmt.Sprintf("SELECT length(%s), length(%s::bytea)", literal("text", `a\b'`), literal("bytea", []byte{0, 1})), "(4,2)")
+		wantTable(t, target, fmt.Sprintf("SELECT length(%s), length(%s::bytea)",
+			literal("text", `a\b'`), literal("bytea", []byte{0, 1})), "(4,2)")
 		// Defaults and triggers see the time zone of the application's other programs.
 		wantTable(t, target, "SELECT current_setting('TimeZone')", "(Asia/Kolkata)")
 	})

@@ -123,7 +123,8 @@ func watch(m storage.Mapping) string {
 	for i, a := range args {
 		args[i] = literal("", a)
 	}
-	return fmt.Sprintf("CREATE OR REPLACE TRIGGER %[1]s AFTER INSERT OR DELETE OR UPDATE ON %[2]s\n    FOR EACH ROW EXECUTE FUNCTION %[1]s(%[3]s);\n"+
+	return fmt.Sprintf("CREATE OR REPLACE TRIGGER %[1]s AFTER INSERT OR DELETE OR UPDATE ON %[2]s\n"+
+		"    FOR EACH ROW EXECUTE FUNCTION %[1]s(%[3]s);\n"+
 		"ALTER TABLE %[2]s ENABLE ALWAYS TRIGGER %[1]s;\n", changedTable, nameOf(m), strings.Join(args, ", "))
 }
 

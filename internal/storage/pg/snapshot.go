@@ -126,7 +126,9 @@ func (s *Snapshot) Positions(ctx context.Context, key string) (found []IndexPosi
 }
 
 // Load is like Target.Load, but returns the errors of unreadable rows by key.
-func (s *Snapshot) Load(ctx context.Context, keys []string) (instances map[string]*rkcyv1.Instance, unreadable map[string]error, err error) {
+func (s *Snapshot) Load(
+	ctx context.Context, keys []string,
+) (instances map[string]*rkcyv1.Instance, unreadable map[string]error, err error) {
 	tbl := s.table
 	instances, unreadable = map[string]*rkcyv1.Instance{}, map[string]error{}
 	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !storable(key) })

@@ -20,7 +20,8 @@ type statement struct {
 var (
 	// sqlToken matches the next token. For a block comment or a dollar-quoted string, it matches only
 	// the opening delimiter.
-	sqlToken = regexp.MustCompile(`(?s)^(?:\s+|--[^\r\n]*|/\*|[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|\$(?:[\pL_][\pL\d_]*)?\$|[\pL\d_][\pL\d_$]*|.)`)
+	sqlToken = regexp.MustCompile(
+		`(?s)^(?:\s+|--[^\r\n]*|/\*|[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|\$(?:[\pL_][\pL\d_]*)?\$|[\pL\d_][\pL\d_$]*|.)`)
 
 	// sessionCommand matches the outline of a statement whose effect outlasts its transaction, unless
 	// transactionCommand matches too.
@@ -104,8 +105,10 @@ func (s statement) changesSession() bool {
 func rejectSessionState(script string) error {
 	for _, s := range splitStatements(script) {
 		if s.changesSession() {
-			return txn.Errorf(errcode.FailedPrecondition, "the statement %.80q changes the session, which a connection pooler shares with other clients; "+
-				"use SET LOCAL, set_config(…, true), pg_advisory_xact_lock or ON COMMIT DROP, or connect to PostgreSQL directly", s.text)
+			return txn.Errorf(errcode.FailedPrecondition,
+				"the statement %.80q changes the session, which a connection pooler shares with other clients; "+
+					"use SET LOCAL, set_config(…, true), pg_advisory_xact_lock or ON COMMIT DROP, or connect to PostgreSQL directly",
+				s.text)
 		}
 	}
 	return nil

@@ -121,7 +121,8 @@ func (t *table) where(first int) string {
 	for i := range key {
 		list[i] = fmt.Sprintf("p%d", i)
 	}
-	return fmt.Sprintf("(%s) IN (SELECT %s FROM unnest(%s) AS u(%s))", strings.Join(names, ", "), strings.Join(parts, ", "), strings.Join(params, ", "), strings.Join(list, ", "))
+	return fmt.Sprintf("(%s) IN (SELECT %s FROM unnest(%s) AS u(%s))",
+		strings.Join(names, ", "), strings.Join(parts, ", "), strings.Join(params, ", "), strings.Join(list, ", "))
 }
 
 // keyArgs returns the query parameters for the condition that table.where builds. It omits keys

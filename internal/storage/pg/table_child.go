@@ -61,7 +61,8 @@ func newChildTable(c storage.ChildTable) *childTable {
 	t.mergeRows = mergeStatement(name, c.Columns, []string{c.Columns[t.key].Name, c.RowKey}, "", true)
 	t.copyRows = copyStatement(name, in.names)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s = ANY($1::text[])", name, key)
-	t.deleteOthers = fmt.Sprintf("DELETE FROM %s AS c WHERE c.%s = ANY($1::text[]) AND NOT EXISTS (SELECT FROM unnest(%s) AS u(%s) WHERE %s)",
+	t.deleteOthers = fmt.Sprintf(
+		"DELETE FROM %s AS c WHERE c.%s = ANY($1::text[]) AND NOT EXISTS (SELECT FROM unnest(%s) AS u(%s) WHERE %s)",
 		name, key, ask, pair, same)
 	return t
 }

@@ -82,7 +82,10 @@ func Open(cfg Config) (*Target, error) {
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	t := &Target{cfg: cfg, tables: map[string]*table{}, database: &database{pool: pool, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}}}
+	t := &Target{
+		cfg: cfg, tables: map[string]*table{},
+		database: &database{pool: pool, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}},
+	}
 	t.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(cfg.Mappings) })
 	t.keyScans = semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1)))
 	for _, m := range cfg.Mappings {

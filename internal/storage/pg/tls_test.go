@@ -44,9 +44,13 @@ func newGuarded(t *testing.T) *guarded {
 	ca := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	files := must[devtls.Files](t)(ca.Server("postgres"))
 	s := devpostgres.OwnSecure(t, devpostgres.Secure{Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Certificates: []string{"store"}})
-	g := &guarded{t: t, ca: ca, super: s.NewDatabase(t), file: filepath.Join(ca.Dir, "owner.password"), cert: must[devtls.Files](t)(ca.Client("store"))}
+	g := &guarded{
+		t: t, ca: ca, super: s.NewDatabase(t), file: filepath.Join(ca.Dir, "owner.password"),
+		cert: must[devtls.Files](t)(ca.Client("store")),
+	}
 	for _, sql := range append([]string{
-		"CREATE ROLE owner LOGIN PASSWORD '" + secret + "-owner'", "CREATE ROLE reader LOGIN PASSWORD '" + secret + "-reader'", "CREATE ROLE store LOGIN",
+		"CREATE ROLE owner LOGIN PASSWORD '" + secret + "-owner'",
+		"CREATE ROLE reader LOGIN PASSWORD '" + secret + "-reader'", "CREATE ROLE store LOGIN",
 	}, GrantsOnSchema(theRoles)...) {
 		execute(t, g.super, sql)
 	}
@@ -113,7 +117,8 @@ func TestRolesOverTLS(t *testing.T) {
 		targets[role] = target
 		var user, subject string
 		var encrypted bool
-		err := target.pool.QueryRow(t.Context(), "SELECT session_user, ssl, coalesce(client_dn, '') FROM pg_stat_ssl WHERE pid = pg_backend_pid()").Scan(&user, &encrypted, &subject)
+		err := target.pool.QueryRow(t.Context(), "SELECT session_user, ssl, coalesce(client_dn, '') FROM pg_stat_ssl "+
+			"WHERE pid = pg_backend_pid()").Scan(&user, &encrypted, &subject)
 		if err != nil || user != role || !encrypted || (subject == "/CN=store") != (role == "store") {
 			t.Errorf("%s: logged in as %s, TLS %v, certificate %q, %v", role, user, encrypted, subject, err)
 		}
@@ -125,15 +130,18 @@ func TestRolesOverTLS(t *testing.T) {
 	if err := storagetest.WriteAll(t.Context(), targets["store"], work); err != nil {
 		t.Fatal(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), targets["store"], batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 2))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), targets["store"],
+		batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 2))); err != nil {
 		t.Fatal(err)
 	}
 	for _, role := range []string{"store", "reader"} {
-		if got, err := targets[role].Load(t.Context(), storagetest.First, []string{"a", "b"}); err != nil || got["a"].GetVersion() != 2 || got["b"].GetVersion() != 1 {
+		if got, err := targets[role].Load(t.Context(), storagetest.First, []string{"a", "b"}); err != nil ||
+			got["a"].GetVersion() != 2 || got["b"].GetVersion() != 1 {
 			t.Errorf("%s: %v, %v", role, got, err)
 		}
 	}
-	if err := storagetest.WriteAll(t.Context(), targets["reader"], batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, sink.ErrPermanent) {
+	if err := storagetest.WriteAll(t.Context(), targets["reader"],
+		batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, sink.ErrPermanent) {
 		t.Errorf("the read-only role could write: %v", err)
 	}
 	for _, c := range []struct{ role, sql string }{
@@ -176,15 +184,18 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 		dsn  string
 		want []string
 	}{
-		"not encrypted":             {g.at(reader, "sslmode", "disable"), []string{"not encrypted", "sslmode=verify-full", "sslrootcert"}},
-		"wrong authority":           {g.at(reader, "sslrootcert", other.CertFile), []string{"untrusted authority", "sslrootcert"}},
-		"any authority":             {g.at(reader, "sslrootcert", other.CertFile, "sslmode", "verify-ca"), []string{"untrusted authority", "sslrootcert"}},
-		"server without TLS":        {plain.String(), []string{"does not support TLS", "ssl = on"}},
-		"no certificate":            {g.at(url.User("store")), []string{"no client certificate was sent", "sslcert", "pg_hba.conf"}},
-		"another's certificate":     {g.at(url.User("store"), "sslcert", stranger.Cert, "sslkey", stranger.Key), []string{"common name", "sslcert"}},
-		"certificate of a stranger": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key), []string{"rejected the client certificate", "ssl_ca_file"}},
-		"wrong password":            {g.at(url.UserPassword("reader", secret+"-wrong")), []string{"right password", passwordFile}},
-		"no password":               {g.at(url.User("reader")), []string{"right password", passwordFile}},
+		"not encrypted":   {g.at(reader, "sslmode", "disable"), []string{"not encrypted", "sslmode=verify-full", "sslrootcert"}},
+		"wrong authority": {g.at(reader, "sslrootcert", other.CertFile), []string{"untrusted authority", "sslrootcert"}},
+		"any authority": {g.at(reader, "sslrootcert", other.CertFile, "sslmode", "verify-ca"),
+			[]string{"untrusted authority", "sslrootcert"}},
+		"server without TLS": {plain.String(), []string{"does not support TLS", "ssl = on"}},
+		"no certificate":     {g.at(url.User("store")), []string{"no client certificate was sent", "sslcert", "pg_hba.conf"}},
+		"another's certificate": {g.at(url.User("store"), "sslcert", stranger.Cert, "sslkey", stranger.Key),
+			[]string{"common name", "sslcert"}},
+		"certificate of a stranger": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key),
+			[]string{"rejected the client certificate", "ssl_ca_file"}},
+		"wrong password": {g.at(url.UserPassword("reader", secret+"-wrong")), []string{"right password", passwordFile}},
+		"no password":    {g.at(url.User("reader")), []string{"right password", passwordFile}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			log := &bytes.Buffer{}
@@ -228,7 +239,8 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 		}
 	}
 	tells(t, Describe(fmt.Errorf("tls: %w", x509.HostnameError{Certificate: &x509.Certificate{}, Host: "db"})), "another name")
-	tells(t, Describe(fmt.Errorf("tls: %w", x509.CertificateInvalidError{Cert: &x509.Certificate{}, Reason: x509.Expired})), "another certificate")
+	tells(t, Describe(fmt.Errorf("tls: %w", x509.CertificateInvalidError{Cert: &x509.Certificate{}, Reason: x509.Expired})),
+		"another certificate")
 }
 
 func tells(t *testing.T, err error, want ...string) {

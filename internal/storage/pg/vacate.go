@@ -59,7 +59,8 @@ func (t *Target) conflictOf(ctx context.Context, db querier, cause error) (*conf
 		names = append(names, nameOf(m))
 	}
 	var at, stored int
-	if err := db.QueryRow(ctx, selectIndex, e.SchemaName, e.ConstraintName, names).Scan(&at, &used, &equal, &stored); errors.Is(err, pgx.ErrNoRows) {
+	if err := db.QueryRow(ctx, selectIndex, e.SchemaName, e.ConstraintName,
+		names).Scan(&at, &used, &equal, &stored); errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil //nolint:nilnil // the index belongs to another table
 	} else if err != nil {
 		return nil, err
@@ -106,7 +107,8 @@ func (c *conflict) holders(changes []batchChange) (with string, args []any, err 
 			continue
 		}
 		args, names = append(args, columnArray(t.mapping.Columns, rows, i)), append(names, column.Name)
-		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), transferOf(column))), append(values, writeAs(column, "u."+quote(column.Name)))
+		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), transferOf(column))),
+			append(values, writeAs(column, "u."+quote(column.Name)))
 	}
 	key := columnNames(t.mapping.KeyColumns())
 	sameKey := fmt.Sprintf("(%s) = (%s)", columnList("n.", key), columnList("h.", key))
@@ -121,7 +123,8 @@ func (c *conflict) holders(changes []batchChange) (with string, args []any, err 
 	with = fmt.Sprintf(`WITH rkcy_new (%[1]s) AS (SELECT %[2]s FROM unnest(%[3]s) AS u(%[1]s)),
 rkcy_holder AS (SELECT %[4]s, row_number() OVER ()::int AS rkcy_n FROM %[5]s AS h WHERE %[6]s
 AND NOT EXISTS (SELECT FROM rkcy_new AS n WHERE %[7]s) AND EXISTS (SELECT FROM rkcy_new AS n WHERE %[8]s)) `,
-		columnList("", names), strings.Join(values, ", "), strings.Join(params, ", "), columnList("", key), nameOf(t.mapping), t.where(len(args)+1), unchanged, wanted)
+		columnList("", names), strings.Join(values, ", "), strings.Join(params, ", "), columnList("", key),
+		nameOf(t.mapping), t.where(len(args)+1), unchanged, wanted)
 	return with, append(args, keys...), nil
 }
 
@@ -215,7 +218,9 @@ func (s *sieve) tryVacating(ctx context.Context, changes []batchChange, minHolde
 		if err != nil {
 			return err
 		}
-		if c == nil || slices.ContainsFunc(seen, func(o *conflict) bool { return o.table == c.table && slices.Equal(o.columns, c.columns) }) {
+		if c == nil || slices.ContainsFunc(seen, func(o *conflict) bool {
+			return o.table == c.table && slices.Equal(o.columns, c.columns)
+		}) {
 			break
 		}
 		seen = append(seen, c)

@@ -61,7 +61,9 @@ func (t *Target) CompleteValues(ctx context.Context, at sink.Position, indexes .
 			_, err = t.pool.Exec(ctx, markComplete, m.Concern, layoutHash(m), 1)
 		case x == nil || x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE:
 			// Use READ COMMITTED, so that takeValues sees the rows that were committed while it waited for its table lock.
-			err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error { return t.takeValues(ctx, tx, m, at) })
+			err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
+				return t.takeValues(ctx, tx, m, at)
+			})
 		}
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
 			return txn.Errorf(errcode.Unauthenticated, "only the role of the storage workers can backfill the index %s: %w", m.Concern, err)
@@ -86,8 +88,9 @@ func isComplete(row pgx.Row, index storage.Mapping) (bool, error) {
 	case err != nil:
 		return false, err
 	case layout != layoutHash(index):
-		return false, txn.Errorf(errcode.FailedPrecondition, "table %s was built for another definition of its index, and an index cannot be changed; "+
-			"give the new definition another name", index.Table)
+		return false, txn.Errorf(errcode.FailedPrecondition,
+			"table %s was built for another definition of its index, and an index cannot be changed; "+
+				"give the new definition another name", index.Table)
 	}
 	return true, nil
 }
@@ -115,8 +118,9 @@ func (t *table) queueComplete(work *pgx.Batch) {
 		if done, err := isComplete(row, t.mapping); err != nil || done {
 			return err
 		}
-		return txn.Errorf(errcode.Unavailable, "the index %s is not complete yet; a storage worker backfills it when the database has caught up with the log; "+
-			"if this persists, run \"status\"", t.mapping.Concern).With(errdetail.Backfill, t.mapping.Concern)
+		return txn.Errorf(errcode.Unavailable,
+			"the index %s is not complete yet; a storage worker backfills it when the database has caught up with the log; "+
+				"if this persists, run \"status\"", t.mapping.Concern).With(errdetail.Backfill, t.mapping.Concern)
 	})
 }
 
@@ -134,7 +138,9 @@ func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at sink.Positi
 	if err := tx.QueryRow(ctx, hasRejected, m.Concern).Scan(&rejected); err != nil || !rejected {
 		return err
 	}
-	return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed until its rejected rows are written; the command \"status\" lists them", m.Table)
+	return txn.Errorf(errcode.Unavailable,
+		"the rows of table %s cannot be indexed until its rejected rows are written; the command \"status\" lists them",
+		m.Table)
 }
 
 // takeValues backfills an index table. The table may already have entries from the log. These agree
@@ -197,14 +203,17 @@ func PositionIn(index storage.Mapping, key string, m proto.Message) (value strin
 		if source.Unique() {
 			what = "the unique field " + source.Field
 		}
-		return "", nil, txn.Errorf(errcode.Internal, "a row of table %s has an invalid value in %s: %w", source.Of.Table, what, fmt.Errorf("%q: %w", key, err))
+		return "", nil, txn.Errorf(errcode.Internal, "a row of table %s has an invalid value in %s: %w",
+			source.Of.Table, what, fmt.Errorf("%q: %w", key, err))
 	}
 	if order = []byte{}; source.Order != nil {
 		order = append(order, source.Order(m)...) // a nil slice would be NULL
 	}
 	if len(order) > indextree.MaxOrderBytes {
-		return "", nil, txn.Errorf(errcode.FailedPrecondition, "a row of table %s cannot be listed in index %s: %w", source.Of.Table, index.Concern,
-			fmt.Errorf("%q: its sort key has %d bytes; at most %d are allowed, so shorten its fields", key, len(order), indextree.MaxOrderBytes))
+		return "", nil, txn.Errorf(errcode.FailedPrecondition, "a row of table %s cannot be listed in index %s: %w",
+			source.Of.Table, index.Concern,
+			fmt.Errorf("%q: its sort key has %d bytes; at most %d are allowed, so shorten its fields",
+				key, len(order), indextree.MaxOrderBytes))
 	}
 	if !source.Unique() {
 		value = indextree.RootKey(value)
@@ -277,7 +286,8 @@ func inBatches[T any](ctx context.Context, tx pgx.Tx, query string, scan pgx.Row
 
 func addValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, values, owners []string) error {
 	table := quote(index.Table)
-	_, err := tx.Exec(ctx, fmt.Sprintf(`INSERT INTO %s (value, owner, %s, %s) SELECT u.value, u.owner, 1, now() FROM unnest($1::text[], $2::text[]) AS u(value, owner)
+	_, err := tx.Exec(ctx, fmt.Sprintf(
+		`INSERT INTO %s (value, owner, %s, %s) SELECT u.value, u.owner, 1, now() FROM unnest($1::text[], $2::text[]) AS u(value, owner)
 ON CONFLICT (value) DO NOTHING`, table, storage.VersionColumn, storage.TimeColumn), values, owners)
 	if err != nil {
 		return err

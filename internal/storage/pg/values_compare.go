@@ -20,7 +20,8 @@ import (
 
 const (
 	// longRead prepares a transaction that reads a whole table, and pauses between its statements.
-	longRead = `SELECT ` + exactValues + `, set_config('idle_in_transaction_session_timeout', '0', true), set_config('statement_timeout', '0', true)`
+	longRead = `SELECT ` + exactValues +
+		`, set_config('idle_in_transaction_session_timeout', '0', true), set_config('statement_timeout', '0', true)`
 	// selectDuplicate finds two rows with the same unique value.
 	selectDuplicate = `SELECT min(key), max(key) FROM pg_temp.rkcy_entry WHERE NOT stale GROUP BY value HAVING count(*) > 1 LIMIT 1`
 	// selectDifferences selects the entries that only the rows have, or only the index, given a condition on the latter.
@@ -71,7 +72,8 @@ func CompareIndex(ctx context.Context, t *Target, name string, at sink.Position,
 			err := row.Scan(&total, &d.Value, &d.Order, &d.Key, &d.Stale)
 			return d, err
 		}
-		err = inBatches(ctx, tx, fmt.Sprintf(selectDifferences, violation == nil), scan, func(some []Difference) error { return fn(total, some) })
+		err = inBatches(ctx, tx, fmt.Sprintf(selectDifferences, violation == nil), scan,
+			func(some []Difference) error { return fn(total, some) })
 		return cmp.Or(err, violation)
 	})
 	if err != nil {
@@ -101,15 +103,17 @@ func collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) (viol
 			Key     string
 			Content []byte
 		}
-		return violation, inBatches(ctx, tx, "SELECT value, entries FROM "+nameOf(index), pgx.RowToStructByPos[page], func(pages []page) error {
-			var rows indexedRows
-			for _, p := range pages {
-				for e := range indextree.Entries(p.Content) {
-					rows.values, rows.orders, rows.keys = append(rows.values, indextree.RootOf(p.Key)), append(rows.orders, e.Order), append(rows.keys, string(e.Key))
+		return violation, inBatches(ctx, tx, "SELECT value, entries FROM "+nameOf(index), pgx.RowToStructByPos[page],
+			func(pages []page) error {
+				var rows indexedRows
+				for _, p := range pages {
+					for e := range indextree.Entries(p.Content) {
+						rows.values, rows.orders, rows.keys = append(rows.values, indextree.RootOf(p.Key)),
+							append(rows.orders, e.Order), append(rows.keys, string(e.Key))
+					}
 				}
-			}
-			return insert(rows, true)
-		})
+				return insert(rows, true)
+			})
 	}
 	var one, other string
 	if err := tx.QueryRow(ctx, selectDuplicate).Scan(&one, &other); err == nil {
@@ -123,7 +127,8 @@ func collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) (viol
 
 // ErrDuplicate returns the error for two rows that have the same value in a unique field.
 func ErrDuplicate(index storage.Mapping, one, other string) error {
-	return txn.Errorf(errcode.FailedPrecondition, "table %s: %s must be unique, but rows %q and %q have the same value", index.Index.Of.Table, index.Index.Field, one, other)
+	return txn.Errorf(errcode.FailedPrecondition, "table %s: %s must be unique, but rows %q and %q have the same value",
+		index.Index.Of.Table, index.Index.Field, one, other)
 }
 
 // ScanRows passes the rows of a Concern to fn in batches, from one snapshot, and without their child rows. It works before
@@ -158,7 +163,8 @@ func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []str
 func resetIndexes(ctx context.Context, tx pgx.Tx, mappings []storage.Mapping) error {
 	var raw []byte
 	var added bool
-	const query = `SELECT frontier, EXISTS (SELECT FROM ` + appliedOffsetTable + ` WHERE partition = -1 AND next_offset = 1) FROM ` + positionTable
+	const query = `SELECT frontier, EXISTS (SELECT FROM ` + appliedOffsetTable +
+		` WHERE partition = -1 AND next_offset = 1) FROM ` + positionTable
 	if err := tx.QueryRow(ctx, query).Scan(&raw, &added); err != nil {
 		return err
 	}

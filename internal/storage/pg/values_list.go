@@ -17,7 +17,8 @@ import (
 // The backfill of a secondary index collects its entries in a temporary table, so that PostgreSQL sorts and groups
 // them, and memory does not limit the size of the indexed table.
 const (
-	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C", stale boolean) ON COMMIT DROP`
+	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C", ` +
+		`stale boolean) ON COMMIT DROP`
 	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT *, $4::boolean FROM unnest($1::text[], $2::bytea[], $3::text[])`
 	// declareEntries selects the fields of listedRow, given the index's table.
 	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n, t.entries, e.sort_key, e.key FROM (
@@ -66,7 +67,8 @@ func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
 		return err
 	}
 	mismatch := func(what string) error {
-		return txn.Errorf(errcode.FailedPrecondition, "%s of index %s does not match the rows of table %s; restore the database from a backup, or drop the index",
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%s of index %s does not match the rows of table %s; restore the database from a backup, or drop the index",
 			what, index.Concern, index.Index.Of.Table).With(errdetail.Constraint, index.Concern)
 	}
 	for {

@@ -23,11 +23,13 @@ func TestBackfillOfListsMatchesRows(t *testing.T) {
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: mappings}
 	target := readyAt(t, cfg)
 	for key, user := range map[string]string{"a": "zoe", "ab": "bob", "b": "zoe"} {
-		if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
+		if err := storagetest.WriteAll(t.Context(), target,
+			batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	execute(t, cfg.DSN, `DELETE FROM `+appliedOffsetTable+` WHERE partition = -1; INSERT INTO first_name VALUES ('zoe', '\x00000200010161', 1, now())`)
+	execute(t, cfg.DSN, `DELETE FROM `+appliedOffsetTable+
+		` WHERE partition = -1; INSERT INTO first_name VALUES ('zoe', '\x00000200010161', 1, now())`)
 	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err == nil || !strings.Contains(err.Error(), `the list "zoe"`) {
 		t.Errorf("a backfill over an incomplete list: %v", err)
 	}

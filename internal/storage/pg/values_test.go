@@ -21,10 +21,11 @@ import (
 // uniqueUsers returns mappings in which the user field is unique, ignoring case.
 func uniqueUsers(k storagetest.Kind) []storage.Mapping {
 	first := k.Mapping(storagetest.First, "first")
-	return []storage.Mapping{first, sink.UniqueMapping(storagetest.Names, &storage.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
-		r := m.ProtoReflect()
-		return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
-	}})}
+	return []storage.Mapping{first, sink.UniqueMapping(storagetest.Names,
+		&storage.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
+			r := m.ProtoReflect()
+			return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
+		}})}
 }
 
 func owner(t *testing.T, target *Target, value string) string {
@@ -82,7 +83,10 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 	must(err)
 	reserve := batch(storagetest.Names, &rkcyv1.Change{Key: "bob", After: &rkcyv1.Instance{Value: entry, Version: 1}})
 	at := positionOf(t, target)
-	to := sink.Position{Log: at.Log, CutNumber: at.CutNumber + 1, Applied: map[sink.Partition]sink.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}}}
+	to := sink.Position{
+		Log: at.Log, CutNumber: at.CutNumber + 1,
+		Applied: map[sink.Partition]sink.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}},
+	}
 	if err := target.CompleteValues(t.Context(), to); !errors.Is(err, sink.ErrStale) {
 		t.Errorf("a backfill of a database that is behind: %v", err)
 	}
@@ -144,7 +148,8 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)})
 	put := func(key, user string) {
 		t.Helper()
-		if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
+		if err := storagetest.WriteAll(t.Context(), target,
+			batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -180,7 +185,8 @@ func TestReadersWaitForValues(t *testing.T) {
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
 	target := readyAt(t, cfg)
-	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target,
+		batch(storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))); err != nil {
 		t.Fatal(err)
 	}
 	name := strings.ToLower("reader_" + txn.NewID().String()[24:])

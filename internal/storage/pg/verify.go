@@ -87,7 +87,8 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 	twin.Schema, twin.Table = "pg_temp", copyTable
 	table := newTable(twin)
 	for {
-		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_rows", valuesAtOnce), pgx.QueryExecModeDescribeExec) // not cached, because the columns differ between tables
+		// Not cached, because the columns differ between tables.
+		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_rows", valuesAtOnce), pgx.QueryExecModeDescribeExec)
 		if err != nil {
 			return err
 		}
@@ -109,7 +110,10 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 				out.fault(m.KeyOf(values), err)
 				continue
 			}
-			again = append(again, row{change: batchChange{partition: sink.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
+			again = append(again, row{
+				change: batchChange{partition: sink.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}},
+				values: encoded,
+			})
 		}
 		work := &pgx.Batch{}
 		table.queueUpsert(work, again)

@@ -71,10 +71,12 @@ func (p *checkParser) parse(expression string) (c check, err error) {
 func unsupported(what string) error { return fmt.Errorf("%s is not supported", what) }
 
 var (
-	checkToken = regexp.MustCompile(`^(?:'(?:[^'\\]|'')*'|"(?:[^"]|"")*"|[A-Za-z_][A-Za-z0-9_$]*|[0-9]+(?:\.[0-9]*)?|::|<=|>=|<>|!=|!~|[-+*<>=~(),.\[\]])`)
-	checkName  = regexp.MustCompile(`^[A-Za-z_"]`)
+	checkToken = regexp.MustCompile(
+		`^(?:'(?:[^'\\]|'')*'|"(?:[^"]|"")*"|[A-Za-z_][A-Za-z0-9_$]*|[0-9]+(?:\.[0-9]*)?|::|<=|>=|<>|!=|!~|[-+*<>=~(),.\[\]])`)
+	checkName = regexp.MustCompile(`^[A-Za-z_"]`)
 	// samePattern matches the regular expressions that mean the same in Go and PostgreSQL.
-	samePattern = regexp.MustCompile(`^(?:\[\^?(?:[A-Za-z0-9]-[A-Za-z0-9]|[A-Za-z0-9_ .,:;/@+#%])+-?\]|[A-Za-z0-9_ ,:;/@#%=.*+?^$|()-]|\{[0-9]{1,2}(?:,[0-9]{0,2})?\})*$`)
+	samePattern = regexp.MustCompile(`^(?:\[\^?(?:[A-Za-z0-9]-[A-Za-z0-9]|[A-Za-z0-9_ .,:;/@+#%])+-?\]|[A-Za-z0-9_ ` +
+		`,:;/@#%=.*+?^$|()-]|\{[0-9]{1,2}(?:,[0-9]{0,2})?\})*$`)
 )
 
 // checkParser parses expressions in the syntax that pg_get_expr prints, and hand-written
@@ -416,11 +418,15 @@ func (p *checkParser) function(name string) (check, error) {
 		}}, nil
 	case len(args) != 1 || kindOf(args[0].typ) != Text:
 	case name == "length", name == "char_length", name == "character_length":
-		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
+		//nolint:forcetypeassert // the operand is text
+		return args[0].then(Integer,
+			func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil
 	case name == "octet_length" && args[0].typ != "character":
-		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
+		//nolint:forcetypeassert // the operand is text
+		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil
 	case name == "btrim":
-		return args[0].then(Text, func(v any, _ *evalContext) any { return strings.Trim(v.(string), " ") }), nil //nolint:forcetypeassert // the operand is text
+		//nolint:forcetypeassert // the operand is text
+		return args[0].then(Text, func(v any, _ *evalContext) any { return strings.Trim(v.(string), " ") }), nil
 	}
 	return check{}, unsupported("function " + name)
 }

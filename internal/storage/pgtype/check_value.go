@@ -108,7 +108,8 @@ func (c check) as(to string) (check, error) {
 	case base == Text && (from == "uuid" || from == "public.citext" || isEnum(from)):
 		c.typ = base
 		return c, nil
-	case kindOf(from) != "numeric" || kindOf(base) != "numeric" || base != to || from == Real && base == "numeric" || from == Double && base != Double:
+	case kindOf(from) != "numeric" || kindOf(base) != "numeric" || base != to || from == Real && base == "numeric" ||
+		from == Double && base != Double:
 	case base == Double || base == Real:
 		return c.then(base, func(v any, _ *evalContext) any {
 			n := v.(number) //nolint:forcetypeassert // guaranteed by the operand type
@@ -227,7 +228,8 @@ func combine(operator string, a, b check) (check, error) {
 			return check{}, errors.New("this regular expression is not supported, because Go and PostgreSQL may interpret it differently")
 		}
 		compiled, err := regexp.Compile("(?s)" + pattern)
-		return a.then(Boolean, func(v any, _ *evalContext) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err //nolint:forcetypeassert // the operand is text
+		//nolint:forcetypeassert // the operand is text
+		return a.then(Boolean, func(v any, _ *evalContext) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err
 	case "=", "<>", "!=":
 		if strings.HasSuffix(kind, "]") || kind == "json" || kind == JSONB || kind == Bytea || kind == "public.citext" {
 			break
@@ -243,11 +245,13 @@ func combine(operator string, a, b check) (check, error) {
 		var compare func(x, y any) int
 		switch kind {
 		case "numeric":
-			compare = func(x, y any) int { return x.(number).compare(y.(number)) } //nolint:forcetypeassert // guaranteed by the operand type
+			//nolint:forcetypeassert // guaranteed by the operand type
+			compare = func(x, y any) int { return x.(number).compare(y.(number)) }
 		case "date", Timestamp, TimestampTZ, "uuid":
 			compare = func(x, y any) int { return strings.Compare(sortable(x), sortable(y)) }
 		default:
-			return check{}, fmt.Errorf("the sort order of type %s depends on the database, so operator %s is not supported", a.typ, operator)
+			return check{}, fmt.Errorf("the sort order of type %s depends on the database, so operator %s is not supported",
+				a.typ, operator)
 		}
 		return both(Boolean, func(x, y any, _ *evalContext) any {
 			n := compare(x, y)
@@ -290,7 +294,8 @@ func calculate(operator, a, b string) (string, func(x, y any, at *evalContext) a
 		default:
 			out.Mul(m.rat, n.rat)
 		}
-		if size := bits[typ]; size > 0 && !out.Num().IsInt64() || size > 0 && size < 64 && out.Num().Int64()>>(size-1) != out.Num().Int64()>>63 {
+		if size := bits[typ]; size > 0 && !out.Num().IsInt64() ||
+			size > 0 && size < 64 && out.Num().Int64()>>(size-1) != out.Num().Int64()>>63 {
 			at.evalErr = fmt.Errorf("a result does not fit into %d bits", size)
 		}
 		return number{rat: out}

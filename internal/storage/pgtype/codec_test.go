@@ -191,16 +191,17 @@ func TestWireForm(t *testing.T) {
 		m    *nested.Tree
 		wire bool
 	}{
-		"plain":                 {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: "a"}}, false},
-		"NUL":                   {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: "a\x00"}}, true},
-		"escaped backslash":     {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: `\n`}}, false},
-		"deep":                  {&nested.Tree{Leaf: deep}, true},
-		"brackets in a string":  {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: strings.Repeat(`{["`, 300)}}, false},
-		"NUL in a list":         {&nested.Tree{Leaves: []*nested.Tree_Leaf{{}, {Name: "\x00"}}}, true},
-		"NUL in a map's key":    {&nested.Tree{Labels: map[string]string{"\x00": ""}}, true},
-		"map":                   {&nested.Tree{ByNumber: map[int32]*nested.Tree_Leaf{-1: {}, 2: {}}}, false},
-		"unknown Any":           {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/y", Value: []byte{1}}}, true},
-		"Any":                   {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/google.protobuf.StringValue", Value: []byte{10, 1, 'a'}}}, false},
+		"plain":                {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: "a"}}, false},
+		"NUL":                  {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: "a\x00"}}, true},
+		"escaped backslash":    {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: `\n`}}, false},
+		"deep":                 {&nested.Tree{Leaf: deep}, true},
+		"brackets in a string": {&nested.Tree{Leaf: &nested.Tree_Leaf{Name: strings.Repeat(`{["`, 300)}}, false},
+		"NUL in a list":        {&nested.Tree{Leaves: []*nested.Tree_Leaf{{}, {Name: "\x00"}}}, true},
+		"NUL in a map's key":   {&nested.Tree{Labels: map[string]string{"\x00": ""}}, true},
+		"map":                  {&nested.Tree{ByNumber: map[int32]*nested.Tree_Leaf{-1: {}, 2: {}}}, false},
+		"unknown Any":          {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/y", Value: []byte{1}}}, true},
+		"Any": {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/google.protobuf.StringValue", Value: []byte{10, 1, 'a'}}},
+			false},
 		"Any of a newer type":   {&nested.Tree{Tag: &anypb.Any{TypeUrl: "x/google.protobuf.StringValue", Value: []byte{16, 1}}}, true},
 		"Timestamp":             {&nested.Tree{Parent: &nested.Tree{Planted: &timestamppb.Timestamp{Seconds: 1}}}, false},
 		"Timestamp past 9999":   {&nested.Tree{Parent: &nested.Tree{Planted: &timestamppb.Timestamp{Seconds: math.MaxInt64}}}, true},
@@ -275,14 +276,16 @@ func TestDecodeRejectsInvalidValues(t *testing.T) {
 		value      any
 		want       string
 	}{
-		"int for a string":    {everything, 15, int32(1), "column a_string of golden.kinds.Everything: cannot convert int32 to string"},
-		"too large":           {everything, 3, int64(1) << 40, "column an_int32 of golden.kinds.Everything: 1099511627776 is not between -2147483648 and 2147483647"},
+		"int for a string": {everything, 15, int32(1), "column a_string of golden.kinds.Everything: cannot convert int32 to string"},
+		"too large": {everything, 3, int64(1) << 40,
+			"column an_int32 of golden.kinds.Everything: 1099511627776 is not between -2147483648 and 2147483647"},
 		"negative unsigned":   {everything, 6, int64(-1), "column a_uint32 of golden.kinds.Everything: -1 is not between 0 and 4294967295"},
 		"text for an integer": {everything, 8, "8", "column an_int64 of golden.kinds.Everything: a value of type string is not an integer"},
-		"no number":           {everything, 11, "x", `column a_uint64 of golden.kinds.Everything: strconv.ParseUint: parsing "x": invalid syntax`},
-		"no JSON":             {tree, 2, []byte(`{"name":`), "column leaf of golden.nested.Tree: the value is not JSON"},
-		"JSON that ends":      {tree, 2, []byte(`{}, "id": "x"`), "column leaf of golden.nested.Tree: the value is not JSON"},
-		"no text":             {tree, 2, 5, "column leaf of golden.nested.Tree: a value of type int is not JSON text"},
+		"no number": {everything, 11, "x",
+			`column a_uint64 of golden.kinds.Everything: strconv.ParseUint: parsing "x": invalid syntax`},
+		"no JSON":        {tree, 2, []byte(`{"name":`), "column leaf of golden.nested.Tree: the value is not JSON"},
+		"JSON that ends": {tree, 2, []byte(`{}, "id": "x"`), "column leaf of golden.nested.Tree: the value is not JSON"},
+		"no text":        {tree, 2, 5, "column leaf of golden.nested.Tree: a value of type int is not JSON text"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, err := pgtype.NewCodec(c.newMessage, numbersOf(c.newMessage())[0], protowire.Number(c.number)).Decode([]any{nil, c.value})
@@ -295,7 +298,8 @@ func TestDecodeRejectsInvalidValues(t *testing.T) {
 		t.Error("a row that is too short was accepted")
 	}
 	_, err := pgtype.NewCodec(tree, 7, 8).Decode([]any{"a", int64(1)})
-	if want := "column pear of golden.nested.Tree: only one member of oneof fruit may have a value, but apple is already set"; err == nil || err.Error() != want {
+	if want := "column pear of golden.nested.Tree: only one member of oneof fruit may have a value, " +
+		"but apple is already set"; err == nil || err.Error() != want {
 		t.Errorf("error %v\nwant %s", err, want)
 	}
 }

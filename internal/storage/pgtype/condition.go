@@ -286,7 +286,8 @@ func (p Path) has(value filterToken, not bool) (c Condition, err error) {
 	case isArray:
 		element.Type = typ
 	case !p.Field.IsList() || p.Field.Message() != nil || p.Type != JSONB:
-		return c, fmt.Errorf("%s: %q: the field is not a list of scalars; use : to search such a list, or :* to test whether a field is set",
+		return c, fmt.Errorf(
+			"%s: %q: the field is not a list of scalars; use : to search such a list, or :* to test whether a field is set",
 			p.Name, value.text)
 	case p.Field.Kind() == protoreflect.BytesKind:
 		return c, fmt.Errorf("%s: lists of bytes cannot be searched", p.Name)

@@ -137,7 +137,8 @@ func (c constraint) holds(r protoreflect.Message) error {
 	case err != nil:
 		return txn.Errorf(errcode.InvalidArgument, "constraint %s: %w", c.name, err).With(errdetail.Constraint, c.name)
 	case result == false:
-		return txn.Errorf(errcode.InvalidArgument, "constraint %s: CHECK %s does not hold", c.name, c.expression).With(errdetail.Constraint, c.name)
+		return txn.Errorf(errcode.InvalidArgument, "constraint %s: CHECK %s does not hold",
+			c.name, c.expression).With(errdetail.Constraint, c.name)
 	}
 	return nil
 }
@@ -185,7 +186,8 @@ func checkReferences(desc protoreflect.MessageDescriptor) func(protoreflect.Mess
 				continue
 			}
 			if v, err := columns.values[names[0]](r); err == nil && v == "" {
-				return txn.Errorf(errcode.InvalidArgument, "column %s is empty, but must hold the key of a %s", names[0], reference.GetConcern())
+				return txn.Errorf(errcode.InvalidArgument, "column %s is empty, but must hold the key of a %s",
+					names[0], reference.GetConcern())
 			}
 		}
 		return nil
@@ -200,7 +202,8 @@ func CheckDelete(m proto.Message) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "a %s cannot be deleted, because other rows may refer to it through %s; to allow deletions, give its handler a ValidateDelete method",
+	return txn.Errorf(errcode.FailedPrecondition, "a %s cannot be deleted, because other rows may refer to it through %s; "+
+		"to allow deletions, give its handler a ValidateDelete method",
 		desc.Name(), strings.Join(names, ", ")).With(errdetail.Constraint, names[0])
 }
 

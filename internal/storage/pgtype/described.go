@@ -97,7 +97,8 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 			return nil, errors.New("a key column never changes; remove read_only")
 		case c.GetNotNull() && !Nullable(fd):
 			return nil, errors.New("the field always has a value; remove not_null")
-		case c.GetDefault() != "" && (d.key || !single || d.isTime != (c.GetDefault() == "now") || !d.isTime && fd.Kind() != protoreflect.StringKind):
+		case c.GetDefault() != "" &&
+			(d.key || !single || d.isTime != (c.GetDefault() == "now") || !d.isTime && fd.Kind() != protoreflect.StringKind):
 			return nil, errors.New("default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields")
 		case single && fd.Kind() == protoreflect.StringKind && (c.GetType() != Text || len(d.columns) > 1),
 			d.isTime && typ != nil && slices.Contains([]string{Timestamp, TimestampTZ}, typ[1]+typ[4]) && typ[5] == "":
@@ -114,7 +115,8 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 			}
 		case c.GetType() == Type(fd), c.GetType() == Smallint && Type(fd) == Integer && fd.Kind() != protoreflect.EnumKind:
 		default:
-			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string", c.GetType(), defaultType(fd))
+			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string",
+				c.GetType(), defaultType(fd))
 		}
 	}
 	return d, nil
@@ -380,7 +382,8 @@ func Keep(of proto.Message) func(after, before proto.Message) error {
 	return func(after, before proto.Message) (err error) {
 		if after == nil || before == nil {
 			if whole {
-				return txn.Errorf(errcode.FailedPrecondition, "only other programs insert and delete rows of %s; its table is read-only for the platform", desc.Name())
+				return txn.Errorf(errcode.FailedPrecondition,
+					"only other programs insert and delete rows of %s; its table is read-only for the platform", desc.Name())
 			}
 			return nil
 		}
@@ -390,7 +393,9 @@ func Keep(of proto.Message) func(after, before proto.Message) error {
 				continue
 			}
 			if err == nil {
-				err = txn.Errorf(errcode.FailedPrecondition, "only other programs change column %s of %s; it is read-only for the platform", Described(fd)[0].GetName(), desc.Name()).
+				err = txn.Errorf(errcode.FailedPrecondition,
+					"only other programs change column %s of %s; it is read-only for the platform",
+					Described(fd)[0].GetName(), desc.Name()).
 					With(errdetail.Field, string(fd.Name()))
 			}
 			if from.Has(fd) {

@@ -201,7 +201,8 @@ func numericForm(precision, scale int) Form {
 			}
 		}
 		if len(whole) > maxWhole || len(fraction) > maxFraction {
-			return "", fmt.Errorf("the number has too many digits; at most %d are allowed before the decimal point, and %d after it", maxWhole, maxFraction)
+			return "", fmt.Errorf("the number has too many digits; at most %d are allowed before the decimal point, and %d after it",
+				maxWhole, maxFraction)
 		}
 		out := make([]byte, 0, 32)
 		if sign == "-" && !isZero(whole, fraction) {

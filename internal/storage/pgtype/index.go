@@ -89,7 +89,8 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 	}
 	for _, f := range fields {
 		if f.Column.GetReadOnly() {
-			return nil, fmt.Errorf("other programs own column %s and may insert rows, which the index would miss; remove \"read_only\" or the index", f.Column.GetName())
+			return nil, fmt.Errorf("other programs own column %s and may insert rows, which the index would miss; "+
+				"remove \"read_only\" or the index", f.Column.GetName())
 		}
 		// The engine breaks ties by comparing keys as text, so a plain text key need not be repeated.
 		if fieldOptions(f.Field).GetKey() && !used(f) && (f.Parts > 1 || f.domain != domainText && f.domain != domainUUID) {
@@ -185,7 +186,8 @@ func findIndexFields(fields []IndexField, name string) ([]IndexField, error) {
 	for _, f := range found {
 		switch {
 		case sensitive.Field(f.Field):
-			errs = append(errs, fmt.Errorf("%s is sensitive, but indexed values appear in logs and tools, and cannot be redacted; index another field", f.Name))
+			errs = append(errs, fmt.Errorf("%s is sensitive, but indexed values appear in logs and tools, "+
+				"and cannot be redacted; index another field", f.Name))
 		case fieldOptions(f.Field).GetTransient():
 			errs = append(errs, fmt.Errorf("%s is transient, so its entry could never be removed; remove the \"transient\" option", f.Name))
 		case f.domain == "":

@@ -44,7 +44,9 @@ func domainOf(fd protoreflect.FieldDescriptor, c *rkcyv1.Column) domain {
 		return ""
 	case isTimestamp(fd):
 		return domainTimestamp
-	case slices.Contains([]protoreflect.Kind{protoreflect.Uint32Kind, protoreflect.Fixed32Kind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind}, kind):
+	case slices.Contains([]protoreflect.Kind{
+		protoreflect.Uint32Kind, protoreflect.Fixed32Kind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind,
+	}, kind):
 		return domainUnsigned
 	case len(c.GetLabels()) > 0:
 		return domainLabel
@@ -54,8 +56,9 @@ func domainOf(fd protoreflect.FieldDescriptor, c *rkcyv1.Column) domain {
 		return ""
 	}
 	return map[string]domain{
-		Smallint: domainInteger, Integer: domainInteger, Bigint: domainInteger, Real: domainFloat, Double: domainFloat, "numeric": domainDecimal,
-		Boolean: domainBoolean, Bytea: domainBytes, Text: domainText, "character varying": domainText, "character": domainPadded, "uuid": domainUUID,
+		Smallint: domainInteger, Integer: domainInteger, Bigint: domainInteger, Real: domainFloat, Double: domainFloat,
+		"numeric": domainDecimal, Boolean: domainBoolean, Bytea: domainBytes, Text: domainText, "character varying": domainText,
+		"character": domainPadded, "uuid": domainUUID,
 		"date": domainTimeText, "time": domainTimeText, "timestamp": domainTimeText,
 	}[strings.TrimSuffix(strings.TrimSuffix(typ[1], " with time zone"), " without time zone")]
 }

@@ -57,7 +57,10 @@ func TestPlansOfNumbersAndTexts(t *testing.T) {
 		0, math.Copysign(0, -1), 1, -1.5, 1e-6, 9.9e-7, 1e-7, 1e-10, 1e20, 1e21, 1e22, 1.7e308, 5e-324,
 		math.MaxFloat32, math.SmallestNonzeroFloat32, math.NaN(), math.Inf(1), math.Inf(-1), 0.1, 1 << 53, 123456789.123,
 	}
-	texts := []string{"", "plain", "\"\\/\b\f\n\r\t\x01\x1f\x7f", "ünïcödé 😀 \u2028\u2029", "<&>", `\u0000`, "@wire", "a\x00b", "\xff", "\xed\xa0\x80"}
+	texts := []string{
+		"", "plain", "\"\\/\b\f\n\r\t\x01\x1f\x7f", "ünïcödé 😀 \u2028\u2029", "<&>", `\u0000`, "@wire", "a\x00b",
+		"\xff", "\xed\xa0\x80",
+	}
 	newMessage := allKinds(t)
 	codec := codecOf(newMessage)
 	set := func(name string, v protoreflect.Value) {
@@ -109,15 +112,24 @@ func allKinds(t *testing.T) func() proto.Message {
 		all.NestedType = append(all.NestedType, &descriptorpb.DescriptorProto{
 			Name: proto.String("By" + entry + "Entry"), Options: &descriptorpb.MessageOptions{MapEntry: proto.Bool(true)},
 			Field: []*descriptorpb.FieldDescriptorProto{
-				{Name: proto.String("key"), Number: proto.Int32(1), Label: descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL.Enum(), Type: descriptorpb.FieldDescriptorProto_Type(kind).Enum()},
-				{Name: proto.String("value"), Number: proto.Int32(2), Label: descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL.Enum(), Type: descriptorpb.FieldDescriptorProto_TYPE_FLOAT.Enum()},
+				{
+					Name: proto.String("key"), Number: proto.Int32(1),
+					Label: descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL.Enum(),
+					Type:  descriptorpb.FieldDescriptorProto_Type(kind).Enum(),
+				},
+				{
+					Name: proto.String("value"), Number: proto.Int32(2),
+					Label: descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL.Enum(),
+					Type:  descriptorpb.FieldDescriptorProto_TYPE_FLOAT.Enum(),
+				},
 			},
 		})
 		add("by_"+name, descriptorpb.FieldDescriptorProto_LABEL_REPEATED, protoreflect.MessageKind, full+".By"+entry+"Entry")
 	}
 	add("own", descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL, protoreflect.MessageKind, full)
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
-		Name: proto.String("plans.proto"), Package: proto.String("plans"), Syntax: proto.String("proto3"), MessageType: []*descriptorpb.DescriptorProto{all},
+		Name: proto.String("plans.proto"), Package: proto.String("plans"), Syntax: proto.String("proto3"),
+		MessageType: []*descriptorpb.DescriptorProto{all},
 	}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -157,7 +169,8 @@ func TestPlannedFields(t *testing.T) {
 			if want := value.Message() == nil; want && !slices.Contains(planned, string(fd.Name())) {
 				t.Errorf("%s: %s has no plan", name, fd.Name())
 			}
-			if value.Message() != nil && value.Message().FullName().Parent() == "google.protobuf" && slices.Contains(planned, string(fd.Name())) {
+			if value.Message() != nil && value.Message().FullName().Parent() == "google.protobuf" &&
+				slices.Contains(planned, string(fd.Name())) {
 				t.Errorf("%s: %s has a plan, but needs special JSON encoding", name, fd.Name())
 			}
 		}
@@ -167,7 +180,8 @@ func TestPlannedFields(t *testing.T) {
 
 func BenchmarkEncode(b *testing.B) {
 	m := &nested.Tree{
-		Id: "00000000-0000-7000-8000-000000000000", Leaf: &nested.Tree_Leaf{Name: "a name"}, Labels: map[string]string{"colour": "red", "size": "large"},
+		Id: "00000000-0000-7000-8000-000000000000", Leaf: &nested.Tree_Leaf{Name: "a name"},
+		Labels: map[string]string{"colour": "red", "size": "large"},
 	}
 	codec := pgtype.NewCodec(tree, 1, 2, 4)
 	for name, c := range map[string]*pgtype.Codec{"plans": codec, "protojson": codec.WithoutPlans()} {

@@ -40,7 +40,8 @@ func checkNesting(r protoreflect.Message, fields []protoreflect.FieldDescriptor)
 		return nil
 	}
 	name := string(fields[i].Name())
-	return txn.Errorf(errcode.InvalidArgument, "field %s is nested too deeply; at most %d levels of messages are allowed", name, maxNesting).
+	return txn.Errorf(errcode.InvalidArgument, "field %s is nested too deeply; at most %d levels of messages are allowed",
+		name, maxNesting).
 		With(errdetail.Field, name)
 }
 

@@ -36,7 +36,8 @@ type Path struct {
 // zeros holds the literal that replaces NULL for each column type.
 var zeros = map[string]string{
 	Text: "''", Boolean: "false", Smallint: "0", Integer: "0", Bigint: "0", Real: "0", Double: "0", "numeric": "0",
-	TimestampTZ: "'-infinity'", Timestamp: "'-infinity'", "date": "'-infinity'", "character varying": "''", "character": "''", "public.citext": "''",
+	TimestampTZ: "'-infinity'", Timestamp: "'-infinity'", "date": "'-infinity'", "character varying": "''",
+	"character": "''", "public.citext": "''",
 }
 
 // KeyParts returns the paths of the parts of a message's composite key, which have the names of their columns. It
@@ -46,7 +47,9 @@ func KeyParts(md protoreflect.MessageDescriptor) (parts []Path) {
 		if columns := Described(md.Fields().Get(i)); len(columns) > 1 {
 			for _, c := range columns {
 				name := c.GetName()
-				parts = append(parts, Path{Name: name, Field: md.Fields().Get(i), In: name, SQL: Quote(name), Bare: Quote(name), Type: c.GetType()})
+				parts = append(parts, Path{
+					Name: name, Field: md.Fields().Get(i), In: name, SQL: Quote(name), Bare: Quote(name), Type: c.GetType(),
+				})
 			}
 		}
 	}
@@ -86,7 +89,8 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 					known = append(known, part.Name)
 				}
 			}
-			return p, fmt.Errorf("%s has no field %q%s; available fields: %s", in.Name(), name, suggest.Hint(name, known), strings.Join(known, ", "))
+			return p, fmt.Errorf("%s has no field %q%s; available fields: %s",
+				in.Name(), name, suggest.Hint(name, known), strings.Join(known, ", "))
 		}
 		if i == len(names)-1 {
 			break
@@ -140,7 +144,8 @@ func (p Path) Whole() bool { return !strings.Contains(p.Name, ".") }
 func (p Path) Ordered() error {
 	switch {
 	case p.Type == JSONB && isTimestamp(p.Field):
-		return fmt.Errorf("%s is stored as JSON, so its values cannot be compared; make it a top-level field, with a column of type timestamp with time zone", p.Name)
+		return fmt.Errorf("%s is stored as JSON, so its values cannot be compared; "+
+			"make it a top-level field, with a column of type timestamp with time zone", p.Name)
 	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == "json" || p.Type == Bytea:
 		return fmt.Errorf("values of %s have no order, so they cannot be sorted or compared", p.Name)
 	}

@@ -274,7 +274,8 @@ func (l sizeLimit) holds(r protoreflect.Message) error {
 		return nil
 	}
 	left := max(l.room-(total-largest), 0)
-	err := txn.Errorf(errcode.InvalidArgument, "field %s takes %d bytes, but %s has room for only %d; shorten it", field, largest, l.what, left).
+	err := txn.Errorf(errcode.InvalidArgument, "field %s takes %d bytes, but %s has room for only %d; shorten it",
+		field, largest, l.what, left).
 		With(errdetail.Field, field).With(errdetail.LimitBytes, strconv.Itoa(left))
 	if l.name != "" {
 		err = err.With(errdetail.Constraint, l.name)

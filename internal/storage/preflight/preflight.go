@@ -29,7 +29,9 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 	}
 	for _, x := range s.Indexes() {
 		if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && has(x.GetOf()) && !has(x.GetName()) {
-			out.Notes = append(out.Notes, fmt.Sprintf("index %s is dropped: the running program cannot read it once the first new processor has started", x.GetName()))
+			out.Notes = append(out.Notes, fmt.Sprintf(
+				"index %s is dropped: the running program cannot read it once the first new processor has started",
+				x.GetName()))
 		}
 	}
 	inactive := map[string][]storage.Mapping{} // by indexed Concern
@@ -45,7 +47,9 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 		}
 		out.Notes = append(out.Notes, fmt.Sprintf("index %s is built once every processor has it, and cannot be read until then", c.Name))
 		if source.Unique() {
-			out.Irreversible = append(out.Irreversible, fmt.Sprintf("replacing the last old processor makes %s of %s unique; a program without that option then no longer starts", source.Field, of))
+			out.Irreversible = append(out.Irreversible, fmt.Sprintf(
+				"replacing the last old processor makes %s of %s unique; a program without that option then no longer starts",
+				source.Field, of))
 		}
 	}
 	if db == nil {
@@ -67,10 +71,13 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 		if c.Mapping.Index != nil || c.Mapping.InsertOnly || c.Fit == nil && len(inactive[c.Name]) == 0 {
 			continue
 		}
-		t := &tableCheck{db: db, concern: c, indexes: inactive[c.Name], owners: map[[2]string]string{}, parents: map[string]map[string]bool{}}
+		t := &tableCheck{
+			db: db, concern: c, indexes: inactive[c.Name], owners: map[[2]string]string{}, parents: map[string]map[string]bool{},
+		}
 		err := pg.ScanRows(ctx, db, c.Name, func(keys []string, instances []proto.Message) error { return t.check(ctx, keys, instances) })
 		if err != nil {
-			out.Unchecked = append(out.Unchecked, fmt.Sprintf("the rows of %s after the first %d: %s", c.Name, t.rows, pg.Redact(txn.AsError(err).Message)))
+			out.Unchecked = append(out.Unchecked, fmt.Sprintf("the rows of %s after the first %d: %s",
+				c.Name, t.rows, pg.Redact(txn.AsError(err).Message)))
 		}
 		for _, v := range t.violations {
 			if v.rows > 1 {
@@ -156,7 +163,8 @@ func (t *tableCheck) checkParents(ctx context.Context, r concern.Reference, keys
 	}
 	for i, m := range instances {
 		if parent := r.Key(m); parent != "" && !exists[parent] {
-			t.add("parent in "+r.Index, fmt.Sprintf("%s %q refers to %s %q, which does not exist", t.concern.Name, keys[i], r.Concern, parent))
+			t.add("parent in "+r.Index, fmt.Sprintf("%s %q refers to %s %q, which does not exist",
+				t.concern.Name, keys[i], r.Concern, parent))
 		}
 	}
 	return nil

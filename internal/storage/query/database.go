@@ -167,7 +167,9 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 		if err != nil && missing == 0 {
 			return txn.Errorf(errcode.Unavailable, "the database is not responding: %w", err)
 		}
-		return txn.Errorf(errcode.Unavailable, "the database has not yet applied %d acknowledged changes of %s; try again, or use consistency EVENTUAL", missing, name).
+		return txn.Errorf(errcode.Unavailable,
+			"the database has not yet applied %d acknowledged changes of %s; try again, or use consistency EVENTUAL",
+			missing, name).
 			With(errdetail.Concern, name)
 	}
 }

@@ -32,6 +32,8 @@ func (l Live) Scan(
 	ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
 	each func(string, *rkcyv1.Instance, bool) bool,
 ) (sink.Position, error) {
-	in := pg.ListRequest{Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Slow: l.Slow, Caller: caller, Rules: rules}
+	in := pg.ListRequest{
+		Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Slow: l.Slow, Caller: caller, Rules: rules,
+	}
 	return l.Target.Scan(ctx, in, s, each)
 }

@@ -18,7 +18,9 @@ func (f *Database) Extent(ctx context.Context, concern string) (count uint64, la
 
 // Range calls each for one page of the instances whose keys are above after and at most last, in key order.
 func (f *Database) Range(ctx context.Context, concern, after, last string, each func(key string, value []byte)) error {
-	page, err := f.Target.List(ctx, pg.ListRequest{Concern: concern, PageSize: pg.MaxPageSize, After: after, Last: last, Complete: true, Slow: true})
+	page, err := f.Target.List(ctx, pg.ListRequest{
+		Concern: concern, PageSize: pg.MaxPageSize, After: after, Last: last, Complete: true, Slow: true,
+	})
 	if err != nil {
 		return err
 	}

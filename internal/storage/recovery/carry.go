@@ -27,7 +27,8 @@ func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
 	if p.cfg.Clone {
 		p.Carried = &rkcyv1.PlatformSnapshot{}
 		p.Warnings = append(p.Warnings,
-			`the clone has the data of instances that were erased after the copy was made; delete them, and run "instance erase" on the clone too`)
+			`the clone has the data of instances that were erased after the copy was made; `+
+				`delete them, and run "instance erase" on the clone too`)
 		return nil
 	}
 	target := p.cfg.Targets[p.primary()]
@@ -155,7 +156,8 @@ func Settle(ctx context.Context, log kafka.Config, names topology.Names, id, aut
 		return txn.Errorf(errcode.NotFound, `there is no open obligation %q; "status" lists them`, id)
 	}
 	_, err = registry.Announce(ctx, log, names, &rkcyv1.Operation{
-		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: author, Action: registry.ActionSettle, Subject: id, Reason: reason, Outcome: "done",
+		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: author, Action: registry.ActionSettle,
+		Subject: id, Reason: reason, Outcome: "done",
 	})
 	return err
 }

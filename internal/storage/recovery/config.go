@@ -31,7 +31,8 @@ func (p *Plan) planConfigs(ctx context.Context) error {
 		switch v := latest[d.Name]; {
 		case v != nil:
 			if !p.cfg.Until.IsZero() && v.GetTimeMs() > p.cfg.Until.UnixMilli() {
-				p.Warnings = append(p.Warnings, fmt.Sprintf("version %d of config Concern %s was published after the --until time, and remains in effect; undo it with \"config replace\"", v.GetVersion(), d.Name))
+				p.Warnings = append(p.Warnings, fmt.Sprintf("version %d of config Concern %s was published after the "+
+					"--until time, and remains in effect; undo it with \"config replace\"", v.GetVersion(), d.Name))
 			}
 		case p.cfg.Backup != nil && p.cfg.Backup.ConfigFile(d.Name) != "":
 			file := p.cfg.Backup.ConfigFile(d.Name)
@@ -45,7 +46,8 @@ func (p *Plan) planConfigs(ctx context.Context) error {
 				err = configset.CheckSize(d, instances, topology.MessageBytes(p.config))
 			}
 			if err != nil {
-				p.Warnings = append(p.Warnings, fmt.Sprintf("config Concern %s is not published; correct a copy of its file, and run \"config replace\" before you start the processes: %v", d.Name, err))
+				p.Warnings = append(p.Warnings, fmt.Sprintf("config Concern %s is not published; "+
+					"correct a copy of its file, and run \"config replace\" before you start the processes: %v", d.Name, err))
 			} else if len(instances) > 0 {
 				p.configs[d.Name] = instances
 			}

@@ -25,7 +25,8 @@ const maxListed = 10_000
 const brokerTimeout = 30 * time.Second
 
 // inboxLoss describes the commands that pg.Target.Rebind cannot repeat.
-const inboxLoss = "inbox commands that were inserted after a backup are lost, and those that succeeded after the database's position are repeated only if they " +
+const inboxLoss = "inbox commands that were inserted after a backup are lost, " +
+	"and those that succeeded after the database's position are repeated only if they " +
 	"began less than half of idempotency_window ago; check the others, and insert them again"
 
 // Losses describes what a recovery discards.
@@ -43,7 +44,8 @@ func (l *Losses) discard(pending []*rkcyv1.SuspendedVisit) {
 	if len(pending) == 0 {
 		return
 	}
-	l.Known = append(l.Known, fmt.Sprintf("delayed transactions and sagas in the database that will be neither finished nor compensated: %d", len(pending)))
+	l.Known = append(l.Known, fmt.Sprintf(
+		"delayed transactions and sagas in the database that will be neither finished nor compensated: %d", len(pending)))
 	l.Transactions = slices.Sorted(slices.Values(append(l.Transactions, idsOf(pending)...)))
 	l.Transactions = l.Transactions[:min(len(l.Transactions), maxListed)]
 }
@@ -75,7 +77,8 @@ type lossFinder struct {
 // findLosses compares the log on the brokers, whose platform topic has the given state, with a database
 // that has the given position and pending transactions.
 func findLosses(
-	ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State, at sink.Position, pending []*rkcyv1.SuspendedVisit,
+	ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State,
+	at sink.Position, pending []*rkcyv1.SuspendedVisit,
 ) (Losses, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
@@ -98,9 +101,12 @@ func findLosses(
 			f.unknown("the counts may be wrong, because the database has diverged from the log: %s", at.Diverged)
 		}
 	} else {
-		f.unknown("the brokers do not have the log of the database, %v. Transactions that were acknowledged after the database was last written, "+
-			"unhandled changes, unpublished events and dead letters are lost, and cannot be listed; compare the systems that depend on them with the tables", at.Log)
-		f.unknown(`if the database is a backup or was restored, later erasures may be undone, and cannot be listed; repeat them from your own records with "instance erase"`)
+		f.unknown("the brokers do not have the log of the database, %v. "+
+			"Transactions that were acknowledged after the database was last written, "+
+			"unhandled changes, unpublished events and dead letters are lost, and cannot be listed; "+
+			"compare the systems that depend on them with the tables", at.Log)
+		f.unknown(`if the database is a backup or was restored, later erasures may be undone, and cannot be listed; ` +
+			`repeat them from your own records with "instance erase"`)
 		f.unknown("the instances of config Concerns are not in the database; check them with \"config show\"")
 	}
 	for _, c := range config.GetConcerns() {
@@ -113,11 +119,14 @@ func findLosses(
 		f.storageTopic(ctx, c, c.GetGeneration(), c.GetPartitions())
 		f.stateTopic(ctx, c)
 		if r, ok := f.rangeOf(ctx, names.DeadLetterTopic(c.GetName()), 1, "dead letters"); ok {
-			f.count(r.end[r.tps[0]]-r.low[r.tps[0]], `dead letters of Concern %s, including those already redriven (save them with "dead-letters show" first)`, c.GetName())
+			f.count(r.end[r.tps[0]]-r.low[r.tps[0]],
+				`dead letters of Concern %s, including those already redriven (save them with "dead-letters show" first)`,
+				c.GetName())
 		}
 	}
 	for _, m := range state.Mismatches {
-		f.count(m.GetCount(), "the log's state of the instances of %s that differ in storage target %s and have not been repaired", m.GetConcern(), m.GetTarget())
+		f.count(m.GetCount(), "the log's state of the instances of %s that differ in storage target %s and have not been repaired",
+			m.GetConcern(), m.GetTarget())
 	}
 	f.out.Transactions = slices.Sorted(maps.Keys(f.ids))
 	return f.out, ctx.Err()
@@ -216,7 +225,8 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 		})
 	}
 	f.count(changes, "acknowledged changes in %s that the database lacks", topic)
-	f.count(ended, "outcomes in %s of transactions that are still pending in the database, and run again unless you pass --discard-pending", topic)
+	f.count(ended, "outcomes in %s of transactions that are still pending in the database, "+
+		"and run again unless you pass --discard-pending", topic)
 	for _, h := range c.GetChangeHandlers() {
 		limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 		positions, err := f.admin.GroupPositions(limited, f.names.HandlerGroup(c.GetName(), h.GetName()), r.tps)
@@ -237,7 +247,8 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 // stateTopic counts the unfinished transactions of a Concern that have no Pending record in the
 // database.
 func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
-	r, ok := f.rangeOf(ctx, f.names.Of(c.GetName(), topology.KindState, c.GetGeneration()), c.GetPartitions(), "timers, sagas and waiting transactions")
+	r, ok := f.rangeOf(ctx, f.names.Of(c.GetName(), topology.KindState, c.GetGeneration()), c.GetPartitions(),
+		"timers, sagas and waiting transactions")
 	if !ok {
 		return
 	}

@@ -43,7 +43,8 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 		return refusal
 	case at.CutNumber > want.CutNumber && !p.cfg.Replay:
 		return txn.Errorf(errcode.FailedPrecondition, "the database is at %s, so it is more recent than the backup at %s; "+
-			"omit --backup to recover from the database, or restore to an empty database to discard the later transactions", writer.Moment(at), writer.Moment(want))
+			"omit --backup to recover from the database, or restore to an empty database to discard the later transactions",
+			writer.Moment(at), writer.Moment(want))
 	}
 	p.Start, err = p.primaryPosition(ctx)
 	return err
@@ -51,7 +52,8 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 
 // errUnused is the error for a primary database that is not bound to any log.
 var errUnused = txn.Errorf(errcode.FailedPrecondition,
-	"no platform has written to the database, so there is nothing to recover from; correct its address, or use --backup with an empty database")
+	"no platform has written to the database, so there is nothing to recover from; "+
+		"correct its address, or use --backup with an empty database")
 
 // primaryPosition returns the position of the primary database, which must have all migrations and
 // match the program.
@@ -77,13 +79,16 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 		return nil
 	case p.Start.Diverged == unfinished: // an earlier recovery was interrupted, and may have deleted the old log
 		if !until.IsZero() && p.Start.Time.After(until) {
-			return txn.Errorf(errcode.FailedPrecondition, "an interrupted recovery has left the database at %s, which is past %s; omit --until to finish that recovery",
+			return txn.Errorf(errcode.FailedPrecondition,
+				"an interrupted recovery has left the database at %s, which is past %s; omit --until to finish that recovery",
 				writer.Moment(p.Start), until.Format(time.RFC3339Nano))
 		}
-		p.Warnings = append(p.Warnings, "an interrupted recovery has already detached the database from its log, so nothing more is replayed")
+		p.Warnings = append(p.Warnings,
+			"an interrupted recovery has already detached the database from its log, so nothing more is replayed")
 		return nil
 	case p.old != p.Start.Log:
-		return txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v, so it cannot be replayed; correct their address, use a backup from after the last recovery, or omit --until", p.Start.Log)
+		return txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v, so it cannot "+
+			"be replayed; correct their address, use a backup from after the last recovery, or omit --until", p.Start.Log)
 	}
 	last := time.Now()
 	p.step = "reading the log"
@@ -134,8 +139,11 @@ func (p *Plan) preparePrimary(ctx context.Context) error {
 		}
 		// The replay was planned from the position in the backup's manifest, so the restored database must be at
 		// exactly that position.
-		if want := p.Start; at.Log != want.Log || at.CutNumber != want.CutNumber || !bytes.Equal(at.Frontier, want.Frontier) || !maps.Equal(at.Applied, want.Applied) {
-			return txn.Errorf(errcode.FailedPrecondition, "the position of the restored database, cut number %d of %v, differs from that in the manifest of the backup", at.CutNumber, at.Log)
+		if want := p.Start; at.Log != want.Log || at.CutNumber != want.CutNumber ||
+			!bytes.Equal(at.Frontier, want.Frontier) || !maps.Equal(at.Applied, want.Applied) {
+			return txn.Errorf(errcode.FailedPrecondition,
+				"the position of the restored database, cut number %d of %v, differs from that in the manifest of the backup",
+				at.CutNumber, at.Log)
 		}
 	}
 	if p.Replay == nil {

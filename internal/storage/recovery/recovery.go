@@ -213,15 +213,21 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 	for _, t := range p.cfg.Platform.GetStorage().GetTargets() {
 		at := p.positions[t.GetName()]
 		// An interrupted recovery may already have bound the target to the log that it published.
-		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old && at.CutNumber == 0 && at.Diverged == ""
+		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old &&
+			at.CutNumber == 0 && at.Diverged == ""
 		switch {
 		case t.GetName() == primary:
-		case at.Log == p.From.Log && at.CutNumber > p.From.CutNumber && p.cfg.Until.IsZero(): // with --until, the operator has chosen to discard later transactions
-			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at cut number %d, so it has transactions that the primary, at %d, lacks; "+
-				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.CutNumber, p.From.CutNumber)
+		case at.Log == p.From.Log && at.CutNumber > p.From.CutNumber && p.cfg.Until.IsZero():
+			// With --until, the operator has chosen to discard later transactions.
+			return txn.Errorf(errcode.FailedPrecondition,
+				"storage target %s is at cut number %d, so it has transactions that the primary, at %d, lacks; "+
+					"make it the primary in the platform file, or remove it from the file to give up those transactions",
+				t.GetName(), at.CutNumber, p.From.CutNumber)
 		case p.old.ID != "" && at.Log == p.old && p.old != p.From.Log && at.CutNumber > 0:
-			return txn.Errorf(errcode.FailedPrecondition, "storage target %s has transactions of the log on the brokers, %s, but the primary would start from another log, %s; "+
-				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), p.old.ID, p.From.Log.ID)
+			return txn.Errorf(errcode.FailedPrecondition, "storage target %s has transactions of the log on the brokers, "+
+				"%s, but the primary would start from another log, %s; "+
+				"make it the primary in the platform file, or remove it from the file to give up those transactions",
+				t.GetName(), p.old.ID, p.From.Log.ID)
 		case resumed, at.Log == p.From.Log && at.CutNumber == p.From.CutNumber:
 			p.Rebound = append(p.Rebound, t.GetName())
 		default:
@@ -265,8 +271,9 @@ func checkUnused(ctx context.Context, name string, target *pg.Target, log sink.L
 		case n == 0:
 			return nil
 		case time.Now().After(end):
-			return txn.Errorf(errcode.FailedPrecondition, "the database of storage target %s has %d other sessions, so %v may still be using it; "+
-				"correct its address, or disconnect all clients, including connection poolers", name, n, log)
+			return txn.Errorf(errcode.FailedPrecondition,
+				"the database of storage target %s has %d other sessions, so %v may still be using it; "+
+					"correct its address, or disconnect all clients, including connection poolers", name, n, log)
 		}
 		select {
 		case <-ctx.Done():
@@ -325,7 +332,10 @@ func (p *Plan) Apply(ctx context.Context) error {
 
 // operation returns a new entry for the audit log.
 func (p *Plan) operation(kind, subject string) *rkcyv1.Operation {
-	return &rkcyv1.Operation{Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Action: kind, Subject: subject, Reason: p.cfg.Reason}
+	return &rkcyv1.Operation{
+		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Action: kind,
+		Subject: subject, Reason: p.cfg.Reason,
+	}
 }
 
 // replaceLog deletes the old log and creates the new one, with op as its latest operation. It publishes
@@ -388,7 +398,8 @@ func resumable(pending []*rkcyv1.SuspendedVisit) []*rkcyv1.SuspendedVisit {
 // initialState returns the first records of the new state topics.
 func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit) ([]record.Record, error) {
 	r := engine.Recovery{
-		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(), ResponsePartitions: p.config.GetResponsePartitions(), Bounds: bounds,
+		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(),
+		ResponsePartitions: p.config.GetResponsePartitions(), Bounds: bounds,
 	}
 	r.Pending = slices.DeleteFunc(slices.Clone(pending), func(s *rkcyv1.SuspendedVisit) bool { return p.discards() && !hasEnded(s) })
 	if err := checkSizes(r.Pending, topology.MessageBytes(p.config)); err != nil {
@@ -397,13 +408,15 @@ func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.
 	names := topology.NewNames(p.config)
 	for _, c := range p.config.GetConcerns() {
 		r.Concerns[c.GetName()] = &engine.Concern{
-			Topics: engine.Topics{Process: names.ProcessTopic(c.GetName()), State: names.StateTopic(c.GetName())}, Partitions: c.GetPartitions(),
+			Topics:      engine.Topics{Process: names.ProcessTopic(c.GetName()), State: names.StateTopic(c.GetName())},
+			Partitions:  c.GetPartitions(),
 			Partitioner: topology.PartitionerOf(c),
 		}
 	}
 	records, err := r.Records()
 	if err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%w; use the program and the platform file that wrote the database, or pass --discard-pending", err)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"%w; use the program and the platform file that wrote the database, or pass --discard-pending", err)
 	}
 	return records, nil
 }
@@ -423,8 +436,10 @@ func checkSizes(pending []*rkcyv1.SuspendedVisit, messageBytes int) error {
 	if len(large) == 0 {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "pending transactions may have at most %d bytes while kafka.max_message_bytes is %d, but these have more: %s; "+
-		"raise that setting, delete their rows from rkcy_pending, or pass --discard-pending to drop all pending transactions", limit, messageBytes, strings.Join(idsOf(large), ", "))
+	return txn.Errorf(errcode.FailedPrecondition,
+		"pending transactions may have at most %d bytes while kafka.max_message_bytes is %d, but these have more: %s; "+
+			"raise that setting, delete their rows from rkcy_pending, or pass --discard-pending to drop all pending transactions",
+		limit, messageBytes, strings.Join(idsOf(large), ", "))
 }
 
 // write appends records to the new log.

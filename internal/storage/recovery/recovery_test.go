@@ -26,7 +26,8 @@ func TestPendingTransactionsMustFitMessageLimit(t *testing.T) {
 	}
 	fits, large := uuid.Must(uuid.NewV7()), uuid.Must(uuid.NewV7())
 	p := &Plan{config: &rkcyv1.PlatformConfig{
-		MaxMessageBytes: kafka.MinMessageBytes, IdempotencyCoordinator: "order", Concerns: []*rkcyv1.ConcernConfig{{Name: "order", Partitions: 1}},
+		MaxMessageBytes: kafka.MinMessageBytes, IdempotencyCoordinator: "order",
+		Concerns: []*rkcyv1.ConcernConfig{{Name: "order", Partitions: 1}},
 	}}
 	all := []*rkcyv1.SuspendedVisit{pending(fits, limit-100, 0), pending(large, limit/2, limit/2)}
 	_, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all)

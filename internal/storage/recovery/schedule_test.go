@@ -41,7 +41,8 @@ func TestScheduleRewindsToFirstLostRun(t *testing.T) {
 	} {
 		schedule := &platformv1.Schedule{Name: new("hourly"), Cron: new("@hourly"), Missed: new("all")}
 		x := &rkcyv1.ScheduleState{
-			Name: "hourly", Calendar: registry.CalendarText(schedule), Runs: c.runs, SinceMs: hour(c.since).UnixMilli(), StartedMs: hour(c.started).UnixMilli(),
+			Name: "hourly", Calendar: registry.CalendarText(schedule), Runs: c.runs, SinceMs: hour(c.since).UnixMilli(),
+			StartedMs: hour(c.started).UnixMilli(),
 		}
 		p := &Plan{
 			From:    sink.Position{CutNumber: 5, Time: hour(5)},

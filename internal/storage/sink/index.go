@@ -31,7 +31,9 @@ func ListMapping(index string, source *storage.IndexSource) storage.Mapping {
 }
 
 // indexMapping returns a mapping to the key column "value" and one other column, which holds a T.
-func indexMapping[M proto.Message, T any](index string, source *storage.IndexSource, other storage.Column, join func(string, T) M, split func(M) (string, T)) storage.Mapping {
+func indexMapping[M proto.Message, T any](
+	index string, source *storage.IndexSource, other storage.Column, join func(string, T) M, split func(M) (string, T),
+) storage.Mapping {
 	var zero T
 	table := pgtype.IndexTable(index, source != nil && source.Of.Existing)
 	return storage.Mapping{

@@ -23,7 +23,8 @@ type Partition struct {
 
 // Compare orders partitions by Concern, generation and number.
 func (p Partition) Compare(other Partition) int {
-	return cmp.Or(strings.Compare(p.Concern, other.Concern), cmp.Compare(p.Generation, other.Generation), cmp.Compare(p.Partition, other.Partition))
+	return cmp.Or(strings.Compare(p.Concern, other.Concern), cmp.Compare(p.Generation, other.Generation),
+		cmp.Compare(p.Partition, other.Partition))
 }
 
 // AppliedOffset is the point in a partition before which a target has every change. The target may
@@ -79,10 +80,12 @@ func (p Position) Check(log Log) error {
 	case p.Log == log:
 		return txn.Errorf(errcode.FailedPrecondition, "the database has diverged from the log: %s", p.Diverged)
 	case p.Log.Platform != log.Platform || p.Log.Environment != log.Environment:
-		return txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to %v; correct its address or, if it is a copy for this platform, run \"log recover --clone\"", p.Log, log)
+		return txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to %v; "+
+			"correct its address or, if it is a copy for this platform, run \"log recover --clone\"", p.Log, log)
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "the database was written from log %s, but the brokers have log %s: they were wiped, or are the wrong cluster; "+
-		"correct their address, or %s", p.Log.ID, log.ID, RecoverRemedy)
+	return txn.Errorf(errcode.FailedPrecondition,
+		"the database was written from log %s, but the brokers have log %s: they were wiped, or are the wrong cluster; "+
+			"correct their address, or %s", p.Log.ID, log.ID, RecoverRemedy)
 }
 
 // Update takes a target from one consistent state to the next.

@@ -53,8 +53,10 @@ func (k Kind) ChildMapping(concern, table string) storage.Mapping {
 	m.Children = []storage.ChildTable{
 		{
 			Table: table + "_word", RowKey: "order",
-			Columns: []storage.Column{owner, {Name: "order", Type: pgtype.Integer}, {Name: "word", Type: pgtype.Text, NotNull: true, Index: true}},
-			Encode:  k.encodeWords, Decode: k.decodeWords,
+			Columns: []storage.Column{
+				owner, {Name: "order", Type: pgtype.Integer}, {Name: "word", Type: pgtype.Text, NotNull: true, Index: true},
+			},
+			Encode: k.encodeWords, Decode: k.decodeWords,
 		},
 		{
 			Table: table + "_part", RowKey: "name",

@@ -135,7 +135,8 @@ func (m *Memory) reject(p sink.Partition, c *rkcyv1.Change, reason string) {
 			return
 		}
 	}
-	m.rejected = append(m.rejected, rejectedChange{sink.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
+	m.rejected = append(m.rejected,
+		rejectedChange{sink.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
 }
 
 // RejectedRows implements sink.Target.
@@ -245,7 +246,9 @@ func (m *Memory) Load(ctx context.Context, concern string, keys []string) (map[s
 }
 
 // LoadWithDeleted is like Load, and adds all the deleted versions of the Concern to deleted, unless that is nil.
-func (m *Memory) LoadWithDeleted(_ context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (m *Memory) LoadWithDeleted(
+	_ context.Context, concern string, keys []string, deleted record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err := m.check(); err != nil {

@@ -43,7 +43,10 @@ const (
 
 // Mappings returns the mappings of the suite's Concerns.
 func Mappings(k Kind) []storage.Mapping {
-	return []storage.Mapping{k.Mapping(First, "first"), k.Mapping(Second, "user"), sink.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
+	return []storage.Mapping{
+		k.Mapping(First, "first"), k.Mapping(Second, "user"), sink.UniqueMapping(Names, nil),
+		k.ChildMapping(WithChildren, "own"),
+	}
 }
 
 // Run runs the conformance suite. open must return a new, empty target for the given mappings.
@@ -181,7 +184,8 @@ func (s *suite) everyKind() {
 	}
 	var changes []*rkcyv1.Change
 	for i, text := range awkwardStrings {
-		changes = append(changes, Put(full(fmt.Sprintf("full-%d", i), text), uint64(i+1))) //nolint:gosec // the value is too small to overflow
+		//nolint:gosec // the value is too small to overflow
+		changes = append(changes, Put(full(fmt.Sprintf("full-%d", i), text), uint64(i+1)))
 		if text != "" && len(text) < 500 {
 			changes = append(changes, Put(s.k.Thing(text, nil), 1))
 		}
@@ -216,7 +220,9 @@ func (s *suite) lastVersionWins() {
 	s.want(First, "c", nil)
 	// A change of a later generation follows those of an earlier one, whatever its version.
 	again := s.k.number("a", 1)
-	s.write(batch(First, s.k.number("a", 4)), sink.Batch{Partition: sink.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again}})
+	s.write(batch(First, s.k.number("a", 4)), sink.Batch{
+		Partition: sink.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again},
+	})
 	s.want(First, "a", again)
 }
 
@@ -233,7 +239,8 @@ func (s *suite) deleteAndRecreate() {
 
 // unknownConcern checks that an update with a Concern that has no mapping fails as a whole.
 func (s *suite) unknownConcern() {
-	if err := Write(s.Context(), s.target, batch(First, s.k.number("a", 1)), batch("unknown", s.k.number("a", 1))); !errors.Is(err, sink.ErrPermanent) {
+	if err := Write(s.Context(), s.target, batch(First, s.k.number("a", 1)),
+		batch("unknown", s.k.number("a", 1))); !errors.Is(err, sink.ErrPermanent) {
 		s.Errorf("Apply returned %v, want ErrPermanent", err)
 	}
 	s.want(First, "a", nil)
@@ -335,7 +342,8 @@ func (s *suite) manyRows() {
 		changes = append(changes, s.k.number(fmt.Sprintf("n%d", i), i+1))
 	}
 	for i := range 40 {
-		changes = append(changes, Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", largeRowBytes))}), 1))
+		changes = append(changes,
+			Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", largeRowBytes))}), 1))
 	}
 	// A target may abort the transaction of a writer that seems frozen. On an overloaded machine, encoding these rows
 	// can take that long, so retry as a storage worker would.

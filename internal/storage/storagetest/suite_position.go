@@ -62,7 +62,10 @@ func (s *suite) position() {
 	u = step(7, 7)
 	u.To.Applied = offsets{part(First, 0): {Next: 25, Number: 7}, part(Second, 0): {Next: 1, Number: 1}}
 	s.update(u)
-	u.To.Applied = offsets{part(First, 0): {Next: 25, Number: 7}, part(First, 1): {Next: 9, Number: 3}, newer: {Number: 2}, part(Second, 0): {Next: 1, Number: 1}}
+	u.To.Applied = offsets{
+		part(First, 0): {Next: 25, Number: 7}, part(First, 1): {Next: 9, Number: 3}, newer: {Number: 2},
+		part(Second, 0): {Next: 1, Number: 1},
+	}
 	s.wantPosition(u.To)
 }
 
@@ -96,7 +99,8 @@ func (s *suite) binding() {
 	s.update(step(0, 0))
 	foreign := step(0, 1, batch(First, s.k.number("x", 1)))
 	for _, foreign.To.Log = range []sink.Log{
-		logWithID("other"), logWithID(""), {}, {Platform: "other", Environment: "test", ID: "own"}, {Platform: "suite", Environment: "other", ID: "own"},
+		logWithID("other"), logWithID(""), {}, {Platform: "other", Environment: "test", ID: "own"},
+		{Platform: "suite", Environment: "other", ID: "own"},
 	} {
 		s.wantStale(foreign)
 	}

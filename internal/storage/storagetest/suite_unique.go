@@ -22,7 +22,8 @@ func (s *suite) uniqueValues() {
 		if err := proto.Unmarshal(got[value].GetValue(), e); err != nil {
 			s.Fatal(err)
 		}
-		if want := (&rkcyv1.UniqueEntry{Value: value, Owner: owner}); owner == "" && got[value] != nil || owner != "" && !proto.Equal(e, want) {
+		if want := (&rkcyv1.UniqueEntry{Value: value, Owner: owner}); owner == "" && got[value] != nil ||
+			owner != "" && !proto.Equal(e, want) {
 			s.Errorf("%q is taken by %q, want %q", value, e.GetOwner(), owner)
 		}
 	}

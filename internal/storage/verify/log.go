@@ -103,7 +103,8 @@ func (p *partitionCut) add(r record.Record, of selection, cutNumber uint64) erro
 func instanceChange(r record.Record) (*rkcyv1.Change, error) {
 	c, err := record.DecodeChange(r.Value)
 	if err != nil {
-		return nil, txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d is not a valid change: %w", r.Topic, r.Partition, r.Offset, err)
+		return nil, txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d is not a valid change: %w",
+			r.Topic, r.Partition, r.Offset, err)
 	}
 	if c.GetKey() == "" || c.GetAfter() == nil {
 		return nil, nil //nolint:nilnil // as documented
@@ -128,7 +129,8 @@ func (c *logCut) lookup(key string) (instance *rkcyv1.Instance, known bool) {
 // hasGaps reports whether the log may have lost the last change of some selected instance, because a generation
 // was deleted or a partition lacks some of its changes.
 func (c *logCut) hasGaps() bool {
-	return !c.complete || slices.ContainsFunc(slices.Concat(c.generations...), func(p *partitionCut) bool { return p != nil && p.floor > 1 })
+	return !c.complete || slices.ContainsFunc(slices.Concat(c.generations...),
+		func(p *partitionCut) bool { return p != nil && p.floor > 1 })
 }
 
 // keys yields the keys that have changes. It may repeat a key.
@@ -154,7 +156,9 @@ type logReader struct {
 
 // cut reads all retained changes of the selected instances. The position must have been read before the
 // call. The progress callback receives the fraction that has been read.
-func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at sink.Position, of selection, progress func(float64)) (*logCut, error) {
+func (l *logReader) cut(
+	ctx context.Context, c *rkcyv1.ConcernConfig, at sink.Position, of selection, progress func(float64),
+) (*logCut, error) {
 	limited, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	topics, err := l.admin.Topics(limited)
@@ -234,7 +238,9 @@ func (l *logReader) read(ctx context.Context, tp record.TopicPartition, from, en
 // tail returns the last change after the applied offset from for each key in until, which maps the key
 // to the highest sequence number to consider. tail waits until the log has all changes up to these
 // numbers.
-func (l *logReader) tail(ctx context.Context, tp record.TopicPartition, from sink.AppliedOffset, until map[string]uint64) (map[string]*rkcyv1.Change, error) {
+func (l *logReader) tail(
+	ctx context.Context, tp record.TopicPartition, from sink.AppliedOffset, until map[string]uint64,
+) (map[string]*rkcyv1.Change, error) {
 	var highest uint64
 	for _, n := range until {
 		highest = max(highest, n)
@@ -253,15 +259,16 @@ func (l *logReader) tail(ctx context.Context, tp record.TopicPartition, from sin
 		return err
 	}
 	next := from.Next
-	err := await(ctx, fmt.Sprintf("change %d has not reached %s[%d]", highest, tp.Topic, tp.Partition), func(limited context.Context) (bool, error) {
-		end, err := l.admin.EndOffsets(limited, []record.TopicPartition{tp})
-		if err != nil {
-			return false, registry.Unavailable(err)
-		}
-		err = l.read(ctx, tp, next, end[tp], add)
-		next = max(next, end[tp])
-		return highest <= from.Number || seen.RangeStart(highest) == from.Number+1 && seen.Has(highest), err
-	})
+	err := await(ctx, fmt.Sprintf("change %d has not reached %s[%d]", highest, tp.Topic, tp.Partition),
+		func(limited context.Context) (bool, error) {
+			end, err := l.admin.EndOffsets(limited, []record.TopicPartition{tp})
+			if err != nil {
+				return false, registry.Unavailable(err)
+			}
+			err = l.read(ctx, tp, next, end[tp], add)
+			next = max(next, end[tp])
+			return highest <= from.Number || seen.RangeStart(highest) == from.Number+1 && seen.Has(highest), err
+		})
 	return last, err
 }
 

@@ -111,8 +111,10 @@ func (p *pass) checkLog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if now, err := topology.ConcernOf(state.Current.GetConfig(), p.concern.GetName()); err != nil || now.GetGeneration() != p.concern.GetGeneration() {
-		return txn.Errorf(errcode.Aborted, "the Concern %s was repartitioned during the comparison; run the command again", p.concern.GetName())
+	if now, err := topology.ConcernOf(state.Current.GetConfig(), p.concern.GetName()); err != nil ||
+		now.GetGeneration() != p.concern.GetGeneration() {
+		return txn.Errorf(errcode.Aborted, "the Concern %s was repartitioned during the comparison; run the command again",
+			p.concern.GetName())
 	}
 	if err := writer.Check(ctx, p.cfg.Log, state.Current.GetConfig(), p.at); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return err
@@ -125,7 +127,8 @@ func (p *pass) checkLog(ctx context.Context) error {
 	// readLater searches only the current generation, so the primary must have applied all retired
 	// ones. A primary that was restored from a backup may not have done so yet.
 	if slices.ContainsFunc(p.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return p.at.CutNumber < g.GetCutNumber() }) {
-		return txn.Errorf(errcode.Unavailable, "the database has not caught up with the last repartitioning; wait until \"status\" shows no lag")
+		return txn.Errorf(errcode.Unavailable,
+			"the database has not caught up with the last repartitioning; wait until \"status\" shows no lag")
 	}
 	groups, err := p.log.admin.DescribeGroups(ctx, []string{p.log.names.ProcessGroup()})
 	if err != nil {
@@ -283,7 +286,9 @@ func (p *pass) cacheDiffers(o *observation) bool {
 // differences returns the differences in the row and in the cache of an instance.
 func (p *pass) differences(o *observation) (out []Difference) {
 	add := func(kind string, expected, found *rkcyv1.Instance, err error) {
-		out = append(out, Difference{Concern: p.concern.GetName(), Key: o.key, Target: p.target, Kind: kind, Expected: expected, Found: found, Err: err})
+		out = append(out, Difference{
+			Concern: p.concern.GetName(), Key: o.key, Target: p.target, Kind: kind, Expected: expected, Found: found, Err: err,
+		})
 	}
 	switch {
 	case o.unreadable != nil:

@@ -65,10 +65,12 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 	}
 	r := &Repair{verifier: v, table: tableOf(v.cfg.Mappings, concern), concern: concern, key: key, from: from}
 	if r.table.foreign {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "other programs own all columns of %s, so the platform cannot write its rows; correct them with SQL", concern)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"other programs own all columns of %s, so the platform cannot write its rows; correct them with SQL", concern)
 	}
 	if r.table.InsertOnly {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the table of %s has no key, so the platform cannot find its rows; correct them with SQL", concern)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the table of %s has no key, so the platform cannot find its rows; correct them with SQL", concern)
 	}
 	o, err := r.inspect(ctx, v.cfg.Primary)
 	if err != nil {
@@ -89,9 +91,11 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 		return nil, r.errChanged()
 	case o.unreadable != nil && (o.cached == nil || from == FromDatabase):
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"%w; bypass the write guard to correct the row, or to delete it if you repair from the log, and run the command again", o.unreadable)
+			"%w; bypass the write guard to correct the row, or to delete it if you repair from the log, and run the command again",
+			o.unreadable)
 	case from == FromLog && !o.known:
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the log does not have the last change of %s %q; repair it from the cache or from the database", concern, key)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the log does not have the last change of %s %q; repair it from the cache or from the database", concern, key)
 	case from == FromCache && o.cached == nil:
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s %q is not cached; repair it from the log or from the database", concern, key)
 	}
@@ -174,15 +178,17 @@ func (r *Repair) inspect(ctx context.Context, target string) (o *observation, er
 	// number of the partition's last change. Without it, a change that has not reached the database yet could go
 	// unnoticed.
 	if target == r.verifier.cfg.Primary && len(p.suspects) == 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "no processor serves %s %q, so it cannot be repaired; start one, or resume its partition", r.concern, r.key)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"no processor serves %s %q, so it cannot be repaired; start one, or resume its partition", r.concern, r.key)
 	}
 	r.Differences = p.differences(o)
 	return o, nil
 }
 
 func (r *Repair) errChanged() error {
-	return txn.Errorf(errcode.Aborted, "a transaction has changed %s %q during the repair, and that change will overwrite its rows; nothing was done. "+
-		"Check with \"instance history\" that the transaction did not read a wrong value, and run the command again", r.concern, r.key)
+	return txn.Errorf(errcode.Aborted,
+		"a transaction has changed %s %q during the repair, and that change will overwrite its rows; nothing was done. "+
+			"Check with \"instance history\" that the transaction did not read a wrong value, and run the command again", r.concern, r.key)
 }
 
 // Apply records the repair in the audit log, runs its transaction, and waits until all storage targets
@@ -222,7 +228,10 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 	if !proto.Equal(r.before, after) {
 		payload.Before = &rkcyv1.Instance{Value: r.before.GetValue(), Version: r.before.GetVersion()}
 	}
-	step := txn.Step{Concern: r.concern, Key: r.key, Command: protocol.CommandRepair, Payload: payload, Precondition: &txn.Precondition{Absent: true}}
+	step := txn.Step{
+		Concern: r.concern, Key: r.key, Command: protocol.CommandRepair, Payload: payload,
+		Precondition: &txn.Precondition{Absent: true},
+	}
 	if r.version > 0 {
 		step.Precondition = &txn.Precondition{Versions: []uint64{r.version}}
 	}

@@ -157,7 +157,9 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 				continue
 			}
 			var earlier *rkcyv1.Mismatch
-			if at := slices.IndexFunc(state.Mismatches, func(m *rkcyv1.Mismatch) bool { return m.GetConcern() == concern && m.GetTarget() == target }); at >= 0 {
+			if at := slices.IndexFunc(state.Mismatches, func(m *rkcyv1.Mismatch) bool {
+				return m.GetConcern() == concern && m.GetTarget() == target
+			}); at >= 0 {
 				earlier = state.Mismatches[at]
 			}
 			t := &tally{summary: Summary{Concern: concern, Target: target}, earlier: earlier.GetKeys(), found: r.Found}
@@ -172,7 +174,9 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 			// that it cannot hide any. Record a comparison without differences only if it clears an
 			// earlier result, so that routine runs do not fill the audit log.
 			if t.summary.Different > earlier.GetCount() || err == nil && earlier != nil {
-				mismatches = append(mismatches, &rkcyv1.Mismatch{Concern: concern, Target: target, Count: t.summary.Different + t.summary.Carried, Keys: t.keys})
+				mismatches = append(mismatches, &rkcyv1.Mismatch{
+					Concern: concern, Target: target, Count: t.summary.Different + t.summary.Carried, Keys: t.keys,
+				})
 			}
 			if err != nil {
 				errs = append(errs, fmt.Errorf("%s in storage target %s: %w", concern, target, err))
@@ -272,7 +276,10 @@ func passCount(least int64, partitions int32) int32 {
 
 // operation returns a new entry for the audit log.
 func (v *Verifier) operation(action, subject, reason string) *rkcyv1.Operation {
-	return &rkcyv1.Operation{Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: v.cfg.Author, Action: action, Subject: subject, Reason: reason}
+	return &rkcyv1.Operation{
+		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: v.cfg.Author, Action: action,
+		Subject: subject, Reason: reason,
+	}
 }
 
 // record appends an operation to the platform topic, even if ctx is done.

@@ -66,7 +66,8 @@ func TestEveryKeyIsInOnePassThatReadsItsPartition(t *testing.T) {
 					for _, by := range []record.Partitioner{record.NoPartitionKey, record.WholeKey} {
 						at := by.Partition(string(key), partitions)
 						if !of.overlaps(by, at, partitions) || !(selection{key: string(key)}).overlaps(by, at, partitions) {
-							t.Fatalf("pass %d of %d skips the partition of key %s among %d, with the partition key %v", i, count, key, partitions, by)
+							t.Fatalf("pass %d of %d skips the partition of key %s among %d, with the partition key %v",
+								i, count, key, partitions, by)
 						}
 					}
 				}

@@ -54,7 +54,8 @@ func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 		return nil, err
 	}
 	defer reader.Close()
-	_, err = reader.ReadTo(ctx, record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}, f.Next(), func(r record.Record) error { return f.Add(r.Value) })
+	_, err = reader.ReadTo(ctx, record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}, f.Next(),
+		func(r record.Record) error { return f.Add(r.Value) })
 	return f, err
 }
 
@@ -71,13 +72,15 @@ func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.Platform
 	var missing uint64
 	for p, number := range f.Changes() {
 		if !f.Idle(p) {
-			return txn.Errorf(errcode.FailedPrecondition, "partition %d of %s may have changes that the database lacks, because the application is running "+
-				"or did not shut down cleanly; let it run until \"status\" shows a LAG of 0, and then stop it", p.Partition, p.Concern)
+			return txn.Errorf(errcode.FailedPrecondition,
+				"partition %d of %s may have changes that the database lacks, because the application is running "+
+					"or did not shut down cleanly; let it run until \"status\" shows a LAG of 0, and then stop it", p.Partition, p.Concern)
 		}
 		missing += number - min(number, at.Applied[p].Number)
 	}
 	if missing > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "the database lacks %d acknowledged changes; run the storage workers until \"status\" shows a LAG of 0", missing)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"the database lacks %d acknowledged changes; run the storage workers until \"status\" shows a LAG of 0", missing)
 	}
 	return nil
 }
@@ -121,7 +124,8 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 // checkBinding is the part of Check that needs no brokers.
 func checkBinding(config *rkcyv1.PlatformConfig, at sink.Position) error {
 	if config.GetRecovered() && at.Log == (sink.Log{}) {
-		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, and cannot be filled from a log that was started by \"log recover\" or ended by \"eject\"; "+
+		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, "+
+			"and cannot be filled from a log that was started by \"log recover\" or ended by \"eject\"; "+
 			"replace the database with one that has no tables, and fill it with \"db restore\" from a backup of this log; "+
 			"to use an ejected database again, delete the platform's topics and consumer groups, or the data directory of --embedded")
 	}
@@ -130,7 +134,9 @@ func checkBinding(config *rkcyv1.PlatformConfig, at sink.Position) error {
 
 // checkOffsets checks that the offsets at which a database resumes are in the log. It skips the
 // retired partitions that the database has finished, because their topics may have been deleted.
-func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at sink.Position, f *frontier.Frontier) error {
+func checkOffsets(
+	ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at sink.Position, f *frontier.Frontier,
+) error {
 	names := topology.NewNames(config)
 	tps := []record.TopicPartition{{Topic: names.CutTopic()}}
 	next := []int64{f.Next()}
@@ -143,7 +149,8 @@ func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.
 		}
 		for _, r := range c.GetRetired() {
 			for i, end := range r.GetStorageEnds() {
-				p := sink.Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)} //nolint:gosec // the value is below the partition count
+				//nolint:gosec // the value is below the partition count
+				p := sink.Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)}
 				if applied := at.Applied[p].Next; applied < end {
 					tp := record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
 					retired, from[tp] = append(retired, tp), applied
@@ -190,10 +197,13 @@ func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.Topi
 	for i, tp := range tps {
 		switch {
 		case next[i] > end[tp]:
-			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
-				"bring back the brokers that have the records, or %s", errShort, tp.Topic, tp.Partition, next[i], end[tp], sink.RecoverRemedy)
+			return txn.Errorf(errcode.FailedPrecondition,
+				"%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
+					"bring back the brokers that have the records, or %s",
+				errShort, tp.Topic, tp.Partition, next[i], end[tp], sink.RecoverRemedy)
 		case next[i] < low[tp]:
-			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; %s; if the primary has no such backup, %s",
+			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, "+
+				"but the topic begins at offset %d; %s; if the primary has no such backup, %s",
 				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy, sink.RecoverRemedy)
 		}
 	}

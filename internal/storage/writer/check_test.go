@@ -66,9 +66,15 @@ func mismatches() []mismatch {
 			log.ID = "former"
 			return sink.Position{Log: log, CutNumber: 1}
 		}},
-		{name: "truncated and regrown cut topic", reason: "is not the one that the database has applied", diverged: true, fatal: true, position: beforeTruncation},
+		{
+			name: "truncated and regrown cut topic", reason: "is not the one that the database has applied",
+			diverged: true, fatal: true, position: beforeTruncation,
+		},
 		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) sink.Position {
-			return sink.Position{Log: r.log(), CutNumber: 1, Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}}}
+			return sink.Position{
+				Log: r.log(), CutNumber: 1,
+				Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}},
+			}
 		}},
 		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) sink.Position {
 			trim(r)
@@ -143,7 +149,8 @@ func TestContradictoryReportMarksTheDatabase(t *testing.T) {
 	takeover.CutNumber, p.Epoch, p.Start, p.Changes = 0, 2, 49, 49
 	r.writeReport(takeover)
 	r.awaitStopped(w, "the database has diverged from the log")
-	if at := r.position(target); at.CutNumber != r.cutNumber || !strings.Contains(at.Diverged, "resumed after change 49") || !strings.Contains(at.Diverged, sink.RecoverRemedy) {
+	if at := r.position(target); at.CutNumber != r.cutNumber || !strings.Contains(at.Diverged, "resumed after change 49") ||
+		!strings.Contains(at.Diverged, sink.RecoverRemedy) {
 		t.Errorf("the target is at %+v", at)
 	}
 	r.check(target)
@@ -156,7 +163,8 @@ func TestGuardStopsOnlyIfTheLogCannotCatchUp(t *testing.T) {
 			r.random(50)
 			g := &writer.Guard{Log: r.cfg, Published: r.config, Target: memoryAt(r, c.position(r))}
 			err := g.Poll(t.Context())
-			if c.fatal && (txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), c.reason)) || !c.fatal && err != nil {
+			if c.fatal && (txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), c.reason)) ||
+				!c.fatal && err != nil {
 				t.Errorf("Poll returned %v; want a failure with %q: %v", err, c.reason, c.fatal)
 			}
 			if (g.Position() == nil) != c.fatal {
@@ -194,7 +202,8 @@ func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 	check := func(next int64, want error) {
 		t.Helper()
 		at := sink.Position{Log: r.log(), Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: next}}}
-		if err := writer.Check(t.Context(), r.cfg, r.published, at); !errors.Is(err, want) || err != nil && txn.CodeOf(err) != errcode.FailedPrecondition {
+		if err := writer.Check(t.Context(), r.cfg, r.published, at); !errors.Is(err, want) ||
+			err != nil && txn.CodeOf(err) != errcode.FailedPrecondition {
 			t.Errorf("at offset %d of %d: error %v, want %v", next, end, err, want)
 		}
 	}

@@ -89,7 +89,8 @@ func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
 	case err != nil && !isDamage(err):
 		return nil, err
 	case err != nil && !cfg.Until.IsZero() && !errors.Is(err, errTorn): // a tear has held back the databases at that time too
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed to %s, but only to %s: %w; use --until now to replay that much",
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"the log cannot be replayed to %s, but only to %s: %w; use --until now to replay that much",
 			cfg.Until.UTC().Format(timeLayout), Moment(r.at), err)
 	}
 	return &Replay{To: r.at, Damage: err, cfg: cfg, preview: target}, nil
@@ -128,7 +129,8 @@ func (p *Replay) Apply(ctx context.Context, target sink.Target) error {
 		return err
 	}
 	if r.at.CutNumber != p.To.CutNumber {
-		return txn.Errorf(errcode.Aborted, "the replay has reached cut number %d instead of %d, so the log has changed", r.at.CutNumber, p.To.CutNumber)
+		return txn.Errorf(errcode.Aborted, "the replay has reached cut number %d instead of %d, so the log has changed",
+			r.at.CutNumber, p.To.CutNumber)
 	}
 	return nil
 }
@@ -223,7 +225,8 @@ func (r *replayer) check(ctx context.Context) error {
 		delete(topics, topic)
 	}
 	if _, exists := topics[r.w.cutTopic.Topic]; !exists {
-		return txn.Errorf(errcode.FailedPrecondition, "topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.cutTopic.Topic)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.cutTopic.Topic)
 	}
 	config := proto.CloneOf(r.cfg.Published.GetConfig())
 	config.Concerns = slices.DeleteFunc(config.Concerns, func(c *rkcyv1.ConcernConfig) bool {
@@ -234,7 +237,8 @@ func (r *replayer) check(ctx context.Context) error {
 		c.Retired = nil
 	}
 	if err = Check(ctx, r.cfg.Stream, config, r.at); txn.CodeOf(err) == errcode.FailedPrecondition {
-		return txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed from the position of the database, so use another backup or omit --until: %w", err)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"the log cannot be replayed from the position of the database, so use another backup or omit --until: %w", err)
 	}
 	return err
 }
@@ -255,7 +259,9 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 		return all, err
 	}
 	until, from, end := r.cfg.Until.UTC().Format(timeLayout), f.Next(), f.Next()
-	past := txn.Errorf(errcode.FailedPrecondition, "the database is at %s, which is already past %s; restore an earlier backup to an empty database", Moment(r.at), until)
+	past := txn.Errorf(errcode.FailedPrecondition,
+		"the database is at %s, which is already past %s; restore an earlier backup to an empty database",
+		Moment(r.at), until)
 	switch {
 	case r.at.Time.After(r.cfg.Until):
 		return 0, past
@@ -282,7 +288,8 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	case err != nil:
 		return 0, err
 	}
-	return 0, txn.Errorf(errcode.FailedPrecondition, "the log ends before %s, so nothing would be left out; check the time and its zone, or use --until now to replay the whole log", until)
+	return 0, txn.Errorf(errcode.FailedPrecondition, "the log ends before %s, so nothing would be left out; "+
+		"check the time and its zone, or use --until now to replay the whole log", until)
 }
 
 // run applies the cuts of the reports before the given offset.
@@ -305,7 +312,8 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 	searches := 0 // since the last update
 	for ctx.Err() == nil {
 		tear := s.collector.Tear()
-		if len(s.reports) == 0 && (tear != nil || s.frontier.Next() < s.reach || s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber) {
+		if len(s.reports) == 0 &&
+			(tear != nil || s.frontier.Next() < s.reach || s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber) {
 			if s.frontier.Next() >= end {
 				return tearError(tear)
 			}
@@ -338,7 +346,8 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 			}
 			searches, s.progress = searches+1, time.Now()
 			if searches == maxSearches {
-				return txn.Errorf(errcode.Unavailable, "the brokers do not deliver the changes in %s[%d]; try again", tp.Topic, tp.Partition)
+				return txn.Errorf(errcode.Unavailable, "the brokers do not deliver the changes in %s[%d]; try again",
+					tp.Topic, tp.Partition)
 			}
 		}
 	}
@@ -361,7 +370,8 @@ func (r *replayer) recreatedPartitions() map[sink.Partition]error {
 	for _, c := range r.cfg.Published.GetConfig().GetConcerns() {
 		if topic := r.w.names.StorageTopic(c.GetName()); slices.Contains(r.recreated, topic) {
 			for i := range c.GetPartitions() {
-				all[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf("topic %s was deleted and created again", topic)
+				all[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf(
+					"topic %s was deleted and created again", topic)
 			}
 		}
 	}
@@ -389,7 +399,8 @@ func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []
 		return nil
 	})
 	if err == nil && int64(len(reports)) != end-from {
-		err = txn.Errorf(errcode.Aborted, "%s has lost records between the offsets %d and %d during the replay", r.w.cutTopic.Topic, from, end)
+		err = txn.Errorf(errcode.Aborted, "%s has lost records between the offsets %d and %d during the replay",
+			r.w.cutTopic.Topic, from, end)
 	}
 	return reports, err
 }

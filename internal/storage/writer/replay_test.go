@@ -153,7 +153,8 @@ func TestReplaySalvagesCutsBeforeInvalidChange(t *testing.T) {
 	target := boundMemory(r)
 	r.wantRefusal(target, second(35), "is not a valid change")
 	r.replay(target, second(15), early)
-	if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "is not a valid change") {
+	if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil ||
+		!strings.Contains(plan.Damage.Error(), "is not a valid change") {
 		t.Errorf("the plan reports the damage %v", plan.Damage)
 	}
 	r.want = want
@@ -189,7 +190,8 @@ func TestReplayTreatsRecreatedTopicAsDeleted(t *testing.T) {
 	r.closeAt(second(20))
 	recreate(r.topic)
 	r.replay(target, second(15), cutNumber)
-	if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "deleted and created again") {
+	if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil ||
+		!strings.Contains(plan.Damage.Error(), "deleted and created again") {
 		t.Errorf("the plan reports the damage %v", plan.Damage)
 	}
 	recreate(r.cutTopic.Topic)
@@ -203,7 +205,8 @@ func TestReplayStopsBeforeLostMarker(t *testing.T) {
 	r.closeAt(second(1))
 	whole := r.cutNumber
 	resolve := r.loseMarker()
-	if plan := r.replay(boundMemory(r), time.Time{}, whole); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "lost its marker") {
+	if plan := r.replay(boundMemory(r), time.Time{}, whole); plan.Damage == nil ||
+		!strings.Contains(plan.Damage.Error(), "lost its marker") {
 		t.Errorf("damage %v, want a lost marker", plan.Damage)
 	}
 	resolve()

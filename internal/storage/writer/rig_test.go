@@ -118,7 +118,8 @@ func (r *rig) progress() *rkcyv1.CutReport {
 	report := &rkcyv1.CutReport{CutNumber: r.cutNumber, TimeMs: 1_700_000_000_000}
 	for p := range r.partitions {
 		report.Partitions = append(report.Partitions, &rkcyv1.PartitionReport{
-			Concern: storagetest.First, Generation: 1, Partition: p, Count: r.partitions, Epoch: 1, Writer: 1, Changes: uint64(len(r.sent[p])),
+			Concern: storagetest.First, Generation: 1, Partition: p, Count: r.partitions, Epoch: 1, Writer: 1,
+			Changes: uint64(len(r.sent[p])),
 			Barrier: r.ends[r.cutTopic],
 		})
 	}

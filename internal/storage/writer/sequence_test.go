@@ -58,7 +58,8 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 			t.Errorf("after %d updates, the group reaches %v, %v", len(earlier), at, err)
 		}
 		applied := target.Applied()
-		if !slices.EqualFunc(applied, r.sent[0], func(a, b *rkcyv1.Change) bool { return proto.Equal(a, b) }) || r.position(target).Applied[stored(0)] != end {
+		if !slices.EqualFunc(applied, r.sent[0], func(a, b *rkcyv1.Change) bool { return proto.Equal(a, b) }) ||
+			r.position(target).Applied[stored(0)] != end {
 			t.Errorf("after %d updates, the target reaches %v with the changes %v", len(earlier), r.position(target).Applied, applied)
 		}
 		return updates

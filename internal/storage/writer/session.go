@@ -104,7 +104,8 @@ func newSession(w *Writer, at sink.Position) (*session, error) {
 		at.Applied = map[sink.Partition]sink.AppliedOffset{}
 	}
 	return &session{
-		w: w, names: w.names, began: time.Now(), position: at, frontier: f, collector: frontier.NewCollector(at, maxPostponed), follower: follower,
+		w: w, names: w.names, began: time.Now(), position: at, frontier: f,
+		collector: frontier.NewCollector(at, maxPostponed), follower: follower,
 		partitions: map[record.TopicPartition]sink.Partition{}, progress: time.Now(), nextReport: f.Next(), checker: checker,
 	}, nil
 }
@@ -255,8 +256,9 @@ func (s *session) beginCut() error {
 // isFull reports whether there is a cut beyond the target's position that must not grow any further: it has
 // reached BatchMax or BatchBytes, or the collector has dropped changes of later cuts (see maxPostponed).
 func (s *session) isFull() bool {
+	//nolint:gosec // validated
 	return s.frontier.CutNumber() > s.position.CutNumber &&
-		(s.unapplied() >= uint64(s.w.cfg.BatchMax) || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()) //nolint:gosec // validated
+		(s.unapplied() >= uint64(s.w.cfg.BatchMax) || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed())
 }
 
 // unapplied returns the number of reported changes beyond the applied offsets.
@@ -412,7 +414,8 @@ const obstacleGrace = 2 * time.Second
 // obstacle describes what keeps the session from completing the next cut, or returns "".
 func (s *session) obstacle() string {
 	if tear := s.collector.Tear(); tear != nil {
-		return fmt.Sprintf("the database takes only whole transactions: %v; run \"txn resolve %s\", or \"log recover\" if a topic was deleted", tear, tear.Txn)
+		return fmt.Sprintf("the database takes only whole transactions: %v; "+
+			"run \"txn resolve %s\", or \"log recover\" if a topic was deleted", tear, tear.Txn)
 	}
 	missing := s.collector.Missing()
 	if s.update != nil || len(missing) == 0 && (s.unapplied() == 0 || s.frontier.CutNumber() > s.position.CutNumber) {
@@ -423,12 +426,14 @@ func (s *session) obstacle() string {
 	}
 	if len(missing) > 0 {
 		tp := s.topicPartition(missing[0])
-		return fmt.Sprintf("%s[%d] waits for change number %d, which was committed but has not arrived", tp.Topic, tp.Partition, s.collector.Read(missing[0]).Number+1)
+		return fmt.Sprintf("%s[%d] waits for change number %d, which was committed but has not arrived",
+			tp.Topic, tp.Partition, s.collector.Read(missing[0]).Number+1)
 	}
 	r := s.frontier.Laggard()
 	reason := "its owner has stopped reporting, or is still processing its backlog"
 	if r.GetReleased() {
 		reason = "it has unfinished transactions, and is paused or has no owner"
 	}
-	return fmt.Sprintf("the database takes only whole transactions, so it waits for partition %d of %s: %s", r.GetPartition(), r.GetConcern(), reason)
+	return fmt.Sprintf("the database takes only whole transactions, so it waits for partition %d of %s: %s",
+		r.GetPartition(), r.GetConcern(), reason)
 }

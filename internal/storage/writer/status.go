@@ -53,7 +53,8 @@ func (w *Writer) Status(concern string) Status {
 	s.Outage, s.Stopped, s.Oldest = b.outage.err, b.stopped, b.oldest[concern]
 	reasons := []string{b.outage.reason, b.stopped, b.values}
 	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r sink.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
-		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(rows), concern, rows[0].Key, rows[0].Reason))
+		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s",
+			len(rows), concern, rows[0].Key, rows[0].Reason))
 	}
 	s.Failing = strings.Join(slices.DeleteFunc(reasons, func(r string) bool { return r == "" }), "; ")
 	return s

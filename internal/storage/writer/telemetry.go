@@ -61,7 +61,9 @@ func (b *backlog) add(p sink.Partition, r *record.Record, t *instruments) {
 		return
 	}
 	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {
-		b.traced = append(b.traced, tracedChange{parent: parent, partition: p, topic: r.Topic, offset: r.Offset, number: r.Sequence, time: r.Time})
+		b.traced = append(b.traced, tracedChange{
+			parent: parent, partition: p, topic: r.Topic, offset: r.Offset, number: r.Sequence, time: r.Time,
+		})
 	}
 }
 
@@ -101,7 +103,8 @@ func newInstruments(cfg Config, group string) (*instruments, error) {
 		apply: i.Histogram("rkcy.storage.apply.duration"), delay: i.Histogram("rkcy.storage.delay"),
 		target: attribute.String(telemetry.LabelTarget, cfg.TargetName),
 		attributes: []attribute.KeyValue{
-			attribute.String("rkcy.target", cfg.TargetName), attribute.String("messaging.system", "kafka"), attribute.String("messaging.consumer.group.name", group),
+			attribute.String("rkcy.target", cfg.TargetName), attribute.String("messaging.system", "kafka"),
+			attribute.String("messaging.consumer.group.name", group),
 		},
 	}
 	if cfg.TracerProvider != nil {
@@ -157,7 +160,8 @@ func (t *instruments) trace(traced []tracedChange, began, ended time.Time, chang
 			trace.WithLinks(trace.Link{SpanContext: apply.SpanContext()}), trace.WithAttributes(t.attributes...), trace.WithAttributes(
 				attribute.String("rkcy.concern", c.partition.Concern),
 				attribute.String("messaging.operation.name", "process"), attribute.String("messaging.operation.type", "process"),
-				attribute.String("messaging.destination.name", c.topic), attribute.Int("messaging.destination.partition.id", int(c.partition.Partition)),
+				attribute.String("messaging.destination.name", c.topic),
+				attribute.Int("messaging.destination.partition.id", int(c.partition.Partition)),
 				attribute.Int64("messaging.kafka.offset", c.offset)))
 		span.End(trace.WithTimestamp(ended))
 	}

@@ -31,7 +31,9 @@ type IndexedTarget interface {
 // Only a comparison with the end of the cut topic shows that the target is current. A database that has never
 // been written may still be behind the log, and the consumer group's offsets prove nothing, because they are
 // rewound to match a restored database.
-func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget, indexes ...*rkcyv1.IndexState) error {
+func CompleteValues(
+	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget, indexes ...*rkcyv1.IndexState,
+) error {
 	at, current, err := isCurrent(ctx, log, config, target)
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "compare the database with the log: %w", err)
@@ -43,7 +45,9 @@ func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.Platfo
 }
 
 // isCurrent returns the position of a target, and reports whether it is at the end of the log.
-func isCurrent(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target sink.Target) (at sink.Position, current bool, err error) {
+func isCurrent(
+	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target sink.Target,
+) (at sink.Position, current bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	if at, err = target.Position(ctx); err != nil || checkBinding(config, at) != nil {

@@ -161,8 +161,9 @@ func New(cfg Config) (*Writer, error) {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
 	return &Writer{
-		cfg: cfg, names: names, cutTopic: record.TopicPartition{Topic: names.CutTopic()}, telemetry: telemetry, wakeValues: make(chan struct{}, 1),
-		status: statusBoard{counts: map[string]Status{}}, uncommitted: map[record.TopicPartition]kafka.Position{},
+		cfg: cfg, names: names, cutTopic: record.TopicPartition{Topic: names.CutTopic()}, telemetry: telemetry,
+		wakeValues: make(chan struct{}, 1), status: statusBoard{counts: map[string]Status{}},
+		uncommitted: map[record.TopicPartition]kafka.Position{},
 	}, nil
 }
 
@@ -175,7 +176,8 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 	}
 	defer w.admin.Close()
 	w.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
-		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.cutTopic.Topic}, Partitions: map[string]int32{w.cutTopic.Topic: 1}, SessionTimeout: w.cfg.SessionTimeout,
+		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.cutTopic.Topic},
+		Partitions: map[string]int32{w.cutTopic.Topic: 1}, SessionTimeout: w.cfg.SessionTimeout,
 	}, w)
 	if err != nil {
 		return fmt.Errorf("storage writer: %w", err)
@@ -402,7 +404,8 @@ func (w *Writer) handle(ctx context.Context, err error) {
 	case errors.Is(err, errRestart):
 		w.endSession()
 	case errors.Is(err, sink.ErrStale):
-		w.cfg.Logger.Warn("the position of the database has changed, because it was restored or another writer has advanced it; resuming from there")
+		w.cfg.Logger.Warn("the position of the database has changed, " +
+			"because it was restored or another writer has advanced it; resuming from there")
 		w.endSession()
 	case ofTarget && !errors.Is(err, sink.ErrPermanent):
 		if w.outage.fail(w.cfg.RetryMax, err) {

@@ -127,7 +127,8 @@ func TestLaterCutNumberIsPostponed(t *testing.T) {
 	_, stop := r.start(target, nil)
 	r.awaitCut(target)
 	stop()
-	if rows, at := target.Rows(storagetest.First), r.position(target); len(rows) != 1 || rows["late"] == nil || at.Applied[stored(0)] != (sink.AppliedOffset{}) {
+	if rows, at := target.Rows(storagetest.First), r.position(target); len(rows) != 1 || rows["late"] == nil ||
+		at.Applied[stored(0)] != (sink.AppliedOffset{}) {
 		t.Fatalf("the target has the rows %v at %v, want only the late one at offset 0", rows, at.Applied)
 	}
 	r.closeCut()

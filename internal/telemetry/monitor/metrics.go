@@ -145,7 +145,8 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 
 	i.Observe("rkcy.transactions", func(s telemetry.Sample) {
 		for code, count := range current.Stats.Ended {
-			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code)))) //nolint:gosec // error codes are small and never negative
+			//nolint:gosec // error codes are small and never negative
+			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code))))
 		}
 	})
 	i.Observe("rkcy.partitions.owned", func(s telemetry.Sample) {
@@ -188,7 +189,9 @@ func (m *Monitor) observeReaders(i *telemetry.Instruments) {
 	each("rkcy.storage.batches", func(w ReaderStatus) float64 { return float64(w.Batches) })
 	each("rkcy.storage.changes", func(w ReaderStatus) float64 { return float64(w.Changes) })
 	each("rkcy.storage.lag", func(w ReaderStatus) float64 { return age(w.Oldest, !w.Oldest.IsZero()) })
-	each("rkcy.storage.lag.offsets", func(w ReaderStatus) float64 { return float64(latest(&m.lags.readers)[readerID{w.Concern, w.Target}]) })
+	each("rkcy.storage.lag.offsets", func(w ReaderStatus) float64 {
+		return float64(latest(&m.lags.readers)[readerID{w.Concern, w.Target}])
+	})
 	each("rkcy.storage.failing", func(w ReaderStatus) float64 {
 		if w.Failing != "" {
 			return 1

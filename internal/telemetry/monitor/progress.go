@@ -133,13 +133,16 @@ func (w *Progress) unpaused(g watchedGroup) (tps []record.TopicPartition) {
 func noProgress(g watchedGroup) *rkcyv1.Stall {
 	return &rkcyv1.Stall{
 		Concern: g.concern, Target: g.target, Reason: registry.StallNoProgress,
-		Cause:  fmt.Sprintf("records are waiting, but the offset of group %s has not moved for %v", g.group, ProgressSamples*progressInterval),
+		Cause: fmt.Sprintf("records are waiting, but the offset of group %s has not moved for %v",
+			g.group, ProgressSamples*progressInterval),
 		Remedy: "read the log of the process that owns the partition, and restart it so that another process takes over",
 	}
 }
 
 // backlogged returns the committed offsets of the partitions in which a group has records to read.
-func backlogged(ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func backlogged(
+	ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition,
+) (map[record.TopicPartition]int64, error) {
 	if len(tps) == 0 {
 		return nil, nil
 	}

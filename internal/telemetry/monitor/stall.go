@@ -61,7 +61,8 @@ func (m *Monitor) rejectionStalls(now time.Time) []*rkcyv1.Stall {
 	}
 	return []*rkcyv1.Stall{{
 		Reason: "message_too_large", SinceMs: r.Time.UnixMilli(),
-		Cause: fmt.Sprintf("the brokers rejected a record for %s as too large; kafka.max_message_bytes is %d", r.Topic, topology.MessageBytes(m.cfg.Router.Config())),
+		Cause: fmt.Sprintf("the brokers rejected a record for %s as too large; kafka.max_message_bytes is %d",
+			r.Topic, topology.MessageBytes(m.cfg.Router.Config())),
 		Remedy: "raise the limit of the brokers and topics; or stop all processes, set kafka.max_message_bytes to the brokers' limit, " +
 			"and run \"platform update\" (see the runbook partition-stalled)",
 	}}
@@ -76,7 +77,9 @@ func (m *Monitor) processorStalls() (out []*rkcyv1.Stall) {
 		})
 		if i < 0 {
 			i = len(out)
-			out = append(out, &rkcyv1.Stall{Concern: s.Concern, Reason: s.Reason, Cause: s.Cause, Remedy: s.Remedy, SinceMs: s.Since.UnixMilli()})
+			out = append(out, &rkcyv1.Stall{
+				Concern: s.Concern, Reason: s.Reason, Cause: s.Cause, Remedy: s.Remedy, SinceMs: s.Since.UnixMilli(),
+			})
 		}
 		if s.Partition >= 0 {
 			out[i].Partitions = append(out[i].Partitions, s.Partition)
@@ -98,7 +101,10 @@ func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rk
 			}
 			failing[key] = since
 			if now.Sub(since) >= readerGrace {
-				out = append(out, &rkcyv1.Stall{Concern: w.Concern, Target: w.Target, Reason: reason, Cause: cause, Remedy: remedy, SinceMs: since.UnixMilli()})
+				out = append(out, &rkcyv1.Stall{
+					Concern: w.Concern, Target: w.Target, Reason: reason, Cause: cause, Remedy: remedy,
+					SinceMs: since.UnixMilli(),
+				})
 			}
 		}
 		if m.cfg.targetPaused(w.Target) {
@@ -108,10 +114,12 @@ func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rk
 		if cause, remedy := pg.Diagnose(w.Outage); cause != "" {
 			add("database_unavailable", unwritable+": "+cause, remedy)
 		} else if w.Outage != nil { // the error may contain the database address, which API callers must not see
-			add("database_unavailable", unwritable, "if the database is running and no table is locked, fix the error in the log of that process")
+			add("database_unavailable", unwritable,
+				"if the database is running and no table is locked, fix the error in the log of that process")
 		}
 		if w.Stopped != "" {
-			add("reader_stopped", w.Stopped, "fix the error if there is one; for a missing or damaged change, follow the runbook partition-stalled")
+			add("reader_stopped", w.Stopped,
+				"fix the error if there is one; for a missing or damaged change, follow the runbook partition-stalled")
 		}
 	}
 	m.failingSince = failing

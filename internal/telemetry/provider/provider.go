@@ -128,7 +128,8 @@ func Start(ctx context.Context, cfg Config) (*Provider, error) {
 func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource.Resource) error {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	exporter, err := promexporter.New(promexporter.WithRegisterer(registry), promexporter.WithoutScopeInfo(), promexporter.WithoutTargetInfo())
+	exporter, err := promexporter.New(promexporter.WithRegisterer(registry), promexporter.WithoutScopeInfo(),
+		promexporter.WithoutTargetInfo())
 	if err != nil {
 		return fmt.Errorf("telemetry: %w", err)
 	}
@@ -153,7 +154,10 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 		}
 		_, _ = io.WriteString(w, "ok\n")
 	})
-	server := &http.Server{Handler: forThisMachine(listener.Addr(), cfg.MetricsListen, mux), ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, WriteTimeout: writeTimeout}
+	server := &http.Server{
+		Handler: forThisMachine(listener.Addr(), cfg.MetricsListen, mux), ReadHeaderTimeout: 5 * time.Second,
+		ReadTimeout: 5 * time.Second, WriteTimeout: writeTimeout,
+	}
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {

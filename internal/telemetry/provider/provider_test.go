@@ -57,7 +57,8 @@ func TestLoopbackRejectsForeignHostNames(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = res.Body.Close()
-			if res.StatusCode != want || res.Header.Get("Cache-Control") != "no-store" || res.Header.Get("X-Content-Type-Options") != "nosniff" {
+			if res.StatusCode != want || res.Header.Get("Cache-Control") != "no-store" ||
+				res.Header.Get("X-Content-Type-Options") != "nosniff" {
 				t.Errorf("%s for %q: %d %v, want %d", path, host, res.StatusCode, res.Header, want)
 			}
 		}
@@ -96,7 +97,8 @@ func TestExemplars(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		`trace_id="` + span.SpanContext().TraceID().String() + `"`, "rkcy_edge_shed_total 5.0", `rkcy_platform_partitions{concern="player"} 2.0`, "go_goroutines",
+		`trace_id="` + span.SpanContext().TraceID().String() + `"`, "rkcy_edge_shed_total 5.0",
+		`rkcy_platform_partitions{concern="player"} 2.0`, "go_goroutines",
 	} {
 		if !strings.Contains(string(body), want) {
 			t.Errorf("%q is missing in\n%s", want, body)

@@ -32,7 +32,11 @@ func TestProtosAreSelfContained(t *testing.T) {
 	for _, f := range files {
 		sources[f.Name], names = f.Content, append(names, f.Name)
 	}
-	compiler := protocompile.Compiler{Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(sources)})}
+	compiler := protocompile.Compiler{
+		Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{
+			Accessor: protocompile.SourceAccessorFromMap(sources),
+		}),
+	}
 	if _, err := compiler.Compile(t.Context(), names...); err != nil {
 		t.Error(err)
 	}
@@ -92,7 +96,8 @@ func TestTypeScriptNamesMissingTool(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "node"), nil, 0o700); err != nil { //nolint:gosec // it must be executable
 		t.Fatal(err)
 	}
-	if _, err := clientgen.TypeScript(t.Context(), rpgProtos, dir); err == nil || !strings.Contains(err.Error(), "npm install --save-dev @bufbuild/protoc-gen-es") {
+	if _, err := clientgen.TypeScript(t.Context(), rpgProtos, dir); err == nil ||
+		!strings.Contains(err.Error(), "npm install --save-dev @bufbuild/protoc-gen-es") {
 		t.Errorf("without the plugin: %v", err)
 	}
 }

@@ -21,7 +21,8 @@ import (
 // platform's services for clients, the error details, and all their imports except the well-known types.
 func Protos(ctx context.Context, protoDir string) ([]compile.File, error) {
 	request, err := compileWithImports(ctx, protoDir,
-		"rkcy/edge/v1/read.proto", "rkcy/edge/v1/push.proto", "rkcy/edge/v1/call.proto", "rkcy/admin/v1/admin.proto", "google/rpc/error_details.proto")
+		"rkcy/edge/v1/read.proto", "rkcy/edge/v1/push.proto", "rkcy/edge/v1/call.proto", "rkcy/admin/v1/admin.proto",
+		"google/rpc/error_details.proto")
 	if err != nil {
 		return nil, err
 	}

@@ -48,8 +48,9 @@ func findPlugin(dir string) (string, error) {
 		}
 		parent := filepath.Dir(at)
 		if parent == at { // later versions of the plugin need Node.js 22
-			return "", fmt.Errorf("protoc-gen-es is not in the node_modules of %s or of its parents; run this command next to your package.json: "+
-				"npm install --save-dev @bufbuild/protoc-gen-es@2.13", dir)
+			return "", fmt.Errorf(
+				"protoc-gen-es is not in the node_modules of %s or of its parents; run this command next to your package.json: "+
+					"npm install --save-dev @bufbuild/protoc-gen-es@2.13", dir)
 		}
 		at = parent
 	}

@@ -110,7 +110,9 @@ type branch struct {
 func newBranch(t *testing.T) *branch {
 	t.Helper()
 	s := teller.NewTeller(clerk{})
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{account.NewAccount(accounts{}), existing.NewSeat(nil)}, Functions: s.Functions})
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{account.NewAccount(accounts{}), existing.NewSeat(nil)}, Functions: s.Functions,
+	})
 	r.Put(&account.Account{Id: "a", Balance: 10}, &account.Account{Id: "b"})
 	e := edgetest.Start(t, edgetest.Config{Services: []service.Definition{s}, Runner: r})
 	return &branch{teller.NewTellerClient(e.GRPC()), t, r, e}
@@ -120,7 +122,8 @@ func newBranch(t *testing.T) *branch {
 func (b *branch) want(code codes.Code, balance int64) func(any, error) {
 	return func(_ any, err error) {
 		b.t.Helper()
-		if got := b.runner.Instance(account.AccountConcern, "a").(*account.Account).GetBalance(); status.Code(err) != code || got != balance {
+		if got := b.runner.Instance(account.AccountConcern, "a").(*account.Account).GetBalance(); status.Code(err) != code ||
+			got != balance {
 			b.t.Errorf("error %v and balance %d, want %v and %d", err, got, code, balance)
 		}
 	}
@@ -149,7 +152,9 @@ func TestGeneratedCRUDMethods(t *testing.T) {
 	b.want(codes.InvalidArgument, 10)(b.Read(ctx, &teller.Key{}))
 
 	update := func(balance int64, paths ...string) (any, error) {
-		return b.Update(ctx, &teller.UpdateRequest{Account: &account.Account{Id: "a", Balance: balance}, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
+		return b.Update(ctx, &teller.UpdateRequest{
+			Account: &account.Account{Id: "a", Balance: balance}, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths},
+		})
 	}
 	b.want(codes.OK, 7)(update(7, "balance"))
 	b.want(codes.OK, 8)(update(8, txn.AllFields))
@@ -220,7 +225,8 @@ func TestPlatformCallsGeneratedMethod(t *testing.T) {
 	}
 	defer server.Close()
 	request := &edgev1.Envelope{
-		RequestId: "1", Method: "golden.teller.Teller/Move", IdempotencyKey: "tick", Body: []byte(`{"from":"a","to":"b","amount":{"value":1}}`),
+		RequestId: "1", Method: "golden.teller.Teller/Move", IdempotencyKey: "tick",
+		Body: []byte(`{"from":"a","to":"b","amount":{"value":1}}`),
 	}
 	for range 2 {
 		id, _, err := server.Call(t.Context(), auth.Principal{Kind: "schedule", Name: "rent", Role: auth.Submitter}, true, request)
@@ -261,39 +267,45 @@ func TestInvalidServiceOptionsAreRejected(t *testing.T) {
 	forward := func(signature, to string) string { return rpc(signature, `option (rkcy.v1.forward) = "`+to+`";`) }
 	const get = `option (google.api.http) = {get: "/f"};`
 	for source, want := range map[string]string{
-		function("saga: true, read_only: true"):                                                      "a saga cannot be read-only",
-		function(`partition_key: "realm"`):                                                           `partition_key is "realm", but must name a string or integer field of shop.M`,
-		function("version: 1"):                                                                       "only a saga has a version",
-		function("saga: true, no_compensation: true"):                                                "a saga cannot be a step of another saga",
-		function("read_only: true, no_compensation: true"):                                           "a read-only function needs no compensation",
-		function(`compensation: "F", no_compensation: true`):                                         "mutually exclusive",
-		function(`compensation: "Redo"`):                                                             `compensation "Redo" is not a transaction function of S that writes; available functions: F, Undo`,
-		function(`compensation: "Undo"`):                                                             "compensation Undo takes a shop.Key",
-		function("") + " message SF {}":                                                              "the Go name SF, the constructor of the step, is taken by message SF",
-		crud("(Cart) returns (stream Cart)", "READ"):                                                 `remove the "stream" keyword`,
-		crud("(Cart) returns (M)", "CREATE"):                                                         "must return a Concern message",
-		crud("(Cart) returns (Cart)", "CRUD_UNSPECIFIED"):                                            "use CREATE, READ, UPDATE or DELETE",
-		crud("(Two) returns (Cart)", "CREATE"):                                                       "must be Cart, or have one field, of type Cart",
-		crud("(Wide) returns (Cart)", "DELETE"):                                                      `have one field, "string id"`,
-		crud("(Two) returns (Cart)", "UPDATE"):                                                       "google.protobuf.FieldMask update_mask",
-		forward("(Key) returns (Cart)", "Add"):                                                       "must name a Concern message and its command",
-		forward("(Key) returns (Cart)", "Cart.Put"):                                                  "available commands: Add, Mail",
-		forward("(Key) returns (Cart)", "Cart.Mail"):                                                 "only a saga can call it",
-		forward("(Key) returns (M)", "Cart.Add"):                                                     "must return the result of Cart.Add",
-		forward("(M) returns (Cart)", "Cart.Add"):                                                    `needs the field "string id"`,
-		forward("(Wide) returns (Cart)", "Cart.Add"):                                                 "no field with the name and type of Wide.n",
-		rpc("(M) returns (M)", "option (rkcy.v1.function) = {};"+get):                                "the rpc may write, but has only GET bindings",
-		rpc("(Key) returns (Cart)", "option (rkcy.v1.crud) = DELETE;"+get):                           "the rpc may write, but has only GET bindings",
+		function("saga: true, read_only: true"):              "a saga cannot be read-only",
+		function(`partition_key: "realm"`):                   `partition_key is "realm", but must name a string or integer field of shop.M`,
+		function("version: 1"):                               "only a saga has a version",
+		function("saga: true, no_compensation: true"):        "a saga cannot be a step of another saga",
+		function("read_only: true, no_compensation: true"):   "a read-only function needs no compensation",
+		function(`compensation: "F", no_compensation: true`): "mutually exclusive",
+		function(`compensation: "Redo"`): `compensation "Redo" is not a transaction function of S that writes; ` +
+			`available functions: F, Undo`,
+		function(`compensation: "Undo"`): "compensation Undo takes a shop.Key",
+		function("") + " message SF {}": "the Go name SF, the constructor of the step, " +
+			"is taken by message SF",
+		crud("(Cart) returns (stream Cart)", "READ"):                  `remove the "stream" keyword`,
+		crud("(Cart) returns (M)", "CREATE"):                          "must return a Concern message",
+		crud("(Cart) returns (Cart)", "CRUD_UNSPECIFIED"):             "use CREATE, READ, UPDATE or DELETE",
+		crud("(Two) returns (Cart)", "CREATE"):                        "must be Cart, or have one field, of type Cart",
+		crud("(Wide) returns (Cart)", "DELETE"):                       `have one field, "string id"`,
+		crud("(Two) returns (Cart)", "UPDATE"):                        "google.protobuf.FieldMask update_mask",
+		forward("(Key) returns (Cart)", "Add"):                        "must name a Concern message and its command",
+		forward("(Key) returns (Cart)", "Cart.Put"):                   "available commands: Add, Mail",
+		forward("(Key) returns (Cart)", "Cart.Mail"):                  "only a saga can call it",
+		forward("(Key) returns (M)", "Cart.Add"):                      "must return the result of Cart.Add",
+		forward("(M) returns (Cart)", "Cart.Add"):                     `needs the field "string id"`,
+		forward("(Wide) returns (Cart)", "Cart.Add"):                  "no field with the name and type of Wide.n",
+		rpc("(M) returns (M)", "option (rkcy.v1.function) = {};"+get): "the rpc may write, but has only GET bindings",
+		rpc("(Key) returns (Cart)", "option (rkcy.v1.crud) = DELETE;"+
+			get): "the rpc may write, but has only GET bindings",
 		rpc("(Key) returns (Cart)", "option (rkcy.v1.crud) = READ; option (rkcy.v1.function) = {};"): "mutually exclusive",
-		rpc("(Key) returns (Cart)", "option (rkcy.v1.crud) = READ; option (rkcy.edge.v1.method).internal = true;"+get):       "clients cannot call an internal rpc",
-		`service S { option (rkcy.v1.commands).concern = "Cart"; rpc F(M) returns (M) { option (rkcy.v1.function) = {}; } }`: "not valid in a command service",
+		rpc("(Key) returns (Cart)", "option (rkcy.v1.crud) = READ; option (rkcy.edge.v1.method).internal = true;"+
+			get): "clients cannot call an internal rpc",
+		`service S { option (rkcy.v1.commands).concern = "Cart"; rpc F(M) returns (M) { option (rkcy.v1.function) = {}; } }`: "" +
+			"not valid in a command service",
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(before+source), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := generate(t, dir, "shop.proto")
-		if err == nil || !strings.HasPrefix(err.Error(), "shop.proto:5: rpc S.F: ") || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
+		if err == nil || !strings.HasPrefix(err.Error(), "shop.proto:5: rpc S.F: ") ||
+			!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
 			t.Errorf("%s\ngot %v\nwant one error with %q", source, err, want)
 		}
 	}

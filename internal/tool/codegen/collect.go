@@ -156,7 +156,9 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 func (c *collector) insertOnly(concern *concernModel) {
 	for _, parent := range concern.references {
 		if parent != nil && parent.insertOnly {
-			c.errorf(concern.message.Desc, "option (rkcy.v1.concern).reference: %s is insert-only, so its rows cannot be referenced", parent.message.Desc.Name())
+			c.errorf(concern.message.Desc,
+				"option (rkcy.v1.concern).reference: %s is insert-only, so its rows cannot be referenced",
+				parent.message.Desc.Name())
 		}
 	}
 	described := func(col columnModel) bool { return col.described.GetReadOnly() || col.key && col.described != nil }
@@ -166,7 +168,8 @@ func (c *collector) insertOnly(concern *concernModel) {
 		c.errorf(concern.message.Desc, "only an existing table can be insert-only; remove \"insert_only\", or set \"existing\"")
 	case len(concern.commands)+len(concern.unique)+len(concern.secondary)+len(concern.indexes) > 0,
 		slices.ContainsFunc(concern.columns, described):
-		c.errorf(concern.message.Desc, "an insert-only Concern cannot have commands, relations, unique values, indexes, lists, read-only columns or key columns; remove them, or give the table a primary key")
+		c.errorf(concern.message.Desc, "an insert-only Concern cannot have commands, relations, unique values, "+
+			"indexes, lists, read-only columns or key columns; remove them, or give the table a primary key")
 	}
 }
 
@@ -204,7 +207,9 @@ func visibilityLists(concern *concernModel, v *rkcyv1.Visibility) {
 		if concern.insertOnly || col.key || col.index || name != v.GetTenant() && !slices.Contains(v.GetOwner(), name) {
 			continue
 		}
-		if !slices.ContainsFunc(concern.indexes, func(index string) bool { return strings.HasPrefix(index, pgtype.Quote(col.name())+",") }) {
+		if !slices.ContainsFunc(concern.indexes, func(index string) bool {
+			return strings.HasPrefix(index, pgtype.Quote(col.name())+",")
+		}) {
 			concern.indexes = append(concern.indexes, pgtype.Quote(col.name())+", "+keyColumns(concern))
 		}
 	}
@@ -244,7 +249,8 @@ func (c *collector) tableName(concern *concernModel) {
 	case concern.existing && c.tables[name] == nil:
 		c.tables[name] = d
 	case concern.schema != "" && !concern.existing:
-		c.errorf(d, "the \"schema\" option is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove \"schema\", or set \"existing\"")
+		c.errorf(d, "the \"schema\" option is allowed only for existing tables, because migrations create tables in "+
+			"the first schema of the search path; remove \"schema\", or set \"existing\"")
 	case !validIdentifier.MatchString(concern.table):
 		c.errorf(d, "the table's name %q must match %s; set it with option (rkcy.v1.concern).table", concern.table, validIdentifier)
 	case strings.HasPrefix(concern.table, platformPrefix), strings.HasPrefix(concern.table, "pg_"):
@@ -275,7 +281,8 @@ func (c *collector) nested(m *protogen.Message) {
 func (c *collector) strayFields(m *protogen.Message) {
 	for _, f := range m.Fields {
 		if proto.HasExtension(f.Desc.Options(), rkcyv1.E_Field) {
-			c.errorf(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove the field option")
+			c.errorf(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; "+
+				"mark the message with option (rkcy.v1.concern) = {}, or remove the field option")
 		}
 	}
 }

@@ -53,7 +53,8 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 	if proto.HasExtension(s.Desc.Options(), rkcyv1.E_Commands) {
 		for _, m := range s.Methods {
 			if generated(m) {
-				c.errorf(m.Desc, "option %s is not valid in a command service; move the rpc to a service for clients", implementations(m)[0])
+				c.errorf(m.Desc, "option %s is not valid in a command service; move the rpc to a service for clients",
+					implementations(m)[0])
 			}
 		}
 		return nil

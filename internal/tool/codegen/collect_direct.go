@@ -46,7 +46,9 @@ func (c *collector) direct(m *protogen.Method) *directModel {
 	if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Forward) {
 		return c.forward(m, proto.GetExtension(m.Desc.Options(), rkcyv1.E_Forward).(string))
 	}
-	d := &directModel{crud: proto.GetExtension(m.Desc.Options(), rkcyv1.E_Crud).(rkcyv1.Crud), concern: c.messages[m.Output.Desc.FullName()]}
+	d := &directModel{
+		crud: proto.GetExtension(m.Desc.Options(), rkcyv1.E_Crud).(rkcyv1.Crud), concern: c.messages[m.Output.Desc.FullName()],
+	}
 	if d.concern == nil {
 		c.errorf(m.Desc, "an rpc with option (rkcy.v1.crud) must return a Concern message, and %s is not one", typeName(m.Output))
 		return nil
@@ -77,7 +79,8 @@ func (c *collector) direct(m *protogen.Method) *directModel {
 		return nil
 	}
 	if !ok {
-		c.errorf(m.Desc, "the request %s of a %v method must %s; change it, or use option (rkcy.v1.function)", m.Input.Desc.Name(), d.crud, want)
+		c.errorf(m.Desc, "the request %s of a %v method must %s; change it, or use option (rkcy.v1.function)",
+			m.Input.Desc.Name(), d.crud, want)
 		return nil
 	}
 	return d
@@ -94,7 +97,8 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 		}
 	}
 	if d.concern == nil {
-		c.errorf(m.Desc, "option (rkcy.v1.forward) is %q, but must name a Concern message and its command, as in \"Account.Deposit\"", target)
+		c.errorf(m.Desc,
+			"option (rkcy.v1.forward) is %q, but must name a Concern message and its command, as in \"Account.Deposit\"", target)
 		return nil
 	}
 	var names []string
@@ -133,7 +137,8 @@ func (c *collector) payload(m *protogen.Method, d *directModel) {
 		switch to := payload.Fields().ByName(f.Desc.Name()); {
 		case to == nil && f == d.key:
 		case to == nil || !sameType(to, f.Desc):
-			c.errorf(m.Desc, "the command's payload %s has no field with the name and type of %s.%s; change the request, or use option (rkcy.v1.function)",
+			c.errorf(m.Desc, "the command's payload %s has no field with the name and type of %s.%s; "+
+				"change the request, or use option (rkcy.v1.function)",
 				payload.Name(), m.Input.Desc.Name(), f.Desc.Name())
 		}
 	}

@@ -25,12 +25,14 @@ func (c *collector) fields(concern *concernModel) {
 		}
 		if options.GetTransient() {
 			if options.GetSqlIndex() {
-				c.errorf(f.Desc, "a transient field has no column, so it cannot have an index; remove the \"index\" or \"transient\" option")
+				c.errorf(f.Desc,
+					"a transient field has no column, so it cannot have an index; remove the \"index\" or \"transient\" option")
 			}
 			continue
 		}
 		if oneString(f) && f.ResolvedFeatures.GetUtf8Validation() == descriptorpb.FeatureSet_NONE {
-			c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or change the field's type to bytes")
+			c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, "+
+				"or change the field's type to bytes")
 		}
 		col := columnModel{field: f, key: options.GetKey(), index: options.GetSqlIndex() && !options.GetKey()}
 		if len(options.GetColumn()) == 0 {

@@ -56,16 +56,22 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 		case parent.config:
 			c.errorf(f.Desc, "refers_to names %s, a config Concern, which cannot have children; remove refers_to", options.GetRefersTo())
 		case parent.insertOnly:
-			c.errorf(f.Desc, "refers_to names %s, which is insert-only, so its rows cannot be read; remove refers_to", options.GetRefersTo())
+			c.errorf(f.Desc, "refers_to names %s, which is insert-only, so its rows cannot be read; remove refers_to",
+				options.GetRefersTo())
 		case !oneString(f):
-			c.errorf(f.Desc, "a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to", kindOf(f))
+			c.errorf(f.Desc,
+				"a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to",
+				kindOf(f))
 		case options.GetTransient():
-			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove the \"refers_to\" or \"transient\" option")
+			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; "+
+				"remove the \"refers_to\" or \"transient\" option")
 		case concern.shared() || parent.shared():
-			c.errorf(f.Desc, "other programs may insert and delete the rows of a table with read-only columns, so refers_to cannot be enforced; "+
+			c.errorf(f.Desc, "other programs may insert and delete the rows of a table with read-only columns, "+
+				"so refers_to cannot be enforced; "+
 				"use the option (rkcy.v1.concern).reference instead")
 		case slices.Contains(concern.methods(), x.method):
-			c.errorf(f.Desc, "refers_to generates the index %s, but a command or another index has the method %s; rename or remove that one", name, x.method)
+			c.errorf(f.Desc, "refers_to generates the index %s, but a command or another index has the method %s; "+
+				"rename or remove that one", name, x.method)
 		case c.reserveIndex(concern, x.name, "the children of each parent", f.Desc, "rename the field"):
 			concern.secondary = append(concern.secondary, x)
 		}
@@ -98,7 +104,8 @@ func (c *collector) unique(concern *concernModel) {
 		case !oneString(f):
 			c.errorf(f.Desc, "a unique field must be a single string, but this field is %s; remove the \"unique\" option", kindOf(f))
 		case options.GetTransient():
-			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; remove the \"unique\" or \"transient\" option")
+			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; "+
+				"remove the \"unique\" or \"transient\" option")
 		case slices.Contains(concern.methods(), u.method()):
 			c.errorf(f.Desc, "a unique field generates the method %s, which is the name of a command; rename the command", u.method())
 		default:
@@ -115,7 +122,8 @@ func (c *collector) unique(concern *concernModel) {
 				c.rejectRedaction(col.field)
 			}
 		}
-		c.values(concern, uniqueModel{i: i, label: strings.Join(u.GetColumn(), ", "), index: name}, concern.message.Desc, "set name in option unique")
+		c.values(concern, uniqueModel{i: i, label: strings.Join(u.GetColumn(), ", "), index: name},
+			concern.message.Desc, "set name in option unique")
 	}
 }
 
@@ -132,15 +140,18 @@ func (c *collector) reserveIndex(of *concernModel, name, contents string, d prot
 	table := pgtype.IndexTable(name, of.existing)
 	switch {
 	case !validConcern.MatchString(name) || !validIdentifier.MatchString(name):
-		c.errorf(d, "%s are stored in a Concern and a table that are both called %q, which must match %s; %s", contents, name, validIdentifier, hint)
+		c.errorf(d, "%s are stored in a Concern and a table that are both called %q, which must match %s; %s",
+			contents, name, validIdentifier, hint)
 	case !validIdentifier.MatchString(table):
 		c.errorf(d, "%s are stored in table %q, whose name must match %s; %s", contents, table, validIdentifier, hint)
 	case c.concerns[name] != nil:
 		other := c.concerns[name]
-		c.errorf(d, "%s are stored in a Concern called %q, and that name is taken by %s (%s); rename one of the two", contents, name, describe(other), position(other))
+		c.errorf(d, "%s are stored in a Concern called %q, and that name is taken by %s (%s); rename one of the two",
+			contents, name, describe(other), position(other))
 	case c.tables[table] != nil:
 		other := c.tables[table]
-		c.errorf(d, "%s are stored in table %q, and that name is taken by %s (%s); rename one of the two", contents, table, describe(other), position(other))
+		c.errorf(d, "%s are stored in table %q, and that name is taken by %s (%s); rename one of the two",
+			contents, table, describe(other), position(other))
 	default:
 		c.concerns[name], c.tables[table] = d, d
 		return true
@@ -161,7 +172,9 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 			}
 		}
 		if keys == 0 || keys != len(r.GetColumn()) {
-			c.errorf(concern.message.Desc, "the \"reference\" option names %q, which must be a Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
+			c.errorf(concern.message.Desc,
+				"the \"reference\" option names %q, which must be a Concern in this file whose key has %d columns",
+				r.GetConcern(), len(r.GetColumn()))
 			continue
 		}
 		concern.references = append(concern.references, parent)

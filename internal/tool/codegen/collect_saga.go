@@ -41,11 +41,13 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 	}
 	switch d := cmd.method.Desc; {
 	case undo == nil:
-		c.errorf(d, "compensation %q is not a command of %s; available commands: %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
+		c.errorf(d, "compensation %q is not a command of %s; available commands: %s",
+			name, concern.message.Desc.Name(), strings.Join(writing, ", "))
 	case undo.readOnly:
 		c.errorf(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
 	case undo.outside != nil && cmd.outside == nil:
-		c.errorf(d, "compensation %s makes external calls, so it can only undo a command that also does; set the \"external\" option on %s, or name another compensation",
+		c.errorf(d, "compensation %s makes external calls, so it can only undo a command that also does; "+
+			"set the \"external\" option on %s, or name another compensation",
 			name, cmd.method.Desc.Name())
 	case undo.method.Input.Desc.FullName() == cmd.method.Input.Desc.FullName():
 		cmd.compensation = ".CompensatedBy(" + quoteGo(name) + ")"

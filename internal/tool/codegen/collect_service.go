@@ -78,7 +78,8 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	case m.GoName == "AsCaller", m.GoName == "Visibility":
 		c.errorf(m.Desc, "AsCaller and Visibility are reserved for the methods that apply a visibility rule; choose another name")
 	case rules[m.GoName]:
-		c.errorf(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are reserved for a handler's optional validation methods; choose another name")
+		c.errorf(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are reserved for a handler's optional "+
+			"validation methods; choose another name")
 	}
 	for _, other := range concern.commands {
 		if other.method.GoName == m.GoName {

@@ -86,8 +86,10 @@ func TestExistingTables(t *testing.T) {
 			return
 		}
 		got := want.ProtoReflect().New().Interface()
-		if err := proto.Unmarshal(have[key].GetValue(), got); err != nil || !proto.Equal(got, want) || have[key].GetVersion() != version || len(have) != 1 {
-			t.Errorf("%s %s is\n%v\nof version %d, %v; want\n%v\nof version %d", concern, key, got, have[key].GetVersion(), err, want, version)
+		if err := proto.Unmarshal(have[key].GetValue(), got); err != nil || !proto.Equal(got, want) ||
+			have[key].GetVersion() != version || len(have) != 1 {
+			t.Errorf("%s %s is\n%v\nof version %d, %v; want\n%v\nof version %d",
+				concern, key, got, have[key].GetVersion(), err, want, version)
 		}
 	}
 	apply := func(concern, key string, m proto.Message, version uint64) {
@@ -121,7 +123,8 @@ func TestExistingTables(t *testing.T) {
 	apply("seat", seatKey, seat, 2)
 	check("seat", seatKey, seat, 2)
 	var kept string
-	if err := conn.QueryRow(t.Context(), `SELECT string_agg(owned_by_others, ',') || (SELECT holder || count(*) OVER () FROM seat) FROM shop."Orders"`).Scan(&kept); err != nil || kept != "kept,keptanna1" {
+	if err := conn.QueryRow(t.Context(), `SELECT string_agg(owned_by_others, ',') || (SELECT holder || count(*) OVER () `+
+		`FROM seat) FROM shop."Orders"`).Scan(&kept); err != nil || kept != "kept,keptanna1" {
 		t.Errorf("the tables have %q, %v", kept, err)
 	}
 	apply("order", "1", nil, 0)
@@ -151,8 +154,10 @@ func TestColumnsRejectValuesThatDoNotFit(t *testing.T) {
 		change func(*existing.Order)
 		why    string
 	}{
-		{func(o *existing.Order) { o.Total = "12.345" }, "column total of type numeric(10,2): the number has more than 2 digits after the decimal point"},
-		{func(o *existing.Order) { o.Total = "123456789" }, "column total of type numeric(10,2): the number has more than 8 digits before the decimal point"},
+		{func(o *existing.Order) { o.Total = "12.345" },
+			"column total of type numeric(10,2): the number has more than 2 digits after the decimal point"},
+		{func(o *existing.Order) { o.Total = "123456789" },
+			"column total of type numeric(10,2): the number has more than 8 digits before the decimal point"},
 		{func(o *existing.Order) { o.CustomerId = "zoe" }, "column customerId of type uuid"},
 		{func(o *existing.Order) { o.State = "lost" }, "column state of type shop.state: the value must be one of new, paid"},
 		{func(o *existing.Order) { o.Items = 40000 }, "column items of type smallint: the number does not fit into 16 bits"},
@@ -160,7 +165,8 @@ func TestColumnsRejectValuesThatDoNotFit(t *testing.T) {
 		{func(o *existing.Order) { o.Tags = "{" + strings.Repeat("x", 21) + "}" }, "column tags"},
 		{func(o *existing.Order) { o.Country = "DEU" }, "column country of type character(2)"},
 		{func(o *existing.Order) { o.Due = proto.String("tomorrow") }, "column due of type date"},
-		{func(o *existing.Order) { o.Total = "-1" }, "constraint orders_total_check: CHECK ((total >= (0)::numeric) AND (items > 0)) does not hold"},
+		{func(o *existing.Order) { o.Total = "-1" },
+			"constraint orders_total_check: CHECK ((total >= (0)::numeric) AND (items > 0)) does not hold"},
 		{func(o *existing.Order) { o.PaidAt = &timestamppb.Timestamp{Seconds: 1 << 50} }, "column paid_at"},
 	} {
 		bad := order()
@@ -169,9 +175,11 @@ func TestColumnsRejectValuesThatDoNotFit(t *testing.T) {
 	}
 	key := order()
 	key.Id = "01"
-	concerntest.Run(t, orders, existing.OrderCreate(key)).Rejected(errcode.InvalidArgument, "column id of type bigint: a key must be in PostgreSQL's output format: 1")
+	concerntest.Run(t, orders, existing.OrderCreate(key)).Rejected(errcode.InvalidArgument,
+		"column id of type bigint: a key must be in PostgreSQL's output format: 1")
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: seatKey})).Becomes(&existing.Seat{Id: seatKey})
-	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Rejected(errcode.InvalidArgument, "the key has 2 parts; want 5 parts")
+	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Rejected(errcode.InvalidArgument,
+		"the key has 2 parts; want 5 parts")
 }
 
 // A Timestamp without a column option holds only what its timestamptz column can.
@@ -233,7 +241,8 @@ func TestInsertOnlyConcernOnlyCreates(t *testing.T) {
 		// These would append another row whenever the instance is not in memory.
 		existing.PriceEnsure(&existing.Price{Id: "b", Amount: "1"}), existing.PriceUpsert(&existing.Price{Id: "c", Amount: "1"}, "amount"),
 	} {
-		if _, err := txn.Do(t.Context(), r, step); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "can only be created") {
+		if _, err := txn.Do(t.Context(), r, step); txn.CodeOf(err) != errcode.FailedPrecondition ||
+			!strings.Contains(err.Error(), "can only be created") {
 			t.Errorf("%s: %v", step.Command, err)
 		}
 	}

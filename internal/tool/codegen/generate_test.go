@@ -52,7 +52,8 @@ func TestGolden(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		} else if string(want) != f.Content {
-			t.Errorf("%s differs from what is generated (go test ./internal/tool/codegen -update writes it):\n%s", f.Name, firstDifference(string(want), f.Content))
+			t.Errorf("%s differs from what is generated (go test ./internal/tool/codegen -update writes it):\n%s",
+				f.Name, firstDifference(string(want), f.Content))
 		}
 	}
 	have, err := filepath.Glob(golden + "/*/*.rkcy.*")

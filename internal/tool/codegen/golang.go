@@ -153,7 +153,8 @@ func (p *goPrinter) provided() {
 		p.QualifiedGoIdent(implPackage.Ident("UpdatePayload"))+"(in, paths...)")
 	p.doc(t+"Ensure returns a step that creates in if it does not exist. Its result is the new or the existing instance.", "")
 	step("Ensure", "in *"+t, key, "Ensure", write, "in")
-	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+". Its result is the deleted instance.", "")
+	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+
+		". Its result is the deleted instance.", "")
 	step("Delete", "id string", "id", "Delete", write, empty)
 }
 
@@ -201,8 +202,10 @@ func (p *goPrinter) accessor() {
 	method("Delete", "id "+p.keyType(), p.keyText("id"), t, "")
 	scheduling := func(name, doc, parameters, arguments string) {
 		p.doc(name+" "+doc+"; see txn."+name+".", "")
-		p.P("func (", c, " ", calls, ") ", name, "(id ", p.keyType(), ", ", parameters, ") ", txnPackage.Ident("Future"), "[*", rkcyPackage.Ident("Empty"), "] {")
-		p.P("return ", txnPackage.Ident("Call"), "(", c, ".tx, ", txnPackage.Ident(name), "(", t, "Concern, ", p.keyText("id"), ", ", arguments, "))")
+		p.P("func (", c, " ", calls, ") ", name, "(id ", p.keyType(), ", ", parameters, ") ", txnPackage.Ident("Future"),
+			"[*", rkcyPackage.Ident("Empty"), "] {")
+		p.P("return ", txnPackage.Ident("Call"), "(", c, ".tx, ", txnPackage.Ident(name), "(", t, "Concern, ",
+			p.keyText("id"), ", ", arguments, "))")
 		p.P("}")
 	}
 	scheduling("ScheduleCall", "schedules a call, under a name that belongs to the given "+t,
@@ -462,6 +465,7 @@ func (p *goPrinter) mapping() {
 
 // typeConstants maps column types to the names of their constants in package column.
 var typeConstants = map[string]string{
-	pgtype.Text: "Text", pgtype.Smallint: "Smallint", pgtype.Timestamp: "Timestamp", pgtype.TimestampTZ: "TimestampTZ", pgtype.Boolean: "Boolean", pgtype.Integer: "Integer", pgtype.Bigint: "Bigint",
+	pgtype.Text: "Text", pgtype.Smallint: "Smallint", pgtype.Timestamp: "Timestamp", pgtype.TimestampTZ: "TimestampTZ",
+	pgtype.Boolean: "Boolean", pgtype.Integer: "Integer", pgtype.Bigint: "Bigint",
 	pgtype.Real: "Real", pgtype.Double: "Double", pgtype.Bytea: "Bytea", pgtype.JSONB: "JSONB",
 }

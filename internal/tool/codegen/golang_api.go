@@ -104,9 +104,11 @@ func (p *apiPrinter) signature(r *rpcModel, extra string) (signature, arguments 
 	case client:
 		return fmt.Sprintf("(%sstream %s[%s, %s]) error", extra, stream("Client"), request, response), runner + ", stream"
 	case server:
-		return fmt.Sprintf("(%s%s *%s, stream %s[%s]) error", extra, in, request, stream("Server"), response), runner + ", " + in + ", stream"
+		return fmt.Sprintf("(%s%s *%s, stream %s[%s]) error", extra, in, request, stream("Server"), response),
+			runner + ", " + in + ", stream"
 	}
-	return fmt.Sprintf("(%s %s, %s%s *%s) (*%s, error)", ctx, p.QualifiedGoIdent(contextPackage.Ident("Context")), extra, in, request, response),
+	return fmt.Sprintf("(%s %s, %s%s *%s) (*%s, error)",
+			ctx, p.QualifiedGoIdent(contextPackage.Ident("Context")), extra, in, request, response),
 		ctx + ", " + runner + ", " + in
 }
 
@@ -171,7 +173,9 @@ func (p *apiPrinter) apiConstructor() {
 		p.P("OpenAPI: ", s, "OpenAPI,")
 	}
 	p.P("}")
-	functions := slices.DeleteFunc(slices.Clone(p.rpcs), func(r *rpcModel) bool { return r.function == nil && (r.direct == nil || !r.direct.generatesKey()) })
+	functions := slices.DeleteFunc(slices.Clone(p.rpcs), func(r *rpcModel) bool {
+		return r.function == nil && (r.direct == nil || !r.direct.generatesKey())
+	})
 	if len(functions) > 0 {
 		p.P(d, ".Functions = []", txnPackage.Ident("Function"), "{")
 		for _, r := range functions {
@@ -199,7 +203,8 @@ func (p *apiPrinter) definedFunction(h string, r *rpcModel) {
 	case r.function != nil:
 		p.P(txnPackage.Ident("NewFunction"), "(", name, ", ", h, ".", r.GoName, "),")
 	default: // a create method is a function, because only a function can generate a key
-		p.P(txnPackage.Ident("NewFunction"), "(", name, ", func(", tx, " ", txnPackage.Ident("Tx"), ", ", in, " *", r.Input.GoIdent, ") (*", r.Output.GoIdent, ", error) {")
+		p.P(txnPackage.Ident("NewFunction"), "(", name, ", func(", tx, " ", txnPackage.Ident("Tx"), ", ", in, " *",
+			r.Input.GoIdent, ") (*", r.Output.GoIdent, ", error) {")
 		with, arguments := "WithKey", quoteGo(string(r.direct.concern.key.Desc.Name()))
 		if part := r.direct.concern.ownPartitionKey(); part > 0 {
 			with, arguments = "WithKeyPart", arguments+", "+strconv.Itoa(2-part) // the index of the other one of two parts
@@ -282,14 +287,16 @@ func (p *apiPrinter) directBody(d *directModel) {
 		p.do(d.step("Delete"), "(", key, ").AsCaller()")
 	case rkcyv1.Crud_UPDATE:
 		paths, err := p.local("paths"), p.local("err")
-		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", quoteGo(keyName), ", ", in, ".", getter(d.mask), "())")
+		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", quoteGo(keyName), ", ", in,
+			".", getter(d.mask), "())")
 		p.P("if ", err, " != nil {")
 		p.P("return ", p.local("none"), ", ", err)
 		p.P("}")
 		p.do(d.step("Update"), "(", body, ", ", paths, "...).AsCaller()")
 	default:
 		if d.body == nil {
-			body = p.QualifiedGoIdent(implPackage.Ident("Payload")) + "(new(" + p.QualifiedGoIdent(d.command.method.Input.GoIdent) + "), " + in + ")"
+			body = p.QualifiedGoIdent(implPackage.Ident("Payload")) + "(new(" +
+				p.QualifiedGoIdent(d.command.method.Input.GoIdent) + "), " + in + ")"
 		}
 		p.do(d.step(d.command.method.GoName), "(", key, ", ", body, ").AsCaller()")
 	}

@@ -31,7 +31,8 @@ func (p *goPrinter) derived() {
 	if len(p.references)+len(relations) > 0 {
 		p.P("References: []", concernPackage.Ident("Reference"), "{")
 		for i, parent := range p.references {
-			p.P("{Concern: ", parent.message.GoIdent.GoName, "Concern, Key: ", columnPackage.Ident("Reference"), "(new(", p.typ, "), ", i, ")},")
+			p.P("{Concern: ", parent.message.GoIdent.GoName, "Concern, Key: ", columnPackage.Ident("Reference"),
+				"(new(", p.typ, "), ", i, ")},")
 		}
 		for _, x := range relations {
 			p.P("{Concern: ", x.parent.message.GoIdent.GoName, "Concern, Key: ", p.parentKey(x), ", Index: ", strconv.Quote(x.name), "},")

@@ -124,7 +124,8 @@ func definitions() []concern.Definition {
 		model.UniqueConcern(relation.NewCompany(nil).Unique[0]), model.UniqueConcern(relation.NewCompany(nil).Unique[1]),
 		model.IndexConcern(relation.NewEmployee(nil).Indexes[0], relation.NewEmployee(nil)),
 		model.IndexConcern(relation.NewEmployee(nil).Indexes[1], relation.NewEmployee(nil)),
-		model.IndexConcern(relation.NewSubsidiary(nil).Indexes[0], relation.NewSubsidiary(nil)), model.IndexConcern(opaque.NewViolin(nil).Indexes[0], opaque.NewViolin(nil)),
+		model.IndexConcern(relation.NewSubsidiary(nil).Indexes[0], relation.NewSubsidiary(nil)),
+		model.IndexConcern(opaque.NewViolin(nil).Indexes[0], opaque.NewViolin(nil)),
 	}
 }
 
@@ -211,18 +212,44 @@ func TestSteps(t *testing.T) {
 		got  txn.Step
 		want txn.Step
 	}{
-		"create":     {plain.WalletCreate(wallet).Step, txn.Step{Concern: "wallet", Key: "w1", Command: "create", Access: write, Payload: wallet, Compensation: "delete"}},
-		"read":       {plain.WalletRead("w2").Step, txn.Step{Concern: "wallet", Key: "w2", Command: "read", Access: read, Payload: &rkcyv1.Empty{}}},
-		"update":     {plain.WalletUpdate(wallet, "owner").Step, txn.Step{Concern: "wallet", Key: "w1", Command: "update", Access: write, Payload: rkcyimpl.UpdatePayload(wallet, "owner")}},
-		"delete":     {plain.WalletDelete("w3").Step, txn.Step{Concern: "wallet", Key: "w3", Command: "delete", Access: write, Payload: &rkcyv1.Empty{}, Compensation: "create", CompensateWithResult: true}},
-		"own":        {plain.WalletDeposit("w4", amount).Step, txn.Step{Concern: "wallet", Key: "w4", Command: "Deposit", Access: write, Payload: amount}},
-		"rpc name":   {plain.WalletTakeOut("w5", amount).Step, txn.Step{Concern: "wallet", Key: "w5", Command: "take_out", Access: write, Payload: amount}},
-		"read-only":  {readonly.ShelfHas("s", question).Step, txn.Step{Concern: "shelf", Key: "s", Command: "Has", Access: read, Payload: question}},
-		"not so":     {readonly.ShelfPut("s", question).Step, txn.Step{Concern: "shelf", Key: "s", Command: "Put", Access: write, Payload: question}},
-		"undone":     {saga.StockTake("s", order).Step, txn.Step{Concern: "stock", Key: "s", Command: "Take", Access: write, Payload: order, Compensation: "Return"}},
-		"by result":  {saga.StockReserve("s", order).Step, txn.Step{Concern: "stock", Key: "s", Command: "Reserve", Access: write, Payload: order, Compensation: "Cancel", CompensateWithResult: true}},
-		"not undone": {saga.StockCount("s", order).Step, txn.Step{Concern: "stock", Key: "s", Command: "Count", Access: write, Payload: order, NoCompensation: true}},
-		"renamed":    {renamedpb.ThingRead("t").Step, txn.Step{Concern: "object", Key: "t", Command: "read", Access: read, Payload: &rkcyv1.Empty{}}},
+		"create": {plain.WalletCreate(wallet).Step, txn.Step{
+			Concern: "wallet", Key: "w1", Command: "create", Access: write, Payload: wallet, Compensation: "delete",
+		}},
+		"read": {plain.WalletRead("w2").Step, txn.Step{
+			Concern: "wallet", Key: "w2", Command: "read", Access: read, Payload: &rkcyv1.Empty{},
+		}},
+		"update": {plain.WalletUpdate(wallet, "owner").Step, txn.Step{
+			Concern: "wallet", Key: "w1", Command: "update", Access: write, Payload: rkcyimpl.UpdatePayload(wallet, "owner"),
+		}},
+		"delete": {plain.WalletDelete("w3").Step, txn.Step{
+			Concern: "wallet", Key: "w3", Command: "delete", Access: write, Payload: &rkcyv1.Empty{},
+			Compensation: "create", CompensateWithResult: true,
+		}},
+		"own": {plain.WalletDeposit("w4", amount).Step, txn.Step{
+			Concern: "wallet", Key: "w4", Command: "Deposit", Access: write, Payload: amount,
+		}},
+		"rpc name": {plain.WalletTakeOut("w5", amount).Step, txn.Step{
+			Concern: "wallet", Key: "w5", Command: "take_out", Access: write, Payload: amount,
+		}},
+		"read-only": {readonly.ShelfHas("s", question).Step, txn.Step{
+			Concern: "shelf", Key: "s", Command: "Has", Access: read, Payload: question,
+		}},
+		"not so": {readonly.ShelfPut("s", question).Step, txn.Step{
+			Concern: "shelf", Key: "s", Command: "Put", Access: write, Payload: question,
+		}},
+		"undone": {saga.StockTake("s", order).Step, txn.Step{
+			Concern: "stock", Key: "s", Command: "Take", Access: write, Payload: order, Compensation: "Return",
+		}},
+		"by result": {saga.StockReserve("s", order).Step, txn.Step{
+			Concern: "stock", Key: "s", Command: "Reserve", Access: write, Payload: order, Compensation: "Cancel",
+			CompensateWithResult: true,
+		}},
+		"not undone": {saga.StockCount("s", order).Step, txn.Step{
+			Concern: "stock", Key: "s", Command: "Count", Access: write, Payload: order, NoCompensation: true,
+		}},
+		"renamed": {renamedpb.ThingRead("t").Step, txn.Step{
+			Concern: "object", Key: "t", Command: "read", Access: read, Payload: &rkcyv1.Empty{},
+		}},
 	} {
 		if !proto.Equal(c.got.Payload, c.want.Payload) {
 			t.Errorf("%s: payload %v, want %v", name, c.got.Payload, c.want.Payload)
@@ -251,10 +278,12 @@ func TestDefinitionCallsTheHandler(t *testing.T) {
 		names = append(names, fmt.Sprintf("%s %T %T %v", c.Name, c.NewPayload(), c.NewResult(), c.ReadOnly))
 	}
 	if got, want := strings.Join(names, ", "),
-		"Deposit *plain.Amount *plain.Wallet false, take_out *plain.Amount *plain.Amount false, Close *plain.Amount *plain.Wallet false"; got != want {
+		"Deposit *plain.Amount *plain.Wallet false, take_out *plain.Amount *plain.Amount false, "+
+			"Close *plain.Amount *plain.Wallet false"; got != want {
 		t.Errorf("commands %s\nwant %s", got, want)
 	}
-	if result, err := d.Commands[0].Run(ctx, wallet, &plain.Amount{Cents: 7}); err != nil || result != proto.Message(wallet) || wallet.GetCents() != 7 {
+	if result, err := d.Commands[0].Run(ctx, wallet, &plain.Amount{Cents: 7}); err != nil ||
+		result != proto.Message(wallet) || wallet.GetCents() != 7 {
 		t.Errorf("Deposit: %v, %v", result, err)
 	}
 	if _, err := d.Commands[1].Run(ctx, wallet, &plain.Amount{Cents: 8}); txn.CodeOf(err) != errcode.FailedPrecondition {

@@ -106,10 +106,12 @@ func (p *goPrinter) indexDefinitions() {
 			layout := strconv.Quote("refers_to " + strconv.Itoa(int(x.field.Desc.Number())))
 			p.P("{Name: ", strconv.Quote(x.name), ", Value: ", p.parentKey(x), ", Layout: ", layout, partitionKey, ",")
 			input := p.QualifiedGoIdent(concernPackage.Ident("IndexInput"))
-			p.P("Inputs: func(v string) []", input, " { return []", input, "{{Field: ", strconv.Quote(string(x.field.Desc.Name())), ", Value: v}} }},")
+			p.P("Inputs: func(v string) []", input, " { return []", input, "{{Field: ",
+				strconv.Quote(string(x.field.Desc.Name())), ", Value: v}} }},")
 			continue
 		}
-		p.P("{Name: ", strconv.Quote(x.name), ", Value: ", v, ".Value, Order: ", v, ".Order, Layout: ", v, ".Layout(), Inputs: ", v, ".Inputs", partitionKey, "},")
+		p.P("{Name: ", strconv.Quote(x.name), ", Value: ", v, ".Value, Order: ", v, ".Order, Layout: ", v,
+			".Layout(), Inputs: ", v, ".Inputs", partitionKey, "},")
 	}
 	p.P("},")
 }
@@ -118,7 +120,8 @@ func (p *goPrinter) indexDefinitions() {
 func (p *goPrinter) indexMethods() {
 	for _, x := range p.secondary {
 		if x.parent != nil {
-			p.doc(x.method+" returns the "+p.typ+" instances that refer to the given "+x.parent.message.GoIdent.GoName+", ordered by key.", "")
+			p.doc(x.method+" returns the "+p.typ+" instances that refer to the given "+x.parent.message.GoIdent.GoName+
+				", ordered by key.", "")
 			p.rangeMethod(x, "parentKey string", "parentKey")
 			continue
 		}
@@ -128,10 +131,12 @@ func (p *goPrinter) indexMethods() {
 		var fields, names, parameters []string
 		for i, f := range x.parsed.By {
 			name := camelCase(f.Name, false)
-			if !token.IsIdentifier(name) || types.Universe.Lookup(name) != nil || slices.Contains(taken, name) || slices.Contains(names, name) {
+			if !token.IsIdentifier(name) || types.Universe.Lookup(name) != nil || slices.Contains(taken, name) ||
+				slices.Contains(names, name) {
 				name = "by" + strconv.Itoa(i+1) + "_" + name
 			}
-			fields, names, parameters = append(fields, f.Name), append(names, name), append(parameters, name+" "+p.parameterType(f, f.Nullable))
+			fields, names, parameters = append(fields, f.Name), append(names, name),
+				append(parameters, name+" "+p.parameterType(f, f.Nullable))
 		}
 		text := x.method + " returns the " + p.typ + " instances"
 		if len(fields) > 0 {
@@ -156,9 +161,11 @@ func (p *goPrinter) rangeMethod(x indexModel, parameters, value string) {
 			bound = p.parameterType(f, false)
 		}
 	}
-	p.P("func (c ", p.typ, "Calls) ", x.method, "(", parameters, ") ", concernPackage.Ident("Range"), "[", keyAndInstance, ", ", bound, "] {")
+	p.P("func (c ", p.typ, "Calls) ", x.method, "(", parameters, ") ", concernPackage.Ident("Range"),
+		"[", keyAndInstance, ", ", bound, "] {")
 	p.P("return ", concernPackage.Ident("NewRange"), "[", bound, "](c.tx, ", concernPackage.Ident("Source"), "[", keyAndInstance, "]{")
-	source := "Concern: " + p.typ + "Concern, Index: " + strconv.Quote(x.name) + ", Read: " + p.typ + "Read, KeyOf: (*" + p.typ + ")." + getter(p.key) + ","
+	source := "Concern: " + p.typ + "Concern, Index: " + strconv.Quote(x.name) + ", Read: " + p.typ +
+		"Read, KeyOf: (*" + p.typ + ")." + getter(p.key) + ","
 	if x.parsed != nil {
 		source += " Sorter: " + x.variable() + ","
 	}
@@ -181,7 +188,8 @@ func (p *goPrinter) lookupMethods() {
 		}
 		p.doc(u.method()+" reads the "+p.typ+" that has the given "+u.label+". If there is none, the error has errcode.NotFound.", "")
 		p.P("func (c ", p.typ, "Calls) ", u.method(), "(value string) (*", p.typ, ", error) {")
-		p.P("return ", implPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"), ", ", p.typ, "Read, ", p.uniqueValue(u), ")")
+		p.P("return ", implPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"),
+			", ", p.typ, "Read, ", p.uniqueValue(u), ")")
 		p.P("}")
 	}
 }
@@ -208,7 +216,9 @@ func scalarType(g *protogen.GeneratedFile, f *protogen.Field) string {
 		return "*" + g.QualifiedGoIdent(f.Message.GoIdent)
 	}
 	kind := f.Desc.Kind().String()
-	for _, r := range [][2]string{{"sint", "int"}, {"sfixed", "int"}, {"fixed", "uint"}, {"float", "float32"}, {"double", "float64"}, {"bytes", "[]byte"}} {
+	for _, r := range [][2]string{
+		{"sint", "int"}, {"sfixed", "int"}, {"fixed", "uint"}, {"float", "float32"}, {"double", "float64"}, {"bytes", "[]byte"},
+	} {
 		if bits, ok := strings.CutPrefix(kind, r[0]); ok {
 			return r[1] + bits
 		}

@@ -39,10 +39,12 @@ string data = 8 [(rkcy.v1.field).column = {type: "jsonb"}];`
 		{`index: {name: "x", where: "a IS NULL"}`, "", `index x: "where": at "a": a comparison is missing`},
 		{`index: {name: "x", where: "s = SHUT"}`, "enum S { OPEN = 0; } S s = 9;", `index x: "where": s: "SHUT" is not a value of S`},
 		{`index: {name: "x", by: "brief"}`, "", "index x: brief is transient"},
-		{`index: {name: "x", by: "a"}`, `string theirs = 9 [(rkcy.v1.field).column = {read_only: true}];`, "index x: other programs own column theirs"},
+		{`index: {name: "x", by: "a"}`, `string theirs = 9 [(rkcy.v1.field).column = {read_only: true}];`,
+			"index x: other programs own column theirs"},
 		{`index: {name: "read"}`, "", "index read: its method Read has the name of a command"},
 		{`index: [{name: "x"}, {name: "x"}]`, "", "index x: its method X has the name of a command or another index"},
-		{`index: {name: "x"}`, `string x = 9 [(rkcy.v1.field).unique = true];`, `the lists of an index are stored in a Concern called "item_x", and that name is taken`},
+		{`index: {name: "x"}`, `string x = 9 [(rkcy.v1.field).unique = true];`,
+			`the lists of an index are stored in a Concern called "item_x", and that name is taken`},
 	} {
 		dir := t.TempDir()
 		source := header + cart + "message Item { option (rkcy.v1.concern) = {" + c.option + "};\n" + fields + c.more + "}"
@@ -60,7 +62,8 @@ func TestIndexSchemaMatchesMapping(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := pg.Schema(sink.ListMapping("shipment_unsent", &storage.IndexSource{Of: storage.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
+	if want := pg.Schema(sink.ListMapping("shipment_unsent",
+		&storage.IndexSource{Of: storage.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
 		t.Errorf("the generated schema lacks\n%s", want)
 	}
 }
@@ -77,7 +80,10 @@ func TestSortKeysPreserveOrder(t *testing.T) {
 		return out
 	}
 	ids := []string{"-9223372036854775808", "-257", "-256", "-2", "-1", "0", "2", "10", "255", "256", "9223372036854775807"}
-	totals := []string{"NaN", "Infinity", "100", "99.99", "10", "1.5", "1.05", "1", "0.5", "0.05", "0", "-0.05", "-0.5", "-1", "-1.05", "-10", "-Infinity"}
+	totals := []string{
+		"NaN", "Infinity", "100", "99.99", "10", "1.5", "1.05", "1", "0.5", "0.05", "0",
+		"-0.05", "-0.5", "-1", "-1.05", "-10", "-Infinity",
+	}
 	scores := []float64{math.NaN(), math.Inf(1), 2, 1e-300, 0, -1e-300, -2, math.Inf(-1)}
 	texts := []string{"é", "b", "ab", "a b", "a", ""}
 	tags := []string{"", "\x00", "\x00\x00", "\x00\xff", "\x01", "\xff"}
@@ -89,14 +95,17 @@ func TestSortKeysPreserveOrder(t *testing.T) {
 	}{
 		"key part":      {0, each(len(ids), func(i int) proto.Message { return &shipment{Id: "1/" + ids[i]} })},
 		"decimal, desc": {1, each(len(totals), func(i int) proto.Message { return &shipment{Id: "1/" + ids[i%2], Total: totals[i]} })},
-		"tie":           {1, []proto.Message{&shipment{Id: "2/10", Total: "1.50"}, &shipment{Id: "10/2", Total: "1.5"}, &shipment{Id: "10/10", Total: "1.500"}}},
-		"float, desc":   {0, each(len(scores), func(i int) proto.Message { return &ticket{Score: scores[i]} })},
-		"timestamp":     {0, append(each(len(times), func(i int) proto.Message { return &ticket{Due: timestamppb.New(times[i])} }), &ticket{})},
-		"enum":          {0, []proto.Message{&ticket{State: -1}, &ticket{}, &ticket{State: 1, Due: &timestamppb.Timestamp{}}}},
-		"text, desc":    {2, each(len(texts), func(i int) proto.Message { return &ticket{Type: texts[i], Tag: []byte(tags[len(tags)-1-i])} })},
-		"bytes":         {2, each(len(tags), func(i int) proto.Message { return &ticket{Tag: []byte(tags[i]), Urgent: i%2 == 0} })},
-		"bool":          {2, []proto.Message{&ticket{Size: 5}, &ticket{Urgent: true}}},
-		"unsigned":      {2, each(len(sizes), func(i int) proto.Message { return &ticket{Size: sizes[i]} })},
+		"tie": {1, []proto.Message{
+			&shipment{Id: "2/10", Total: "1.50"}, &shipment{Id: "10/2", Total: "1.5"}, &shipment{Id: "10/10", Total: "1.500"},
+		}},
+		"float, desc": {0, each(len(scores), func(i int) proto.Message { return &ticket{Score: scores[i]} })},
+		"timestamp": {0, append(each(len(times), func(i int) proto.Message { return &ticket{Due: timestamppb.New(times[i])} }),
+			&ticket{})},
+		"enum":       {0, []proto.Message{&ticket{State: -1}, &ticket{}, &ticket{State: 1, Due: &timestamppb.Timestamp{}}}},
+		"text, desc": {2, each(len(texts), func(i int) proto.Message { return &ticket{Type: texts[i], Tag: []byte(tags[len(tags)-1-i])} })},
+		"bytes":      {2, each(len(tags), func(i int) proto.Message { return &ticket{Tag: []byte(tags[i]), Urgent: i%2 == 0} })},
+		"bool":       {2, []proto.Message{&ticket{Size: 5}, &ticket{Urgent: true}}},
+		"unsigned":   {2, each(len(sizes), func(i int) proto.Message { return &ticket{Size: sizes[i]} })},
 	} {
 		x := column.NewIndex(c.ascending[0], c.index)
 		for i := 1; i < len(c.ascending); i++ {

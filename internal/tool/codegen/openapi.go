@@ -236,9 +236,13 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 	}
 	responseHeaders, requestHeaders := []string{"Traceparent", "RateLimit", "RateLimit-Policy"}, []string{"Grpc-Timeout", "Traceparent"}
 	if !ofPlatform {
-		responseHeaders, requestHeaders = append(responseHeaders, "ETag", "Rkcy-Txn-Id"), append(requestHeaders, "If-Match", "If-None-Match")
+		responseHeaders, requestHeaders = append(responseHeaders, "ETag", "Rkcy-Txn-Id"),
+			append(requestHeaders, "If-Match", "If-None-Match")
 		if reads {
-			responses["304"] = object{"description": "The response matches an entity tag in If-None-Match.", "headers": headerRefs("ETag", "Traceparent")}
+			responses["304"] = object{
+				"description": "The response matches an entity tag in If-None-Match.",
+				"headers":     headerRefs("ETag", "Traceparent"),
+			}
 		} else {
 			requestHeaders = append(requestHeaders, "Idempotency-Key", "Prefer")
 			responses["202"] = object{

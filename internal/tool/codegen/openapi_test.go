@@ -22,12 +22,16 @@ func TestOpenAPI(t *testing.T) {
 		service S { rpc Make(Thing) returns (Thing) { option (rkcy.edge.v1.method).request_example = 'EXAMPLE'; } }
 		message Thing { string first_name = 1; Thing inner_thing = 2; }`
 	operation := func(id string) string {
-		return `{"operationId":"` + id + `","requestBody":{"content":{"application/json":{"schema":{"properties":{"firstName":{"type":"string"}}}}}},"responses":{"200":{}}}`
+		return `{"operationId":"` + id +
+			`","requestBody":{"content":{"application/json":{"schema":{"properties":{"firstName":{"type":"string"}}}}}},` +
+			`"responses":{"200":{}}}`
 	}
 	for _, c := range []struct{ name, example, paths, want string }{
-		{"good", `{"first_name":"x"}`, `"/a/{inner.id}":{"patch":` + operation("S_Make") + `},"/a/{id}":{"post":` + operation("S_Make_1") + `}`, ""},
+		{"good", `{"first_name":"x"}`, `"/a/{inner.id}":{"patch":` + operation("S_Make") + `},"/a/{id}":{"post":` +
+			operation("S_Make_1") + `}`, ""},
 		{"an example that is no JSON", `{"first_name"`, `"/a":{"post":` + operation("S_Make") + `}`, "POST /a: invalid example"},
-		{"an operation twice", "", `"/a/{inner.id}":{"post":` + operation("S_Make") + `},"/a/{name}":{"post":` + operation("S_Make_1") + `}`, "is also described as"},
+		{"an operation twice", "", `"/a/{inner.id}":{"post":` + operation("S_Make") + `},"/a/{name}":{"post":` +
+			operation("S_Make_1") + `}`, "is also described as"},
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, "a.proto"), []byte(strings.ReplaceAll(source, "EXAMPLE", c.example)), 0o600); err != nil {
@@ -68,7 +72,8 @@ func TestOpenAPI(t *testing.T) {
 			t.Fatal(err)
 		}
 		made := doc.Paths["/a/{id}"]["patch"]
-		if body := made.RequestBody.Content["application/json"]; body.Example["first_name"] != "x" || body.Schema.Properties["first_name"] == nil ||
+		if body := made.RequestBody.Content["application/json"]; body.Example["first_name"] != "x" ||
+			body.Schema.Properties["first_name"] == nil ||
 			made.Responses["412"] == nil || doc.Paths["/a/{id}"]["post"].Responses["202"] == nil ||
 			doc.Components.Schemas["p.Thing"].Properties["inner_thing"].(map[string]any)["anyOf"] == nil {
 			t.Errorf("%s: %s", c.name, files[0].Content)

@@ -32,12 +32,16 @@ func (c *collector) partitionKey(m *concernModel) {
 	case slices.Contains(names, name):
 		m.partitionColumn = name
 	case len(names) > 1:
-		c.errorf(m.message.Desc, "option (rkcy.v1.concern).partition_key is %q, but must name one column of the key; use one of %s", name, strings.Join(names, ", "))
+		c.errorf(m.message.Desc,
+			"option (rkcy.v1.concern).partition_key is %q, but must name one column of the key; use one of %s",
+			name, strings.Join(names, ", "))
 	case name == field:
 		m.partitionColumn = names[0]
 	default:
-		c.errorf(m.message.Desc, "option (rkcy.v1.concern).partition_key is %q, but must be the key %s or a part of it, because requests are routed by key; "+
-			"instead of a separate field, give the key two columns: column: [{name: %q, type: \"text\"}, {name: %q, type: %q}]", name, field, name, names[0], columns[0].typ())
+		c.errorf(m.message.Desc, "option (rkcy.v1.concern).partition_key is %q, but must be the key %s or a part of it, "+
+			"because requests are routed by key; "+
+			"instead of a separate field, give the key two columns: column: [{name: %q, type: \"text\"}, {name: %q, type: %q}]",
+			name, field, name, names[0], columns[0].typ())
 	}
 }
 

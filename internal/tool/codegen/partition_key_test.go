@@ -40,7 +40,8 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 			{guilds, guild.GetId()},
 			{model.UniqueConcern(guilds.Unique[0]), guilds.Unique[0].Value(guild)},
 		} {
-			if got, want := record.Partitioner(c.PartitionKey).Partition(c.key, partitions), record.WholeKey.Partition(name, partitions); got != want {
+			if got, want := record.Partitioner(c.PartitionKey).Partition(c.key, partitions),
+				record.WholeKey.Partition(name, partitions); got != want {
 				t.Errorf("%s %q is in partition %d, want %d", c.Name, c.key, got, want)
 			}
 		}
@@ -52,7 +53,9 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 
 func TestCreateGeneratesKeyWithinRealm(t *testing.T) {
 	s := realm.NewRegistry(nil)
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{realm.NewPurse(nil), realm.NewGuild(nil)}, Functions: s.Functions})
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{realm.NewPurse(nil), realm.NewGuild(nil)}, Functions: s.Functions,
+	})
 	client := realm.NewRegistryClient(edgetest.Start(t, edgetest.Config{Services: []service.Definition{s}, Runner: r}).GRPC())
 
 	purse, err := client.CreatePurse(t.Context(), &realm.Purse{Id: "eu/", Owner: "ann"})

@@ -29,7 +29,8 @@ func TestRelations(t *testing.T) {
 	} {
 		r, x := c.definition.References[c.i], c.definition.Indexes[c.i]
 		if r.Concern != c.parent || r.Index != c.index || x.Name != c.index {
-			t.Errorf("%s refers to %s with index %s, and has index %s; want %s and %s", c.definition.Name, r.Concern, r.Index, x.Name, c.parent, c.index)
+			t.Errorf("%s refers to %s with index %s, and has index %s; want %s and %s",
+				c.definition.Name, r.Concern, r.Index, x.Name, c.parent, c.index)
 		}
 		if key, list := r.Key(c.child), x.Value(c.child); key != c.key || list != c.key {
 			t.Errorf("%s: %v has parent %q and is in list %q, want %q", c.index, c.child, key, list, c.key)
@@ -42,7 +43,9 @@ func TestUnique(t *testing.T) {
 	if len(d.Unique) != 2 || len(plain.NewWallet(&wallets{}).Unique) != 0 {
 		t.Fatal("the definition has the wrong unique fields")
 	}
-	for i, want := range []struct{ field, index, value, none string }{{"name", "firm_name", "Acme", ""}, {"tax_number", "firm_tax_number", "7", ""}} {
+	for i, want := range []struct{ field, index, value, none string }{
+		{"name", "firm_name", "Acme", ""}, {"tax_number", "firm_tax_number", "7", ""},
+	} {
 		u := d.Unique[i]
 		if u.Field != want.field || u.Index != want.index {
 			t.Errorf("field %s has index %s, want %v", u.Field, u.Index, want)

@@ -56,7 +56,8 @@ func CheckRemoved(plugin *protogen.Plugin, dir string) error {
 	if len(r.errs) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again", errors.Join(r.errs...), dir)
+	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again",
+		errors.Join(r.errs...), dir)
 }
 
 // removal holds the state of CheckRemoved's search for removed commands, fields and enum values.
@@ -81,7 +82,9 @@ func (r *removal) errorf(d protoreflect.Descriptor, format string, args ...any) 
 func (r *removal) known(f *protogen.File) {
 	for _, m := range f.Messages {
 		if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Concern) {
-			r.now[m.Desc.FullName()] = &concernCommands{message: m.Desc, methods: map[protoreflect.Name]protoreflect.MethodDescriptor{}, retired: map[string]bool{}}
+			r.now[m.Desc.FullName()] = &concernCommands{
+				message: m.Desc, methods: map[protoreflect.Name]protoreflect.MethodDescriptor{}, retired: map[string]bool{},
+			}
 		}
 	}
 	for _, s := range f.Services {
@@ -121,12 +124,14 @@ func (r *removal) service(s protoreflect.ServiceDescriptor) {
 			r.message(m.Input(), next.Input())
 			r.message(m.Output(), next.Output())
 		case !now.retired[string(m.Name())]:
-			r.errorf(now.message, "the command %[1]s was removed, but delayed transactions may still use it. Keep it until they have finished; then add the entry {retired: %[1]q} to option (rkcy.v1.commands)", m.Name())
+			r.errorf(now.message, "the command %[1]s was removed, but delayed transactions may still use it. "+
+				"Keep it until they have finished; then add the entry {retired: %[1]q} to option (rkcy.v1.commands)", m.Name())
 		}
 	}
 	for _, name := range retired {
 		if !now.retired[name] && now.methods[protoreflect.Name(name)] == nil {
-			r.errorf(now.message, "the command %s must stay retired so that its name is not reused; restore the entry {retired: %[1]q} in option (rkcy.v1.commands)", name)
+			r.errorf(now.message, "the command %s must stay retired so that its name is not reused; "+
+				"restore the entry {retired: %[1]q} in option (rkcy.v1.commands)", name)
 		}
 	}
 }
@@ -144,10 +149,12 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		is := now.Fields().ByNumber(was.Number())
 		switch {
 		case is == nil && !now.ReservedRanges().Has(was.Number()):
-			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the message", was.Name(), was.Number())
+			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the message",
+				was.Name(), was.Number())
 		case is == nil:
 		case wireKind(was) != wireKind(is) || was.IsList() != is.IsList() || was.IsMap() != is.IsMap():
-			r.errorf(is, "number %d had the type %s, and stored data still has that type; give the field a new number, and add \"reserved %[1]d;\" to the message", was.Number(), kindText(was))
+			r.errorf(is, "number %d had the type %s, and stored data still has that type; "+
+				"give the field a new number, and add \"reserved %[1]d;\" to the message", was.Number(), kindText(was))
 		case was.Enum() != nil && is.Enum() != nil:
 			r.enum(was.Enum(), is.Enum())
 		case was.Message() != nil && is.Message() != nil:
@@ -176,7 +183,8 @@ func (r *removal) enum(old, now protoreflect.EnumDescriptor) {
 	for i := range old.Values().Len() {
 		v := old.Values().Get(i)
 		if now.Values().ByNumber(v.Number()) == nil && !now.ReservedRanges().Has(v.Number()) {
-			r.errorf(now, "value %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the enum", v.Name(), v.Number())
+			r.errorf(now, "value %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the enum",
+				v.Name(), v.Number())
 		}
 	}
 }

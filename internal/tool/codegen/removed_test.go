@@ -38,22 +38,33 @@ service CartCommands {
 service Shop { rpc Look(Seen) returns (Seen); }
 `
 	for name, c := range map[string]struct{ change, want []string }{
-		"nothing":                     {nil, nil},
-		"a new field and a new name":  {[]string{"int64 total = 2;", "int64 sum = 2; string note = 10;"}, nil},
-		"a wider number":              {[]string{"int32 count = 2", "int64 count = 2"}, nil},
-		"what is not stored":          {[]string{"message Seen { string by = 1; }", "message Seen {}"}, nil},
-		"a command":                   {[]string{"  rpc Empty(Add) returns (Cart);\n", ""}, []string{"shop.proto:3: message Cart: the command Empty was removed", `add the entry {retired: "Empty"}`}},
-		"a retired command":           {[]string{"  rpc Empty(Add) returns (Cart);\n", "", `["Old"]`, `["Old", "Empty"]`}, nil},
-		"all commands":                {[]string{before[strings.Index(before, "service CartCommands"):strings.Index(before, "service Shop")], ""}, []string{"command Put was removed", "command Empty was removed", "command Old must stay retired"}},
-		"a field of a Concern":        {[]string{"  int64 total = 2;\n", ""}, []string{"shop.proto:3: message Cart: field total = 2 was removed", `add "reserved 2;"`}},
-		"a reserved field":            {[]string{"  int64 total = 2;\n", "reserved 2;\n"}, nil},
-		"a field of a part":           {[]string{"int32 count = 2;", ""}, []string{"message Item: field count = 2 was removed"}},
-		"a field of a payload":        {[]string{"string why = 2;", ""}, []string{"message Add: field why = 2 was removed"}},
-		"another type":                {[]string{"int64 total = 2;", "string total = 2;"}, []string{"field Cart.total: number 2 had the type int64"}},
-		"one instead of many":         {[]string{"repeated Item items", "Item items"}, []string{"field Cart.items: number 4 had the type repeated message"}},
-		"a value of an enum":          {[]string{" PAID = 1;", ""}, []string{"enum State: value PAID = 1 was removed"}},
-		"a reservation":               {[]string{"  reserved 9;\n", ""}, []string{"message Cart: number 9 was reserved"}},
-		"a Concern, which is refused": {[]string{before[strings.Index(before, "message Cart"):strings.Index(before, "enum State")], "message Cart {}\n", before[strings.Index(before, "service CartCommands"):strings.Index(before, "service Shop")], ""}, nil},
+		"nothing":                    {nil, nil},
+		"a new field and a new name": {[]string{"int64 total = 2;", "int64 sum = 2; string note = 10;"}, nil},
+		"a wider number":             {[]string{"int32 count = 2", "int64 count = 2"}, nil},
+		"what is not stored":         {[]string{"message Seen { string by = 1; }", "message Seen {}"}, nil},
+		"a command": {[]string{"  rpc Empty(Add) returns (Cart);\n", ""},
+			[]string{"shop.proto:3: message Cart: the command Empty was removed", `add the entry {retired: "Empty"}`}},
+		"a retired command": {[]string{"  rpc Empty(Add) returns (Cart);\n", "", `["Old"]`, `["Old", "Empty"]`}, nil},
+		"all commands": {[]string{
+			before[strings.Index(before, "service CartCommands"):strings.Index(before, "service Shop")], "",
+		}, []string{"command Put was removed", "command Empty was removed", "command Old must stay retired"}},
+		"a field of a Concern": {[]string{"  int64 total = 2;\n", ""},
+			[]string{"shop.proto:3: message Cart: field total = 2 was removed", `add "reserved 2;"`}},
+		"a reserved field":     {[]string{"  int64 total = 2;\n", "reserved 2;\n"}, nil},
+		"a field of a part":    {[]string{"int32 count = 2;", ""}, []string{"message Item: field count = 2 was removed"}},
+		"a field of a payload": {[]string{"string why = 2;", ""}, []string{"message Add: field why = 2 was removed"}},
+		"another type": {[]string{"int64 total = 2;", "string total = 2;"},
+			[]string{"field Cart.total: number 2 had the type int64"}},
+		"one instead of many": {[]string{"repeated Item items", "Item items"},
+			[]string{"field Cart.items: number 4 had the type repeated message"}},
+		"a value of an enum": {[]string{" PAID = 1;", ""}, []string{"enum State: value PAID = 1 was removed"}},
+		"a reservation":      {[]string{"  reserved 9;\n", ""}, []string{"message Cart: number 9 was reserved"}},
+		"a Concern, which is refused": {
+			[]string{
+				before[strings.Index(before, "message Cart"):strings.Index(before, "enum State")], "message Cart {}\n",
+				before[strings.Index(before, "service CartCommands"):strings.Index(before, "service Shop")], "",
+			}, nil,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -192,8 +192,10 @@ func (p *goPrinter) decimals() {
 		field, number := string(c.field.Desc.Name()), int(c.field.Desc.Number())
 		get, set := p.methodName(c.field.GoName+"Decimal"), p.methodName("Set"+c.field.GoName+"Decimal")
 		p.doc(get+" returns "+field+", or zero if it is empty. It panics if "+field+" is not a finite number.", "")
-		p.P("func (x *", p.typ, ") ", get, "() ", decimalPackage.Ident("Decimal"), " { return ", columnPackage.Ident("Decimal"), "(x, ", number, ") }")
+		p.P("func (x *", p.typ, ") ", get, "() ", decimalPackage.Ident("Decimal"), " { return ",
+			columnPackage.Ident("Decimal"), "(x, ", number, ") }")
 		p.doc(set+" sets "+field+". The command is rejected unless d fits "+c.typ()+" without rounding.", "")
-		p.P("func (x *", p.typ, ") ", set, "(d ", decimalPackage.Ident("Decimal"), ") { ", columnPackage.Ident("SetDecimal"), "(x, ", number, ", d) }")
+		p.P("func (x *", p.typ, ") ", set, "(d ", decimalPackage.Ident("Decimal"), ") { ",
+			columnPackage.Ident("SetDecimal"), "(x, ", number, ", d) }")
 	}
 }

@@ -15,7 +15,9 @@ import (
 )
 
 func TestKeyTypeMatchesStoredKey(t *testing.T) {
-	key := existing.SeatKey{Event: "018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83", Row: "A/1", Number: 7, State: "new", Since: "2026-12-19T19:24:27Z"}
+	key := existing.SeatKey{
+		Event: "018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83", Row: "A/1", Number: 7, State: "new", Since: "2026-12-19T19:24:27Z",
+	}
 	if got := key.String(); got != seatKey {
 		t.Errorf("String() = %q, want %q", got, seatKey)
 	}
@@ -28,7 +30,9 @@ func TestKeyTypeMatchesStoredKey(t *testing.T) {
 }
 
 func TestKeyParserRejectsMalformedKeys(t *testing.T) {
-	for _, key := range []string{"", "e/r/7/new", "e/r/7/new/t/x", "e/r/07/new/t", "e/r/+7/new/t", "e/r/x/new/t", "e/r/2147483648/new/t", "e/%/7/new/t"} {
+	for _, key := range []string{
+		"", "e/r/7/new", "e/r/7/new/t/x", "e/r/07/new/t", "e/r/+7/new/t", "e/r/x/new/t", "e/r/2147483648/new/t", "e/%/7/new/t",
+	} {
 		if got, err := existing.ParseSeatKey(key); txn.CodeOf(err) != errcode.InvalidArgument || got != (existing.SeatKey{}) {
 			t.Errorf("ParseSeatKey(%q) = %#v, %v", key, got, err)
 		}

@@ -81,7 +81,8 @@ func (clubs) Visibility(c txn.Caller, club *guarded.Club) concern.Level {
 
 func hero() *guarded.Hero {
 	return &guarded.Hero{
-		Id: "h", Owner: "alice", Guardian: "bob", Name: "Thora", Gold: 900, Email: "secret@example.com", Banner: &guarded.Hero_Title{Title: "Lady"},
+		Id: "h", Owner: "alice", Guardian: "bob", Name: "Thora", Gold: 900, Email: "secret@example.com",
+		Banner: &guarded.Hero_Title{Title: "Lady"},
 	}
 }
 
@@ -108,7 +109,8 @@ func newGuild(t *testing.T, functions ...txn.Function) *concerntest.Runner {
 		},
 		Functions: append(guarded.NewGuild(nil).Functions, functions...),
 	})
-	r.Put(hero(), diary(), ledger(), &guarded.Vault{Id: "v", Hero: "h"}, &guarded.Club{Id: "c", Members: []string{"alice"}, Password: "secret"})
+	r.Put(hero(), diary(), ledger(), &guarded.Vault{Id: "v", Hero: "h"},
+		&guarded.Club{Id: "c", Members: []string{"alice"}, Password: "secret"})
 	return r
 }
 
@@ -132,28 +134,30 @@ func TestAsCallerEnforcesTheRule(t *testing.T) {
 		step   txn.Step
 		want   errcode.Code
 	}{
-		"owner writes":                 {alice, guarded.HeroSpend("h", gold).Step, 0},
-		"second owner writes":          {endUser("bob", ""), guarded.HeroSpend("h", gold).Step, 0},
-		"staff write":                  {staff, guarded.HeroSpend("h", gold).Step, 0},
-		"staff need no rule":           {staff, guarded.VaultDelete("v").Step, 0},
-		"staff set any field":          {staff, guarded.HeroCreate(&guarded.Hero{Id: "n", Owner: "x", Gold: 5}).Step, 0},
-		"stranger writes":              {mallory, guarded.HeroSpend("h", gold).Step, denied},
-		"stranger deletes":             {mallory, guarded.HeroDelete("h").Step, denied},
-		"stranger takes over":          {mallory, guarded.HeroUpdate(&guarded.Hero{Id: "h", Owner: "mallory"}, "owner").Step, denied},
-		"owner counts":                 {alice, guarded.HeroCount("h", gold).Step, 0},
-		"stranger counts":              {mallory, guarded.HeroCount("h", gold).Step, denied},
-		"stranger probes":              {mallory, guarded.HeroAfford("h", gold).Step, errcode.FailedPrecondition},
-		"no rule":                      {alice, guarded.VaultRead("v").Step, notFound},
-		"create without a rule":        {alice, guarded.VaultCreate(&guarded.Vault{Id: "v"}).Step, denied},
-		"create with gold":             {alice, guarded.HeroCreate(&guarded.Hero{Id: "n", Gold: 5}).Step, denied},
-		"create for another user":      {mallory, guarded.DiaryCreate(&guarded.Diary{Id: "n", Author: "alice"}).Step, denied},
-		"create in another tenant":     {alice, guarded.DiaryCreate(&guarded.Diary{Id: "n", Realm: "south"}).Step, denied},
-		"create without a tenant":      {endUser("bob", ""), guarded.DiaryCreate(&guarded.Diary{Id: "n"}).Step, denied},
-		"create over a hidden key":     {mallory, guarded.DiaryCreate(&guarded.Diary{Id: "d"}).Step, errcode.AlreadyExists},
-		"update gold":                  {alice, guarded.HeroUpdate(&guarded.Hero{Id: "h", Gold: 1e6}, "name", "gold").Step, denied},
-		"update through a oneof":       {alice, guarded.HeroUpdate(&guarded.Hero{Id: "h", Banner: &guarded.Hero_Motto{Motto: "m"}}, "motto").Step, denied},
-		"update an unknown field":      {alice, guarded.HeroUpdate(&guarded.Hero{Id: "h"}, "mana").Step, errcode.InvalidArgument},
-		"second owner takes over":      {endUser("bob", ""), guarded.HeroUpdate(&guarded.Hero{Id: "h", Owner: "bob"}, "owner").Step, denied},
+		"owner writes":             {alice, guarded.HeroSpend("h", gold).Step, 0},
+		"second owner writes":      {endUser("bob", ""), guarded.HeroSpend("h", gold).Step, 0},
+		"staff write":              {staff, guarded.HeroSpend("h", gold).Step, 0},
+		"staff need no rule":       {staff, guarded.VaultDelete("v").Step, 0},
+		"staff set any field":      {staff, guarded.HeroCreate(&guarded.Hero{Id: "n", Owner: "x", Gold: 5}).Step, 0},
+		"stranger writes":          {mallory, guarded.HeroSpend("h", gold).Step, denied},
+		"stranger deletes":         {mallory, guarded.HeroDelete("h").Step, denied},
+		"stranger takes over":      {mallory, guarded.HeroUpdate(&guarded.Hero{Id: "h", Owner: "mallory"}, "owner").Step, denied},
+		"owner counts":             {alice, guarded.HeroCount("h", gold).Step, 0},
+		"stranger counts":          {mallory, guarded.HeroCount("h", gold).Step, denied},
+		"stranger probes":          {mallory, guarded.HeroAfford("h", gold).Step, errcode.FailedPrecondition},
+		"no rule":                  {alice, guarded.VaultRead("v").Step, notFound},
+		"create without a rule":    {alice, guarded.VaultCreate(&guarded.Vault{Id: "v"}).Step, denied},
+		"create with gold":         {alice, guarded.HeroCreate(&guarded.Hero{Id: "n", Gold: 5}).Step, denied},
+		"create for another user":  {mallory, guarded.DiaryCreate(&guarded.Diary{Id: "n", Author: "alice"}).Step, denied},
+		"create in another tenant": {alice, guarded.DiaryCreate(&guarded.Diary{Id: "n", Realm: "south"}).Step, denied},
+		"create without a tenant":  {endUser("bob", ""), guarded.DiaryCreate(&guarded.Diary{Id: "n"}).Step, denied},
+		"create over a hidden key": {mallory, guarded.DiaryCreate(&guarded.Diary{Id: "d"}).Step, errcode.AlreadyExists},
+		"update gold":              {alice, guarded.HeroUpdate(&guarded.Hero{Id: "h", Gold: 1e6}, "name", "gold").Step, denied},
+		"update through a oneof": {alice,
+			guarded.HeroUpdate(&guarded.Hero{Id: "h", Banner: &guarded.Hero_Motto{Motto: "m"}}, "motto").Step, denied},
+		"update an unknown field": {alice, guarded.HeroUpdate(&guarded.Hero{Id: "h"}, "mana").Step, errcode.InvalidArgument},
+		"second owner takes over": {endUser("bob", ""),
+			guarded.HeroUpdate(&guarded.Hero{Id: "h", Owner: "bob"}, "owner").Step, denied},
 		"update keeps the owner":       {alice, guarded.DiaryUpdate(diary(), "author", "realm", "text").Step, 0},
 		"update moves to a tenant":     {alice, guarded.DiaryUpdate(&guarded.Diary{Id: "d", Realm: "south"}, "realm").Step, denied},
 		"namesake reads":               {namesake, guarded.DiaryRead("d").Step, notFound},
@@ -163,8 +167,10 @@ func TestAsCallerEnforcesTheRule(t *testing.T) {
 		"predicate admits":             {alice, guarded.ClubDelete("c").Step, 0},
 		"predicate hides":              {mallory, guarded.ClubRead("c").Step, notFound},
 		"predicate rejects the result": {alice, guarded.ClubUpdate(&guarded.Club{Id: "c", Listed: true}, "members", "listed").Step, denied},
-		"page of an index":             {alice, txn.Step{Concern: "hero_by_name", Key: "Thora", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}, denied},
-		"denial before precondition":   {mallory, guarded.HeroSpend("h", gold).Require(&txn.Precondition{Absent: true}).Step, denied},
+		"page of an index": {alice, txn.Step{
+			Concern: "hero_by_name", Key: "Thora", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ,
+		}, denied},
+		"denial before precondition": {mallory, guarded.HeroSpend("h", gold).Require(&txn.Precondition{Absent: true}).Step, denied},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newGuild(t)
@@ -193,11 +199,14 @@ func TestAsCallerFillsInAndMasks(t *testing.T) {
 		Returns(&guarded.Ledger{Id: "l", Realm: "north", Text: "b"})
 	concerntest.Start(t, r, guarded.LedgerRead("l")).Returns(&guarded.Ledger{Id: "l", Realm: "north", Text: "b", Rating: "secret"})
 
-	concerntest.Run(t, concerntest.Of(guarded.NewHero(heroes{})).Given(hero()).As(mallory), guarded.HeroDelete("h").AsCaller()).Rejected(errcode.PermissionDenied)
+	concerntest.Run(t, concerntest.Of(guarded.NewHero(heroes{})).Given(hero()).As(mallory),
+		guarded.HeroDelete("h").AsCaller()).Rejected(errcode.PermissionDenied)
 }
 
 func TestGeneratedMethodsRunAsCaller(t *testing.T) {
-	e := edgetest.Start(t, edgetest.Config{Services: []service.Definition{guarded.NewGuild(nil)}, Runner: newGuild(t), RequireCredentials: true})
+	e := edgetest.Start(t, edgetest.Config{
+		Services: []service.Definition{guarded.NewGuild(nil)}, Runner: newGuild(t), RequireCredentials: true,
+	})
 	guild, ctx := guarded.NewGuildClient(e.As(e.Token(auth.Principal{Name: "mallory"})).GRPC()), t.Context()
 	if got, err := guild.CreateHero(ctx, &guarded.Hero{Name: "Brock"}); err != nil || got.GetOwner() != "mallory" {
 		t.Errorf("CreateHero returned %v, %v", got, err)
@@ -207,7 +216,9 @@ func TestGeneratedMethodsRunAsCaller(t *testing.T) {
 	}
 	for name, call := range map[string]func(context.Context) (*guarded.Hero, error){
 		"UpdateHero": func(ctx context.Context) (*guarded.Hero, error) {
-			return guild.UpdateHero(ctx, &guarded.UpdateHeroRequest{Hero: hero(), UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"name"}}})
+			return guild.UpdateHero(ctx, &guarded.UpdateHeroRequest{
+				Hero: hero(), UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"name"}},
+			})
 		},
 		"DeleteHero": func(ctx context.Context) (*guarded.Hero, error) { return guild.DeleteHero(ctx, hero()) },
 		"Spend": func(ctx context.Context) (*guarded.Hero, error) {
@@ -237,10 +248,13 @@ func TestHiddenInstanceLooksMissing(t *testing.T) {
 	with, without := newGuild(t, handled, checked), newGuild(t, handled, checked)
 	concerntest.Start(t, without, guarded.DiaryDelete("d")).Ok()
 	for _, step := range []txn.Step{
-		guarded.DiaryRead("d").AsCaller().Step, guarded.DiaryDelete("d").AsCaller().Step, guarded.DiaryUpdate(diary(), "nonsense").AsCaller().Step,
+		guarded.DiaryRead("d").AsCaller().Step, guarded.DiaryDelete("d").AsCaller().Step,
+		guarded.DiaryUpdate(diary(), "nonsense").AsCaller().Step,
 		txn.Invoke[*guarded.Diary](checked, diary()).Step,
 	} {
-		for _, step.Precondition = range []*txn.Precondition{nil, {Exists: true}, {Absent: true}, {Versions: []uint64{1}}, {Versions: []uint64{2}}, {OtherThan: []uint64{1}}} {
+		for _, step.Precondition = range []*txn.Precondition{
+			nil, {Exists: true}, {Absent: true}, {Versions: []uint64{1}}, {Versions: []uint64{2}}, {OtherThan: []uint64{1}},
+		} {
 			if hidden, missing := failure(t, with, mallory, step), failure(t, without, mallory, step); hidden != missing || hidden == "" {
 				t.Errorf("%s with precondition %v:\nhidden:  %s\nmissing: %s", step, step.Precondition, hidden, missing)
 			}
@@ -266,7 +280,8 @@ func TestPreconditionCannotHideInstanceFromFunction(t *testing.T) {
 		})
 	}
 	for _, f := range []txn.Function{
-		unlessBanned("subject", guarded.VaultRead("v"), "v"), unlessBanned("own precondition", guarded.VaultRead("v").Require(absent), "reward"),
+		unlessBanned("subject", guarded.VaultRead("v"), "v"),
+		unlessBanned("own precondition", guarded.VaultRead("v").Require(absent), "reward"),
 	} {
 		r := newGuild(t, f)
 		if failure(t, r, mallory, txn.Invoke[*guarded.Gold](f, &guarded.Gold{}).Require(absent).Step) == "" {
@@ -319,7 +334,8 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 			}
 		}
 	}
-	concerntest.StartAs(t, r, alice, txn.Invoke[*guarded.Gold](spend, &guarded.Gold{})).Rejected(errcode.FailedPrecondition, "only 900 gold")
+	concerntest.StartAs(t, r, alice, txn.Invoke[*guarded.Gold](spend, &guarded.Gold{})).Rejected(errcode.FailedPrecondition,
+		"only 900 gold")
 	concerntest.StartAs(t, r, mallory, guarded.HeroSpend("h", &guarded.Gold{Value: -1})).Rejected(errcode.InvalidArgument, "negative")
 	concerntest.StartAs(t, r, mallory, guarded.HeroCreate(&guarded.Hero{Id: "n", Email: hero().GetEmail()}).AsCaller()).
 		Rejected(errcode.AlreadyExists, hero().GetEmail()) // the caller has supplied the value
@@ -359,7 +375,8 @@ func TestAwaitAsCallerSleeps(t *testing.T) {
 		if runs > 100 {
 			return nil, txn.Errorf(errcode.Internal, "the saga spins")
 		}
-		if _, err := txn.Await(saga, guarded.HeroRead("h").AsCaller(), time.Hour, func(h *guarded.Hero) bool { return h.GetName() == "ready" }); err != nil {
+		if _, err := txn.Await(saga, guarded.HeroRead("h").AsCaller(), time.Hour,
+			func(h *guarded.Hero) bool { return h.GetName() == "ready" }); err != nil {
 			return nil, err
 		}
 		return txn.Await(saga, guarded.DiaryRead("d").AsCaller(), time.Hour, nil)
@@ -396,17 +413,20 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 
 		strings.Replace(rule(`owner: "user"`), "user = 2", "user = 2 [(rkcy.v1.field).transient = true]", 1): "must be stored",
 
-		source("", open+"option (rkcy.v1.crud) = READ;"):                              "Cart has no visibility rule",
-		source("visibility: {public: true}", open+"option (rkcy.v1.crud) = DELETE;"):  "lets them only read",
-		source(`visibility: {owner: "user"}`, open+"option (rkcy.v1.crud) = CREATE;"): "list the fields that they may set in visibility.writable",
+		source("", open+"option (rkcy.v1.crud) = READ;"):                             "Cart has no visibility rule",
+		source("visibility: {public: true}", open+"option (rkcy.v1.crud) = DELETE;"): "lets them only read",
+		source(`visibility: {owner: "user"}`,
+			open+"option (rkcy.v1.crud) = CREATE;"): "list the fields that they may set in visibility.writable",
 
-		source("", "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "no client can call an internal rpc",
+		source("", "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "" +
+			"no client can call an internal rpc",
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := generate(t, dir, "shop.proto"); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
+		if _, err := generate(t, dir, "shop.proto"); err == nil || !strings.Contains(err.Error(), want) ||
+			strings.Contains(err.Error(), "\n") {
 			t.Errorf("%s\ngot %v\nwant one error with %q", text, err, want)
 		}
 	}

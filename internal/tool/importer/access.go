@@ -10,8 +10,11 @@ import (
 // insertOnly adds the key field for a table that has no key.
 func (m *Message) insertOnly(choices Choices) {
 	t := m.Table
-	if t.among(choices.ReadOnly, "") || slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return t.among(choices.ReadOnly, "."+c.Name) }) {
-		m.refuse("it has neither a primary key nor a unique index on columns that are all NOT NULL, so its rows cannot be read; add one, or omit --read-only")
+	if t.among(choices.ReadOnly, "") || slices.ContainsFunc(t.Columns, func(c catalog.Column) bool {
+		return t.among(choices.ReadOnly, "."+c.Name)
+	}) {
+		m.refuse("it has neither a primary key nor a unique index on columns that are all NOT NULL, " +
+			"so its rows cannot be read; add one, or omit --read-only")
 		return
 	}
 	if !slices.ContainsFunc(t.Columns, func(c catalog.Column) bool {
@@ -35,7 +38,9 @@ func (m *Message) insertOnly(choices Choices) {
 // inserts reports whether the platform may insert rows, which it does unless all mapped columns outside the key are
 // read-only. left reports whether a column is omitted.
 func (m *Message) inserts(key []string, left func(catalog.Column) bool, choices Choices) bool {
-	mapped := slices.DeleteFunc(slices.Clone(m.Table.Columns), func(c catalog.Column) bool { return slices.Contains(key, c.Name) || left(c) || !mappable(c) })
+	mapped := slices.DeleteFunc(slices.Clone(m.Table.Columns), func(c catalog.Column) bool {
+		return slices.Contains(key, c.Name) || left(c) || !mappable(c)
+	})
 	return len(mapped) == 0 || slices.ContainsFunc(mapped, func(c catalog.Column) bool {
 		return !m.Table.among(choices.ReadOnly, "") && !m.Table.among(choices.ReadOnly, "."+c.Name)
 	})

@@ -39,7 +39,8 @@ func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 		}
 	}
 	if len(missing) > 0 {
-		return nil, txn.Errorf(errcode.NotFound, "table %s not found; use schema.table if it is not on the search path, and \"Table\" if its name has uppercase letters", strings.Join(missing, ", "))
+		return nil, txn.Errorf(errcode.NotFound, "table %s not found; use schema.table if it is not on the search path, "+
+			"and \"Table\" if its name has uppercase letters", strings.Join(missing, ", "))
 	}
 	for i := range tables {
 		if err := infinite(ctx, session, &tables[i]); err != nil {

@@ -45,7 +45,8 @@ func (c Config) Select(ctx context.Context) (messages []Message, skipped []strin
 	}
 	refused := func(m Message) bool { return len(m.Refused) > 0 }
 	// Skipping a table may rule out the tables that refer to it.
-	for messages = Decide(tables, c.Choices); len(c.Tables) == 0 && slices.ContainsFunc(messages, refused); messages = Decide(tables, c.Choices) {
+	for messages = Decide(tables, c.Choices); len(c.Tables) == 0 &&
+		slices.ContainsFunc(messages, refused); messages = Decide(tables, c.Choices) {
 		tables = nil
 		for _, m := range messages {
 			if !refused(m) {

@@ -40,7 +40,9 @@ CREATE TABLE visit (id int PRIMARY KEY,
 		}
 		got, err := m.Encode(instance)
 		day := "2026-" + month + "-01T"
-		if want := []any{"1", day + hour + ":00:00", day + hour + ":00:00", day + "12:00:00", day + "21:00:00", day + "12:00:00Z"}; err != nil || !slices.Equal(got, want) {
+		if want := []any{
+			"1", day + hour + ":00:00", day + hour + ":00:00", day + "12:00:00", day + "21:00:00", day + "12:00:00Z",
+		}; err != nil || !slices.Equal(got, want) {
 			t.Errorf("the row is %v, %v; want %v", got, err, want)
 		}
 	}

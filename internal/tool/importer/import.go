@@ -62,7 +62,8 @@ func (c Config) Run(ctx context.Context, stdout io.Writer) error {
 
 func (c Config) write(ctx context.Context, file string, stdout io.Writer) error {
 	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
-		return refuse("%s exists; delete it, or choose another file, as in --out %s", file, path.Join(path.Dir(filepath.ToSlash(c.Out)), "more.proto"))
+		return refuse("%s exists; delete it, or choose another file, as in --out %s",
+			file, path.Join(path.Dir(filepath.ToSlash(c.Out)), "more.proto"))
 	}
 	raw, err := os.ReadFile(filepath.Join(c.Dir, "go.mod"))
 	if err != nil {
@@ -93,7 +94,8 @@ func (c Config) File(ctx context.Context, messages []Message, module string) (co
 		}
 	}
 	if len(refusals) > 0 {
-		return compile.File{}, refuse("nothing was written, because some tables cannot be imported as they are\n\t%s", strings.Join(refusals, "\n\t"))
+		return compile.File{}, refuse("nothing was written, because some tables cannot be imported as they are\n\t%s",
+			strings.Join(refusals, "\n\t"))
 	}
 	protoDir := path.Dir(filepath.ToSlash(c.Out))
 	parts := strings.Split(protoDir, "/")
@@ -142,7 +144,8 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 		}
 	}
 	if mismatches > 0 {
-		return refuse("%d rows would change when written back; fix the rows or the fields in %s, and run this command again with --verify and without --table", mismatches, file)
+		return refuse("%d rows would change when written back; fix the rows or the fields in %s, "+
+			"and run this command again with --verify and without --table", mismatches, file)
 	}
 	return nil
 }
@@ -165,6 +168,8 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 	} else if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(stdout, "Other programs can no longer change these tables, except for omitted and read-only columns: %s\n", strings.Join(tables, ", "))
+	_, err = fmt.Fprintf(stdout,
+		"Other programs can no longer change these tables, except for omitted and read-only columns: %s\n",
+		strings.Join(tables, ", "))
 	return err
 }

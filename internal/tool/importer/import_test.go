@@ -27,18 +27,35 @@ import (
 // that it does not support.
 var (
 	known = []string{
-		`n >= 0`, `n > m`, `n + m * 2 - 1 < 10`, `-n <> 3`, `s BETWEEN -2 AND 3`, `big > 5000000000`, `n::numeric <= amount`, `amount * 1.5 <> total`, `amount < 3.25`, `total >= 0 OR total IS NULL`,
-		`r > 0.1`, `f <= 0.5`, `f IS NULL OR b`, `b`, `NOT b`, `b IS NOT TRUE`, `(n IS NULL) = (m IS NULL)`, `num_nonnulls(n, m, note) = 1`, `num_nulls(n, m) < 2`, `coalesce(m, 0) >= 0`,
-		`note IN ('a', 'it''s', 'ab')`, `note NOT IN ('a', 'b')`, `code IN ('a', 'ab')`, `code <> ''`, `fixed = 'a'`, `fixed <> 'a '`, `char_length(note) > 1`, `length(btrim(code)) > 0`, `octet_length(note) < 3`,
-		`trim(both from note) <> ''`, `note ~ '^[a-c]+$'`, `code !~ '^(a|bc){1,2}$'`, `state IN ('new', 'done')`, `state <> 'done'`, `state::text = 'new'`, `u <> '018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83'`,
-		`since < until`, `since <= day_at`, `d > '2020-01-01'`, `data IS NOT NULL`, `tags IS NULL`, `email::text = 'A'`, `note = ANY ('{a,"it''s"}'::text[])`, `secret IS NOT NULL AND n > 0 OR m > 0`,
-		`n = 1 AND (m = 2 OR m IS NULL)`, `big > 0 OR big * 9223372036854775807 > 0`, `s + s < 100`, `amount > 'NaN'::numeric OR amount < 'Infinity'::numeric`,
+		`n >= 0`, `n > m`, `n + m * 2 - 1 < 10`, `-n <> 3`, `s BETWEEN -2 AND 3`, `big > 5000000000`,
+		`n::numeric <= amount`, `amount * 1.5 <> total`, `amount < 3.25`, `total >= 0 OR total IS NULL`,
+		`r > 0.1`, `f <= 0.5`, `f IS NULL OR b`, `b`, `NOT b`, `b IS NOT TRUE`, `(n IS NULL) = (m IS NULL)`,
+		`num_nonnulls(n, m, note) = 1`, `num_nulls(n, m) < 2`, `coalesce(m, 0) >= 0`,
+		`note IN ('a', 'it''s', 'ab')`, `note NOT IN ('a', 'b')`, `code IN ('a', 'ab')`, `code <> ''`, `fixed = 'a'`,
+		`fixed <> 'a '`, `char_length(note) > 1`, `length(btrim(code)) > 0`, `octet_length(note) < 3`,
+		`trim(both from note) <> ''`, `note ~ '^[a-c]+$'`, `code !~ '^(a|bc){1,2}$'`, `state IN ('new', 'done')`,
+		`state <> 'done'`, `state::text = 'new'`, `u <> '018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83'`,
+		`since < until`, `since <= day_at`, `d > '2020-01-01'`, `data IS NOT NULL`, `tags IS NULL`, `email::text = 'A'`,
+		`note = ANY ('{a,"it''s"}'::text[])`, `secret IS NOT NULL AND n > 0 OR m > 0`,
+		`n = 1 AND (m = 2 OR m IS NULL)`, `big > 0 OR big * 9223372036854775807 > 0`, `s + s < 100`,
+		`amount > 'NaN'::numeric OR amount < 'Infinity'::numeric`,
 	}
 	refusedChecks = map[string]string{
-		`n / 2 > 1`: `/`, `note < 'b'`: "the sort order of type text depends on the database", `note ~ '\d'`: "is not supported", `note ~* 'a'`: "is not supported", `jsonb_typeof(data) = 'object'`: "function jsonb_typeof",
-		`email = 'a'`: "not built in", `lower(note) = note`: "function lower", `since > '2020-01-01'`: "is not supported", `interval_column > '1 day'`: "interval_column is not a mapped column",
-		`data = '{}'`: "is not supported", `note LIKE 'a%'`: "~", `CASE WHEN b THEN n > 0 ELSE true END`: "case is not a mapped column", `f + 1 > 0`: "is not supported", `note ~ note`: "regular expression",
-		`'a' = ANY (tags)`: "is not supported", `n IS DISTINCT FROM m`: "IS DISTINCT", `f::numeric > 0`: "a cast from double precision to numeric", `since::date = d`: "a cast from",
+		`n / 2 > 1`:                     `/`,
+		`note < 'b'`:                    "the sort order of type text depends on the database",
+		`note ~ '\d'`:                   "is not supported",
+		`note ~* 'a'`:                   "is not supported",
+		`jsonb_typeof(data) = 'object'`: "function jsonb_typeof",
+		`email = 'a'`:                   "not built in",
+		`lower(note) = note`:            "function lower",
+		`since > '2020-01-01'`:          "is not supported",
+		`interval_column > '1 day'`:     "interval_column is not a mapped column",
+		`data = '{}'`:                   "is not supported", `note LIKE 'a%'`: "~",
+		`CASE WHEN b THEN n > 0 ELSE true END`: "case is not a mapped column", `f + 1 > 0`: "is not supported",
+		`note ~ note`: "regular expression", `'a' = ANY (tags)`: "is not supported",
+		`n IS DISTINCT FROM m`: "IS DISTINCT",
+		`f::numeric > 0`:       "a cast from double precision to numeric",
+		`since::date = d`:      "a cast from",
 	}
 )
 
@@ -71,12 +88,16 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 	for id := range rows {
 		args := []any{id}
 		for _, v := range []func() any{
-			small, small, small, func() any { return r.Int64N(1e10) }, func() any { return float64(r.IntN(1000)) / 100 }, small, func() any { return float32(r.NormFloat64()) },
-			func() any { return r.NormFloat64() }, func() any { return r.IntN(2) == 0 }, text, text, text, func() any { return []string{"new", "active", "done"}[r.IntN(3)] },
+			small, small, small, func() any { return r.Int64N(1e10) }, func() any { return float64(r.IntN(1000)) / 100 },
+			small, func() any { return float32(r.NormFloat64()) },
+			func() any { return r.NormFloat64() }, func() any { return r.IntN(2) == 0 }, text, text, text, func() any {
+				return []string{"new", "active", "done"}[r.IntN(3)]
+			},
 			func() any {
 				return []string{"018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83", "118f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83"}[r.IntN(2)]
 			}, at, at, at, at,
-			func() any { return "{}" }, func() any { return []string{"a"} }, func() any { return []string{"a", "A"}[r.IntN(2)] }, func() any { return []byte{0} },
+			func() any { return "{}" }, func() any { return []string{"a"} },
+			func() any { return []string{"a", "A"}[r.IntN(2)] }, func() any { return []byte{0} },
 		} {
 			value := v()
 			if r.IntN(4) == 0 {
@@ -140,7 +161,8 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 			t.Fatal(err)
 		}
 		var refused []string
-		if err := conn.QueryRow(t.Context(), "SELECT coalesce(array_agg(id::text), '{}') FROM rows WHERE NOT ("+c.GetExpression()+")").Scan(&refused); err != nil {
+		if err := conn.QueryRow(t.Context(), "SELECT coalesce(array_agg(id::text), '{}') FROM rows WHERE NOT ("+
+			c.GetExpression()+")").Scan(&refused); err != nil {
 			t.Fatal(err)
 		}
 		if len(refused) == 0 || len(refused) == rows {
@@ -152,7 +174,8 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 				t.Fatal(err)
 			}
 			err := concerns[0].Fit(time.Now(), value)
-			if (err != nil) != slices.Contains(refused, key) || err != nil && txn.AsError(err).Details[errdetail.Constraint] != c.GetName() {
+			if (err != nil) != slices.Contains(refused, key) ||
+				err != nil && txn.AsError(err).Details[errdetail.Constraint] != c.GetName() {
 				t.Errorf("CHECK %s: the platform says %v of %v", c.GetExpression(), err, value)
 				break
 			}
@@ -194,7 +217,8 @@ func TestImport(t *testing.T) {
 	}
 	var out strings.Builder
 	cfg := Config{DSN: dsn, Dir: dir, Protos: "proto", Out: "shop/v1/shop.proto", Tables: []string{"stock", "reservation"}, Verify: true}
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "foreign key stock_product_id_fkey cannot be checked before the commit, because product is not imported; either import product too") {
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "foreign key stock_product_id_fkey "+
+		"cannot be checked before the commit, because product is not imported; either import product too") {
 		t.Errorf("a parent that is not imported: %v", err)
 	}
 	cfg.Tables = []string{"product", "stock", "reservation"}
@@ -222,7 +246,10 @@ func TestImport(t *testing.T) {
 	if want, err := os.ReadFile("testdata/shop.proto"); err != nil || string(have) != string(want) {
 		t.Errorf("testdata/shop.proto is not what import writes, %v:\n%s", err, have)
 	}
-	for _, want := range []string{"stock becomes Stock", "other programs own it: the platform only reads rows", "until you write a ValidateDelete method", "stock: 20 rows, 0 would change"} {
+	for _, want := range []string{
+		"stock becomes Stock", "other programs own it: the platform only reads rows",
+		"until you write a ValidateDelete method", "stock: 20 rows, 0 would change",
+	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the report does not say %q:\n%s", want, out.String())
 		}
@@ -230,24 +257,30 @@ func TestImport(t *testing.T) {
 	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "as in --out shop/v1/more.proto") {
 		t.Errorf("a second time: %v", err)
 	}
-	if _, err := conn.Exec(t.Context(), "ALTER TABLE stock DROP CONSTRAINT stock_amount_check; UPDATE stock SET amount = -1 WHERE product_id = 7"); err != nil {
+	if _, err := conn.Exec(t.Context(),
+		"ALTER TABLE stock DROP CONSTRAINT stock_amount_check; UPDATE stock SET amount = -1 WHERE product_id = 7"); err != nil {
 		t.Fatal(err)
 	}
 	cfg.Tables = nil
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows would change when written back") || !strings.Contains(out.String(), "row 7: INVALID_ARGUMENT: constraint stock_amount_check") {
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows would change when written back") ||
+		!strings.Contains(out.String(), "row 7: INVALID_ARGUMENT: constraint stock_amount_check") {
 		t.Errorf("a row that does not fit: %v\n%s", err, out.String())
 	}
 	const others = "UPDATE stock SET amount = 1"
 	if err := cfg.Guard(t.Context(), &out); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := conn.Exec(t.Context(), others); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern stock") {
+	if _, err := conn.Exec(t.Context(), others); err == nil ||
+		!strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern stock") {
 		t.Errorf("the guard lets others write: %v", err)
 	}
 	cfg.Out, cfg.ReadOnly = "other.proto", nil
 	for table, why := range map[string]string{
-		"shelves": "it is not a table but a view", "nothing": "table nothing not found", "touched": "trigger touch (touch) runs before a row is written",
-		"odd": "column span: type interval is not supported, and it is NOT NULL without a default", "listed": "column id of its key is of type text[]",
+		"shelves": "it is not a table but a view",
+		"nothing": "table nothing not found",
+		"touched": "trigger touch (touch) runs before a row is written",
+		"odd":     "column span: type interval is not supported, and it is NOT NULL without a default",
+		"listed":  "column id of its key is of type text[]",
 	} {
 		cfg.Tables = []string{table}
 		if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), why) {
@@ -255,7 +288,8 @@ func TestImport(t *testing.T) {
 		}
 	}
 	cfg.Tables, cfg.Verify = []string{"odd"}, false
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "unique index odd_name cannot be checked before the commit: it is on an expression") {
+	if err := cfg.Run(t.Context(), &out); err == nil ||
+		!strings.Contains(err.Error(), "unique index odd_name cannot be checked before the commit: it is on an expression") {
 		t.Errorf("an index on an expression: %v", err)
 	}
 	cfg.Accept = []string{"odd_name"}
@@ -263,7 +297,8 @@ func TestImport(t *testing.T) {
 		t.Fatal(err)
 	}
 	for tables, why := range map[string]string{
-		"numbered": "foreign key numbered_odd_fkey makes PostgreSQL change rows of numbered when a row of odd is deleted", "named": "it refers to columns of named that are not the key",
+		"numbered": "foreign key numbered_odd_fkey makes PostgreSQL change rows of numbered when a row of odd is deleted",
+		"named":    "it refers to columns of named that are not the key",
 	} {
 		cfg.Tables = strings.Fields(tables)
 		if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), why) {
@@ -271,7 +306,8 @@ func TestImport(t *testing.T) {
 		}
 	}
 	cfg.Tables, cfg.Accept, cfg.Out = []string{"numbered"}, []string{"numbered_odd_fkey"}, "numbered.proto"
-	if err := cfg.Run(t.Context(), &out); err != nil || !strings.Contains(out.String(), `take id of a new instance from postgres.OpenSequence(dsn, "public.numbered_id_seq")`) {
+	if err := cfg.Run(t.Context(), &out); err != nil || !strings.Contains(out.String(),
+		`take id of a new instance from postgres.OpenSequence(dsn, "public.numbered_id_seq")`) {
 		t.Errorf("a key that is a number: %v\n%s", err, out.String())
 	}
 	cfg.Out = "other.proto"

@@ -67,7 +67,10 @@ func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 // mappingOf builds at run time the mapping that the generator would emit for a message.
 func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptions) (Mapped, error) {
 	newMessage := func() proto.Message { return dynamicpb.NewMessage(desc) }
-	m := storage.Mapping{Concern: string(desc.Name()), Table: options.GetTable(), Schema: options.GetSchema(), Existing: true, InsertOnly: options.GetInsertOnly(), New: newMessage}
+	m := storage.Mapping{
+		Concern: string(desc.Name()), Table: options.GetTable(), Schema: options.GetSchema(), Existing: true,
+		InsertOnly: options.GetInsertOnly(), New: newMessage,
+	}
 	var numbers []protowire.Number
 	name := options.GetName()
 	if name == "" {
@@ -100,7 +103,8 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 		}
 		for _, c := range described {
 			m.Columns = append(m.Columns, storage.Column{
-				Name: c.GetName(), Type: c.GetType(), Text: pgtype.Textual(fd), Key: field.GetKey(), NotNull: !field.GetKey() && (!pgtype.Nullable(fd) || c.GetNotNull()),
+				Name: c.GetName(), Type: c.GetType(), Text: pgtype.Textual(fd), Key: field.GetKey(),
+				NotNull:  !field.GetKey() && (!pgtype.Nullable(fd) || c.GetNotNull()),
 				ReadOnly: c.GetReadOnly(),
 			})
 		}

@@ -98,7 +98,8 @@ func (c Choices) check(tables []Table) error {
 	}
 	for _, name := range c.ReadOnly {
 		if !isTable(name) && !isColumn(name) {
-			return refuse("--read-only %s names no imported table or column; use TABLE or TABLE.COLUMN, and import the table with --table", name)
+			return refuse("--read-only %s names no imported table or column; "+
+				"use TABLE or TABLE.COLUMN, and import the table with --table", name)
 		}
 	}
 	return nil
@@ -167,7 +168,8 @@ func (m *Message) decide(choices Choices) {
 		}
 		if why := m.field(c, t.among(choices.ReadOnly, "."+c.Name) || t.among(choices.ReadOnly, ""), &unfilled); why != "" {
 			if inserts && c.NotNull && c.Default == "" && c.Identity == "" {
-				m.refuse("column %s: %s, and it is NOT NULL without a default, so it cannot be left out; give it a default or another type", c.Name, why)
+				m.refuse("column %s: %s, and it is NOT NULL without a default, so it cannot be left out; "+
+					"give it a default or another type", c.Name, why)
 				continue
 			}
 			m.open("column %s is left out: %s; the platform neither reads nor changes it", c.Name, why)
@@ -177,7 +179,8 @@ func (m *Message) decide(choices Choices) {
 		m.note("omitted columns, which the platform neither reads nor changes: %s", strings.Join(absent, ", "))
 	}
 	if inserts && len(unfilled) > 0 {
-		m.open("the platform does not apply the database defaults of these columns: %s; set them in ValidateCreate", strings.Join(unfilled, ", "))
+		m.open("the platform does not apply the database defaults of these columns: %s; set them in ValidateCreate",
+			strings.Join(unfilled, ", "))
 	}
 	m.readOnly = len(m.Fields) > 1 && !slices.ContainsFunc(m.Fields[1:], func(f Field) bool { return !f.stored()[0].ReadOnly })
 	if m.readOnly {
@@ -219,11 +222,14 @@ func (m *Message) keyField(key []string) {
 		f.Name = m.fieldName(key[0])
 	} else {
 		f.Name = "id"
-		if slices.ContainsFunc(m.Table.Columns, func(c catalog.Column) bool { return snake(c.Name) == "id" && !slices.Contains(key, c.Name) }) {
+		if slices.ContainsFunc(m.Table.Columns, func(c catalog.Column) bool {
+			return snake(c.Name) == "id" && !slices.Contains(key, c.Name)
+		}) {
 			f.Name = "key"
 		}
 		f.Name = unused(f.Name, m.names, "_")
-		m.note("its key is %s, with / between the values (%sKey); a row whose key changes becomes a different instance", strings.Join(key, ", "), m.Name)
+		m.note("its key is %s, with / between the values (%sKey); a row whose key changes becomes a different instance",
+			strings.Join(key, ", "), m.Name)
 	}
 	if len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == pgtype.Text && !strings.HasPrefix(f.Name, "rkcy_") {
 		f.Columns = nil
@@ -236,8 +242,8 @@ func (m *Message) fieldName(name string) string { return unused(snake(name), m.n
 // kinds maps a column type to the protobuf type of its field. It covers the column types of the
 // default mapping, plus smallint.
 var kinds = map[string]string{
-	pgtype.Boolean: "bool", pgtype.Smallint: "int32", pgtype.Integer: "int32", pgtype.Bigint: "int64", pgtype.Real: "float", pgtype.Double: "double",
-	pgtype.Bytea: "bytes", pgtype.Text: "string",
+	pgtype.Boolean: "bool", pgtype.Smallint: "int32", pgtype.Integer: "int32", pgtype.Bigint: "int64",
+	pgtype.Real: "float", pgtype.Double: "double", pgtype.Bytea: "bytes", pgtype.Text: "string",
 }
 
 // field adds a field for column c, or returns the reason why the column cannot be mapped. If the
@@ -261,7 +267,8 @@ func (m *Message) field(c catalog.Column, readOnly bool, unfilled *[]string) (wh
 			if zone, ok := zoneOfNow(c, m.Table.TimeZone); ok && c.NotNull {
 				d.Default, d.TimeZone, known, constant = "now", zone, true, ""
 				if zone != "" {
-					m.note("column %s defaults to the local time in %s; if your programs use another time zone, edit its time_zone", c.Name, zone)
+					m.note("column %s defaults to the local time in %s; if your programs use another time zone, edit its time_zone",
+						c.Name, zone)
 				}
 			}
 		case known && constant != "" && c.NotNull && !strings.HasPrefix(c.Type, "character"):
@@ -273,7 +280,8 @@ func (m *Message) field(c catalog.Column, readOnly bool, unfilled *[]string) (wh
 		if c.Default != "" && (!known || constant != "") {
 			*unfilled = append(*unfilled, c.Name)
 		}
-	} else if constant, known := constantOf(c.Default); c.Default != "" && (!known || !c.NotNull || !slices.Contains([]string{"", "0", "false", `\x`}, constant)) {
+	} else if constant, known := constantOf(c.Default); c.Default != "" &&
+		(!known || !c.NotNull || !slices.Contains([]string{"", "0", "false", `\x`}, constant)) {
 		*unfilled = append(*unfilled, c.Name)
 	}
 	f.Name = m.fieldName(c.Name)

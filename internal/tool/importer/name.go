@@ -38,7 +38,8 @@ func messageNames(tables []Table) []string {
 		for name := names[i]; ; name += "Row" {
 			name = unused(name, messages, "")
 			needed := append(codegen.GoNames(name), name)
-			if codegen.ConcernName(name) == topology.ReservedConcern || slices.ContainsFunc(needed, func(n string) bool { return goNames[n] }) {
+			if codegen.ConcernName(name) == topology.ReservedConcern ||
+				slices.ContainsFunc(needed, func(n string) bool { return goNames[n] }) {
 				continue
 			}
 			for _, n := range needed {
@@ -69,7 +70,8 @@ func snake(name string) string {
 	for i, r := range runes {
 		switch {
 		case r < 128 && (unicode.IsLetter(r) || unicode.IsDigit(r)):
-			if unicode.IsUpper(r) && i > 0 && (unicode.IsLower(runes[i-1]) || i+1 < len(runes) && unicode.IsLower(runes[i+1]) && unicode.IsUpper(runes[i-1])) {
+			if unicode.IsUpper(r) && i > 0 && (unicode.IsLower(runes[i-1]) ||
+				i+1 < len(runes) && unicode.IsLower(runes[i+1]) && unicode.IsUpper(runes[i-1])) {
 				out.WriteByte('_')
 			}
 			out.WriteRune(unicode.ToLower(r))

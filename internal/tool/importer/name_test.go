@@ -25,18 +25,27 @@ func TestMessageNamesAvoidGeneratedNames(t *testing.T) {
 func TestGeneratorAcceptsAwkwardNames(t *testing.T) {
 	var tables []Table
 	for _, name := range []string{
-		"orders", "new_order", "new_order_row", "order_row", "order_concern", "new", "news", "phone_calls", "phones", "status", "statuses", "status_instances",
+		"orders", "new_order", "new_order_row", "order_row", "order_concern", "new", "news", "phone_calls", "phones",
+		"status", "statuses", "status_instances",
 		"platforms", "2020", "_2021", "注文", "顧客", "users", "user_email", "Users", "vault2_go", "google", "rkcy",
 		strings.Repeat("aB", 31), strings.Repeat("aB", 31) + "c", strings.Repeat("x", 63),
 	} {
-		table := Table{Table: &catalog.Table{Schema: "public", Name: name, Found: true, Kind: "r", Encoding: "UTF8", Indexes: []catalog.Index{
-			{Name: name + "_pkey", Columns: []string{"id"}, Primary: true, Unique: true, Valid: true, Immediate: true},
-			{Name: name + "_email", Columns: []string{"email"}, Unique: true, Valid: true, Immediate: true},
-		}}}
-		for _, column := range []string{"email", "google", "rkcy", "名前", "住所", "_1", "1", "a_b", "aB", "ab", "get_id", "string", "reset", "descriptor", "type", "RkcyVersion"} {
+		table := Table{
+			Table: &catalog.Table{
+				Schema: "public", Name: name, Found: true, Kind: "r", Encoding: "UTF8", Indexes: []catalog.Index{
+					{Name: name + "_pkey", Columns: []string{"id"}, Primary: true, Unique: true, Valid: true, Immediate: true},
+					{Name: name + "_email", Columns: []string{"email"}, Unique: true, Valid: true, Immediate: true},
+				},
+			},
+		}
+		for _, column := range []string{
+			"email", "google", "rkcy", "名前", "住所", "_1", "1", "a_b", "aB", "ab", "get_id", "string", "reset",
+			"descriptor", "type", "RkcyVersion",
+		} {
 			table.Columns = append(table.Columns, catalog.Column{Name: column, Type: "text"})
 		}
-		table.Columns = append(table.Columns, catalog.Column{Name: "id", Type: "integer", NotNull: true}, catalog.Column{Name: "at", Type: "timestamp with time zone"})
+		table.Columns = append(table.Columns, catalog.Column{Name: "id", Type: "integer", NotNull: true},
+			catalog.Column{Name: "at", Type: "timestamp with time zone"})
 		tables = append(tables, table)
 	}
 	for range 2 {

@@ -12,7 +12,8 @@ import (
 // Proto returns the text of a .proto file that declares messages.
 func Proto(messages []Message, protoPackage, goPackage string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "syntax = \"proto3\";\n\n// Concerns for existing tables. Created by rkcy import; you may edit this file.\npackage %s;\n\n", protoPackage)
+	fmt.Fprintf(&b, "syntax = \"proto3\";\n\n// Concerns for existing tables. Created by rkcy import; "+
+		"you may edit this file.\npackage %s;\n\n", protoPackage)
 	if slices.ContainsFunc(messages, func(m Message) bool {
 		return slices.ContainsFunc(m.Fields, func(f Field) bool { return strings.HasPrefix(f.Kind, "google.") })
 	}) {

@@ -32,11 +32,14 @@ func applyRules(messages []Message, choices Choices) {
 			m.apply(rule, slices.Contains(choices.Accept, rule.Name))
 		}
 		if names := m.Options.GetReferencedBy(); len(names) > 0 {
-			m.open("foreign keys refer to it (%s), so every deletion is rejected until you write a ValidateDelete method that protects referenced instances", strings.Join(names, ", "))
+			m.open("foreign keys refer to it (%s), so every deletion is rejected until you write a ValidateDelete "+
+				"method that protects referenced instances", strings.Join(names, ", "))
 		}
 		// The schema check omits this test, so that an upgrade of the server cannot stop an application.
-		if name := fmt.Sprint("postgresql_", m.Table.Version); m.Table.Version > catalog.NewestVersion && !slices.Contains(choices.Accept, name) {
-			m.refuse("PostgreSQL %d may have features that this program does not know; either upgrade Rocketcycle, or pass --accept %s", m.Table.Version, name)
+		if name := fmt.Sprint("postgresql_", m.Table.Version); m.Table.Version > catalog.NewestVersion &&
+			!slices.Contains(choices.Accept, name) {
+			m.refuse("PostgreSQL %d may have features that this program does not know; "+
+				"either upgrade Rocketcycle, or pass --accept %s", m.Table.Version, name)
 		}
 	}
 }

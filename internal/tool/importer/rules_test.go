@@ -112,7 +112,8 @@ CREATE TABLE other (a integer, b integer, mood mood, PRIMARY KEY (a, b));
 CREATE TABLE it (id integer PRIMARY KEY, n integer NOT NULL, m integer, name text CONSTRAINT known CHECK (name <> 'x' AND (m = 1 OR m = 2)), tag varchar(9));`
 	// partitioned replaces the table with a partitioned one. The partitioning method must follow.
 	partitioned = `ALTER TABLE it RENAME TO old; CREATE TABLE it (LIKE old INCLUDING ALL) PARTITION BY `
-	twoParts    = partitioned + `LIST (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES IN (1, 2); CREATE TABLE it_2 PARTITION OF it DEFAULT; `
+	twoParts    = partitioned +
+		`LIST (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES IN (1, 2); CREATE TABLE it_2 PARTITION OF it DEFAULT; `
 )
 
 // features lists changes to baseTables. At most one of fatal, refused and option is set, and none for a
@@ -135,19 +136,37 @@ var features = []struct {
 	{sql: `CREATE RULE keep AS ON DELETE TO it DO INSTEAD NOTHING`, fatal: "rule keep"},
 	{sql: `CREATE RULE keep AS ON DELETE TO it DO INSTEAD NOTHING; ALTER TABLE it DISABLE RULE keep`},
 	{sql: `ALTER TABLE it ENABLE ROW LEVEL SECURITY`, refused: "row-level security"},
-	{sql: `CREATE ACCESS METHOD own TYPE TABLE HANDLER heap_tableam_handler; ALTER TABLE it SET ACCESS METHOD own`, refused: "access method own"},
+	{
+		sql:     `CREATE ACCESS METHOD own TYPE TABLE HANDLER heap_tableam_handler; ALTER TABLE it SET ACCESS METHOD own`,
+		refused: "access method own",
+	},
 	{sql: `ALTER TABLE it REPLICA IDENTITY NOTHING; CREATE PUBLICATION lacking FOR TABLE it`, refused: "publication lacking"},
 	{sql: `ALTER TABLE it REPLICA IDENTITY NOTHING; CREATE PUBLICATION others FOR ALL TABLES EXCEPT (TABLE it)`, version: 19},
 	{sql: `CREATE PUBLICATION filtered FOR TABLE it WHERE (n > 0)`, refused: "publication filtered"},
-	{sql: `CREATE PUBLICATION plain FOR TABLE it; CREATE VIEW seen AS SELECT * FROM it; CREATE STATISTICS stat ON n, m FROM it; CREATE POLICY unused ON it USING (false)`},
-	{sql: `INSERT INTO pg_depend SELECT 'pg_namespace'::regclass, 'app'::regnamespace, 0, 'pg_class'::regclass, 'it'::regclass, 0, 'n'`, refused: "does not know that kind of object"},
+	{
+		sql: `CREATE PUBLICATION plain FOR TABLE it; CREATE VIEW seen AS SELECT * FROM it; ` +
+			`CREATE STATISTICS stat ON n, m FROM it; CREATE POLICY unused ON it USING (false)`,
+	},
+	{
+		sql: `INSERT INTO pg_depend SELECT 'pg_namespace'::regclass, 'app'::regnamespace, 0, 'pg_class'::regclass, ` +
+			`'it'::regclass, 0, 'n'`, refused: "does not know that kind of object",
+	},
 
 	// Partitions.
 	{sql: twoParts},
 	{sql: partitioned + `LIST (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES IN (1)`, refused: "it has no partition for some values"},
-	{sql: partitioned + `LIST (id); CREATE TABLE it_1 PARTITION OF it DEFAULT PARTITION BY RANGE (id)`, refused: "it_1 has no partition for some values"},
-	{sql: partitioned + `HASH (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES WITH (MODULUS 2, REMAINDER 0)`, refused: "no partition for some values"},
-	{sql: partitioned + `HASH (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE it_2 PARTITION OF it FOR VALUES WITH (MODULUS 2, REMAINDER 1)`},
+	{
+		sql:     partitioned + `LIST (id); CREATE TABLE it_1 PARTITION OF it DEFAULT PARTITION BY RANGE (id)`,
+		refused: "it_1 has no partition for some values",
+	},
+	{
+		sql:     partitioned + `HASH (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES WITH (MODULUS 2, REMAINDER 0)`,
+		refused: "no partition for some values",
+	},
+	{
+		sql: partitioned + `HASH (id); CREATE TABLE it_1 PARTITION OF it FOR VALUES WITH (MODULUS 2, REMAINDER 0); ` +
+			`CREATE TABLE it_2 PARTITION OF it FOR VALUES WITH (MODULUS 2, REMAINDER 1)`,
+	},
 	{sql: twoParts + `ALTER TABLE it_2 ADD CONSTRAINT positive CHECK (n >= 0)`, option: `(id = ANY (ARRAY[1, 2])))))) OR (n >= 0))`},
 	{sql: twoParts + `ALTER TABLE it_1 ALTER m SET NOT NULL`, option: `OR (m IS NOT NULL))`},
 	{sql: twoParts + `CREATE UNIQUE INDEX ON it_1 (n)`, option: `column: ["n"], where: "((id IS NOT NULL) AND`},
@@ -156,7 +175,11 @@ var features = []struct {
 	{sql: twoParts + `CREATE TRIGGER late BEFORE INSERT ON it_1 FOR EACH ROW EXECUTE FUNCTION pass()`, refused: "trigger late"},
 	{sql: twoParts + `ALTER TABLE it_1 SET UNLOGGED`, fatal: "it_1 is unlogged"},
 	{sql: twoParts + `ALTER TABLE other ADD FOREIGN KEY (a) REFERENCES it`, option: `referenced_by: ["other_a_fkey"]`},
-	{sql: `CREATE TABLE whole (LIKE it) PARTITION BY RANGE (n); ALTER TABLE whole ATTACH PARTITION it FOR VALUES FROM (0) TO (9)`, option: `(n >= 0) AND (n < 9)`},
+	{
+		sql: `CREATE TABLE whole (LIKE it) PARTITION BY RANGE (n); ALTER TABLE whole ATTACH PARTITION it FOR ` +
+			`VALUES FROM (0) TO (9)`,
+		option: `(n >= 0) AND (n < 9)`,
+	},
 
 	// Keys.
 	{sql: `ALTER TABLE it ALTER id TYPE numeric`, fatal: "give the column a scale"},
@@ -170,19 +193,31 @@ var features = []struct {
 	{sql: `ALTER TABLE it ALTER id ADD GENERATED ALWAYS AS IDENTITY`},
 
 	// Columns.
-	{sql: `ALTER TABLE it ALTER n ADD GENERATED ALWAYS AS IDENTITY`, option: "id = 1 [(rkcy.v1.field) = {key: true, column: {type: \"integer\"}}];\n  optional int32 m = 2"},
+	{
+		sql:    `ALTER TABLE it ALTER n ADD GENERATED ALWAYS AS IDENTITY`,
+		option: "id = 1 [(rkcy.v1.field) = {key: true, column: {type: \"integer\"}}];\n  optional int32 m = 2",
+	},
 	{sql: `ALTER TABLE it ALTER n ADD GENERATED BY DEFAULT AS IDENTITY`, option: "optional int32 m = 2"},
 	{sql: `CREATE SEQUENCE numbers; ALTER TABLE it ALTER n SET DEFAULT nextval('numbers')`, option: "optional int32 m = 2"},
-	{sql: `ALTER TABLE it ADD label serial UNIQUE, ADD words tsvector GENERATED ALWAYS AS (to_tsvector('simple', coalesce(name, '') || tag)) STORED`,
-		option: `size_limit: {name: "words", column: ["name", "tag"], max_bytes: 131072}`},
+	{
+		sql: `ALTER TABLE it ADD label serial UNIQUE, ADD words tsvector GENERATED ALWAYS AS (to_tsvector('simple', ` +
+			`coalesce(name, '') || tag)) STORED`,
+		option: `size_limit: {name: "words", column: ["name", "tag"], max_bytes: 131072}`,
+	},
 	{sql: `ALTER TABLE it ADD total integer GENERATED ALWAYS AS (n * m) STORED`, option: `(num_nulls(((n * m))::integer) <= 1)`},
 	{sql: `ALTER TABLE it ADD total smallint GENERATED ALWAYS AS (n) STORED`, refused: "generated column total"},
 	{sql: `ALTER TABLE it ADD total integer GENERATED ALWAYS AS (n / m) VIRTUAL`, version: 18},
 	{sql: `ALTER TABLE it ADD total integer NOT NULL GENERATED ALWAYS AS (n + m) VIRTUAL`, version: 18, option: `::integer) <= 0)`},
-	{sql: `CREATE DOMAIN needed AS text NOT NULL; CREATE DOMAIN wrapped AS needed; ALTER TABLE it ADD code wrapped`, refused: "domain app.wrapped"},
+	{
+		sql:     `CREATE DOMAIN needed AS text NOT NULL; CREATE DOMAIN wrapped AS needed; ALTER TABLE it ADD code wrapped`,
+		refused: "domain app.wrapped",
+	},
 	{sql: `ALTER TABLE it ADD host inet DEFAULT current_setting('app.host', true)::inet`, refused: "its default"},
 	{sql: `ALTER TYPE mood RENAME VALUE 'low' TO 'lowest'`, option: `"lowest"`},
-	{sql: `ALTER TABLE it ALTER n DROP NOT NULL; ALTER TABLE it ADD CONSTRAINT later NOT NULL n NOT VALID`, version: 18, refused: "later is NOT VALID"},
+	{
+		sql:     `ALTER TABLE it ALTER n DROP NOT NULL; ALTER TABLE it ADD CONSTRAINT later NOT NULL n NOT VALID`,
+		version: 18, refused: "later is NOT VALID",
+	},
 
 	// Constraints and indexes.
 	{sql: `ALTER TABLE it ADD CHECK (tag IN ('a', 'b')) NOT VALID`, option: `check: {name: "it_tag_check"`},
@@ -190,18 +225,30 @@ var features = []struct {
 	{sql: `ALTER TABLE it RENAME CONSTRAINT known TO renamed`},
 	{sql: `ALTER TABLE it DROP CONSTRAINT known`},
 	{sql: `ALTER TABLE it ADD CHECK (n / 2 > 0) NOT ENFORCED, ADD FOREIGN KEY (n, m) REFERENCES other NOT ENFORCED`, version: 18},
-	{sql: `CREATE FUNCTION length(integer) RETURNS integer IMMUTABLE RETURN 1; ALTER TABLE it ADD CHECK (length(n) > 0)`, refused: "not built in"},
+	{
+		sql:     `CREATE FUNCTION length(integer) RETURNS integer IMMUTABLE RETURN 1; ALTER TABLE it ADD CHECK (length(n) > 0)`,
+		refused: "not built in",
+	},
 	{sql: `ALTER TABLE it ALTER name TYPE text COLLATE anycase`, refused: "nondeterministic collation"},
 	{sql: `ALTER TABLE it ADD CONSTRAINT apart EXCLUDE USING gist (n WITH =, int4range(m, m + 1) WITH &&)`, refused: "constraint apart"},
-	{sql: `ALTER TABLE it ADD during int4range, ADD CONSTRAINT apart UNIQUE (id, during WITHOUT OVERLAPS)`, version: 18, refused: "constraint apart"},
+	{
+		sql:     `ALTER TABLE it ADD during int4range, ADD CONSTRAINT apart UNIQUE (id, during WITHOUT OVERLAPS)`,
+		version: 18, refused: "constraint apart",
+	},
 	{sql: `ALTER TABLE it ADD UNIQUE (n) DEFERRABLE`, option: `column: ["n"]}`},
 	{sql: `ALTER TABLE it ADD UNIQUE NULLS NOT DISTINCT (m)`, option: `nulls_not_distinct: true`},
-	{sql: `CREATE UNIQUE INDEX half ON it (n); UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'half'::regclass`, option: `column: ["n"]}`},
+	{
+		sql:    `CREATE UNIQUE INDEX half ON it (n); UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'half'::regclass`,
+		option: `column: ["n"]}`,
+	},
 	{sql: `CREATE UNIQUE INDEX ON it (tag text_pattern_ops) INCLUDE (n) WHERE m > 0`, option: `column: ["tag"], where: "(m > 0)"}`},
 	{sql: `CREATE UNIQUE INDEX ON it (tag COLLATE anycase)`, refused: "it compares tag"},
 	{sql: `CREATE UNIQUE INDEX ON it (tag bpchar_ops)`, refused: "it compares tag"},
 	{sql: `CREATE UNIQUE INDEX ON it (lower(name))`, refused: "on an expression"},
-	{sql: `CREATE UNIQUE INDEX ON it (n, id); CREATE INDEX ON it USING hash (name); CREATE INDEX ON it (lower(tag)) WHERE tag IN ('a', 'b') AND n > -1`},
+	{
+		sql: `CREATE UNIQUE INDEX ON it (n, id); CREATE INDEX ON it USING hash (name); ` +
+			`CREATE INDEX ON it (lower(tag)) WHERE tag IN ('a', 'b') AND n > -1`,
+	},
 	{sql: `CREATE INDEX ON it (name, n)`, option: `size_limit: {name: "it_name_n_idx", column: ["name", "n"]}`},
 	{sql: `CREATE INDEX ON it (lower(name))`, option: `column: ["name"], max_bytes: 896}`},
 	{sql: `CREATE UNIQUE INDEX ON it (id) INCLUDE (name)`, option: `column: ["id", "name"]}`},
@@ -211,20 +258,38 @@ var features = []struct {
 	{sql: `CREATE INDEX ON it (n) WHERE 1 / m > 0`, refused: "may fail after the commit"},
 
 	// Foreign keys and triggers.
-	{sql: `ALTER TABLE it ADD FOREIGN KEY (m, n) REFERENCES other (b, a) ON UPDATE CASCADE`, option: `reference: {column: ["n", "m"], concern: "Other"}`},
+	{
+		sql:    `ALTER TABLE it ADD FOREIGN KEY (m, n) REFERENCES other (b, a) ON UPDATE CASCADE`,
+		option: `reference: {column: ["n", "m"], concern: "Other"}`,
+	},
 	{sql: `ALTER TABLE it ADD FOREIGN KEY (n, m) REFERENCES other MATCH FULL`, option: `(num_nonnulls(n, m) = 0)`},
 	{sql: `ALTER TABLE it ADD FOREIGN KEY (n, m) REFERENCES other ON DELETE SET NULL (m)`, option: `referenced_by: ["it_n_m_fkey"]`},
 	{sql: `ALTER TABLE other ADD FOREIGN KEY (a) REFERENCES it ON DELETE CASCADE`, option: `referenced_by: ["other_a_fkey"]`},
-	{sql: `CREATE TABLE host (ip inet PRIMARY KEY); ALTER TABLE it ADD ip inet REFERENCES host ON DELETE CASCADE`, refused: "bypassing the platform"},
+	{
+		sql:     `CREATE TABLE host (ip inet PRIMARY KEY); ALTER TABLE it ADD ip inet REFERENCES host ON DELETE CASCADE`,
+		refused: "bypassing the platform",
+	},
 	{sql: `CREATE TABLE host (ip inet PRIMARY KEY); ALTER TABLE it ADD ip inet REFERENCES host ON DELETE SET NULL`},
-	{sql: `CREATE TABLE host (n integer, ip inet, PRIMARY KEY (n, ip)); ALTER TABLE it ADD ip inet, ADD FOREIGN KEY (n, ip) REFERENCES host`, refused: "has no field"},
-	{sql: `ALTER TABLE it ADD FOREIGN KEY (n, m) REFERENCES other; ALTER TABLE other ADD FOREIGN KEY (a) REFERENCES it`, refused: "part of a cycle"},
+	{
+		sql: `CREATE TABLE host (n integer, ip inet, PRIMARY KEY (n, ip)); ` +
+			`ALTER TABLE it ADD ip inet, ADD FOREIGN KEY (n, ip) REFERENCES host`, refused: "has no field",
+	},
+	{
+		sql:     `ALTER TABLE it ADD FOREIGN KEY (n, m) REFERENCES other; ALTER TABLE other ADD FOREIGN KEY (a) REFERENCES it`,
+		refused: "part of a cycle",
+	},
 	{sql: `CREATE TABLE child (it integer REFERENCES it)`, option: `referenced_by: ["child_it_fkey"]`},
 	{sql: `CREATE TABLE child (it integer REFERENCES it ON DELETE CASCADE)`},
 	{sql: `ALTER TABLE it ADD UNIQUE (n); CREATE TABLE child (n integer REFERENCES it (n))`, refused: "refers to column n"},
 	{sql: `CREATE TRIGGER rkcy_like AFTER UPDATE ON it EXECUTE FUNCTION pass()`, refused: "trigger rkcy_like"},
-	{sql: `CREATE CONSTRAINT TRIGGER late AFTER INSERT ON it INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pass()`, refused: "trigger late"},
-	{sql: `CREATE TRIGGER off BEFORE UPDATE ON it FOR EACH ROW EXECUTE FUNCTION pass(); ALTER TABLE it DISABLE TRIGGER off; CREATE TRIGGER emptied AFTER TRUNCATE ON it EXECUTE FUNCTION pass()`},
+	{
+		sql:     `CREATE CONSTRAINT TRIGGER late AFTER INSERT ON it INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pass()`,
+		refused: "trigger late",
+	},
+	{
+		sql: `CREATE TRIGGER off BEFORE UPDATE ON it FOR EACH ROW EXECUTE FUNCTION pass(); ` +
+			`ALTER TABLE it DISABLE TRIGGER off; CREATE TRIGGER emptied AFTER TRUNCATE ON it EXECUTE FUNCTION pass()`,
+	},
 }
 
 var acceptFlag = regexp.MustCompile(`--accept (?:"([^"]+)"|(\S+))`)
@@ -286,10 +351,12 @@ func TestFeatures(t *testing.T) {
 // Restoring a dump changes how PostgreSQL prints some expressions, which must not stop the application.
 func TestSchemaCheckSurvivesRestore(t *testing.T) {
 	d := newDatabase(t)
-	d.exec(t, baseTables+`ALTER TABLE it ADD mood mood, ADD CONSTRAINT listed CHECK (tag IN ('a', 'b') AND n BETWEEN -1 AND 2 AND mood <> 'low')`)
+	d.exec(t, baseTables+`ALTER TABLE it ADD mood mood, ADD CONSTRAINT listed CHECK (tag IN ('a', 'b') `+
+		`AND n BETWEEN -1 AND 2 AND mood <> 'low')`)
 	concerns, _, _ := d.imported(t, Choices{}, "it")
 	definition := func() (text string) {
-		if err := d.conn.QueryRow(t.Context(), "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 'listed'").Scan(&text); err != nil {
+		if err := d.conn.QueryRow(t.Context(),
+			"SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 'listed'").Scan(&text); err != nil {
 			t.Fatal(err)
 		}
 		return text
@@ -314,7 +381,8 @@ ALTER TABLE note ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON note USING (ten
 		t.Fatal(refused)
 	}
 	role := "role_" + strings.ToLower(rand.Text())
-	d.exec(t, fmt.Sprintf("CREATE ROLE %[1]s IN ROLE pg_read_all_data; ALTER DATABASE %[2]s SET role = %[1]s", role, d.conn.Config().Database))
+	d.exec(t, fmt.Sprintf("CREATE ROLE %[1]s IN ROLE pg_read_all_data; ALTER DATABASE %[2]s SET role = %[1]s",
+		role, d.conn.Config().Database))
 	defer d.exec(t, "DROP ROLE "+role)
 	const want = "row-level security can hide rows"
 	if _, _, refused := d.imported(t, choices, "note"); !strings.Contains(refused, want) {
@@ -332,7 +400,8 @@ ALTER TABLE note ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON note USING (ten
 	}
 	d.exec(t, "CREATE POLICY platform ON note FOR SELECT TO "+role+" USING (true)")
 	defer d.exec(t, "DROP POLICY platform ON note")
-	if got, err := target.Load(t.Context(), "note", []string{"1"}); len(got) != 1 || errors.Join(err, target.CheckSchema(t.Context())) != nil {
+	if got, err := target.Load(t.Context(), "note", []string{"1"}); len(got) != 1 ||
+		errors.Join(err, target.CheckSchema(t.Context())) != nil {
 		t.Errorf("with a policy that shows all rows: %v, %v", got, err)
 	}
 }
@@ -365,14 +434,16 @@ INSERT INTO ticket (id, state) VALUES (1, 'open')`)
 	}
 	const want = "(1,1,1,1,state3) (2,2,2,2,state2) (3,3,3,3,state4)"
 	var got string
-	if err := d.conn.QueryRow(t.Context(), "SELECT string_agg(t::text, ' ' ORDER BY id) FROM ticket AS t").Scan(&got); err != nil || got != want {
+	if err := d.conn.QueryRow(t.Context(), "SELECT string_agg(t::text, ' ' ORDER BY id) FROM ticket AS t").
+		Scan(&got); err != nil || got != want {
 		t.Errorf("the rows are %s, %v; want %s", got, err, want)
 	}
 }
 
 func TestConstraintsFollowEqualityOfPostgreSQL(t *testing.T) {
 	d := newDatabase(t)
-	d.exec(t, `CREATE TABLE it (id text PRIMARY KEY, a numeric UNIQUE, b double precision UNIQUE, c citext UNIQUE, d text UNIQUE NULLS NOT DISTINCT, parent text REFERENCES it)`)
+	d.exec(t, `CREATE TABLE it (id text PRIMARY KEY, a numeric UNIQUE, b double precision UNIQUE, c citext UNIQUE, `+
+		`d text UNIQUE NULLS NOT DISTINCT, parent text REFERENCES it)`)
 	concerns, _, refused := d.imported(t, Choices{}, "it")
 	if refused != "" {
 		t.Fatal(refused)
@@ -421,7 +492,8 @@ INSERT INTO ledger VALUES (1, 100); INSERT INTO heir VALUES (1, 1)`)
 	}
 	d.exec(t, "CREATE TABLE ledger_2 PARTITION OF ledger FOR VALUES IN (2); UPDATE ledger_1 SET note = '::1'")
 	for _, sql := range []string{
-		"UPDATE ledger_1 SET cents = 0", "INSERT INTO ledger_rest VALUES (3, 0)", "INSERT INTO ledger_2 VALUES (2, 0)", "UPDATE ledger_2 SET cents = 1",
+		"UPDATE ledger_1 SET cents = 0", "INSERT INTO ledger_rest VALUES (3, 0)", "INSERT INTO ledger_2 VALUES (2, 0)",
+		"UPDATE ledger_2 SET cents = 1",
 		"DELETE FROM ledger_1", "TRUNCATE ledger_rest", "UPDATE base SET n = 2", "DELETE FROM base", "TRUNCATE base",
 	} {
 		if _, err := d.conn.Exec(t.Context(), sql); err == nil || !strings.Contains(err.Error(), "is reserved for the Concern") {
@@ -457,14 +529,16 @@ CREATE TABLE user_email (user_id integer, address text); CREATE TABLE rkcy_notes
 	d.exec(t, up+strings.Join(pg.Guards([]storage.Mapping{concerns[0].Mapping}, ""), ";")+"; CREATE SCHEMA app")
 	for _, c := range []struct{ do, undo, refused string }{
 		{"INSERT INTO rkcy_rejected VALUES ('user', '7', 1, 0, '', 'no')", "DELETE FROM rkcy_rejected", "1 rows were rejected"},
-		{"INSERT INTO rkcy_inbox (concern, key, command) VALUES ('user', '7', 'read')", "DELETE FROM rkcy_inbox", "1 commands in rkcy_inbox"},
+		{"INSERT INTO rkcy_inbox (concern, key, command) VALUES ('user', '7', 'read')", "DELETE FROM rkcy_inbox",
+			"1 commands in rkcy_inbox"},
 		{"INSERT INTO rkcy_pending VALUES (gen_random_uuid(), '')", "DELETE FROM rkcy_pending", "1 sagas or delayed transactions"},
 		{"CREATE VIEW answers AS SELECT * FROM rkcy_inbox", "DROP VIEW answers", "other objects depend"},
 		{"ALTER TABLE rkcy_rejected RENAME TO away", "ALTER TABLE away RENAME TO rkcy_rejected", "cannot read the platform's tables"},
 	} {
 		d.exec(t, c.do)
 		before := list()
-		if _, err := pg.Eject(t.Context(), target, nil); err == nil || !strings.Contains(err.Error(), c.refused) || !slices.Equal(list(), before) {
+		if _, err := pg.Eject(t.Context(), target, nil); err == nil || !strings.Contains(err.Error(), c.refused) ||
+			!slices.Equal(list(), before) {
 			t.Errorf("after %s: %v", c.do, err)
 		}
 		d.exec(t, c.undo)

@@ -56,8 +56,12 @@ func testSharedTables(t *testing.T, dsn, direct string) {
 		t.Fatal(err)
 	}
 	var out strings.Builder
-	cfg := Config{DSN: dsn, Dir: dir, Protos: "proto", Out: "hall.proto", Tables: []string{"seat", "venue"}, Choices: Choices{ReadOnly: []string{"seat.price", "venue"}}}
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "constraint lowest cannot be checked before the commit: CHECK (price >= lowest): the constraint spans columns") {
+	cfg := Config{
+		DSN: dsn, Dir: dir, Protos: "proto", Out: "hall.proto", Tables: []string{"seat", "venue"},
+		Choices: Choices{ReadOnly: []string{"seat.price", "venue"}},
+	}
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(),
+		"constraint lowest cannot be checked before the commit: CHECK (price >= lowest): the constraint spans columns") {
 		t.Errorf("a constraint on columns of two owners: %v", err)
 	}
 	cfg.Accept = []string{"lowest"}
@@ -96,7 +100,8 @@ func testSharedTables(t *testing.T, dsn, direct string) {
 	}
 	changed := func(want string) {
 		t.Helper()
-		if keys, mark, err = target.Changed(t.Context(), mark); err != nil || strings.Join(append(keys["seat"], keys["venue"]...), " ") != want {
+		if keys, mark, err = target.Changed(t.Context(), mark); err != nil ||
+			strings.Join(append(keys["seat"], keys["venue"]...), " ") != want {
 			t.Errorf("other programs have changed %v, %v; want %s", keys, err, want)
 		}
 	}
@@ -148,7 +153,9 @@ func testSharedTables(t *testing.T, dsn, direct string) {
 		if have, err = target.Load(t.Context(), "seat", []string{seat}); err != nil {
 			t.Fatal(err)
 		}
-		if err := proto.Unmarshal(have[seat].GetValue(), m); err != nil || m.ProtoReflect().Get(fields.ByName("holder")).String() != name || m.ProtoReflect().Get(fields.ByName("price")).Int() != 6 {
+		if err := proto.Unmarshal(have[seat].GetValue(), m); err != nil ||
+			m.ProtoReflect().Get(fields.ByName("holder")).String() != name ||
+			m.ProtoReflect().Get(fields.ByName("price")).Int() != 6 {
 			t.Errorf("the seat is %v, %v; want %s, 6", m, err, name)
 		}
 	}
@@ -172,7 +179,8 @@ func testSharedTables(t *testing.T, dsn, direct string) {
 		if err := cfg.Guard(t.Context(), &out); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := conn.Exec(t.Context(), c.sql); c.refused == "" && err != nil || c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused)) {
+		if _, err := conn.Exec(t.Context(), c.sql); c.refused == "" && err != nil ||
+			c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused)) {
 			t.Errorf("%s: %v", c.sql, err)
 		}
 	}
@@ -182,7 +190,8 @@ func testSharedTables(t *testing.T, dsn, direct string) {
 	}
 	execute("DELETE FROM seat")
 
-	if err := pgtype.Keep(concerns[1].Mapping.New())(nil, concerns[1].Mapping.New()); err == nil || !strings.Contains(err.Error(), "only other programs insert and delete rows of Venue") {
+	if err := pgtype.Keep(concerns[1].Mapping.New())(nil, concerns[1].Mapping.New()); err == nil ||
+		!strings.Contains(err.Error(), "only other programs insert and delete rows of Venue") {
 		t.Errorf("a deletion: %v", err)
 	}
 }

@@ -73,7 +73,8 @@ func TestSizeLimitsHoldInPostgreSQL(t *testing.T) {
 		{"text", "CREATE INDEX ON @ USING gin (to_tsvector('simple', v))", join("", " ", "", func(r *rand.Rand) string {
 			return letter(r) + letter(r) + digit(r) + "-" + letter(r) + letter(r) + letter(r)
 		}), 10_000},
-		{"varchar(1000)", "CREATE INDEX ON @ (v)", join("", "", "", func(r *rand.Rand) string { return string(rune(0x20000 + r.IntN(40000))) }), 670},
+		{"varchar(1000)", "CREATE INDEX ON @ (v)",
+			join("", "", "", func(r *rand.Rand) string { return string(rune(0x20000 + r.IntN(40000))) }), 670},
 		{"numeric", "CREATE INDEX ON @ (v)", join("", "", ".1", digit), 5000},
 		{"bigint[]", "CREATE INDEX ON @ (v)", join("{", ",", "}", func(r *rand.Rand) string { return fmt.Sprint(r.Int64()) }), 150},
 		{"text[]", "CREATE INDEX ON @ (v)", join("{", ",", "}", letter), 250},

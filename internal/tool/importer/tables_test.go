@@ -86,7 +86,8 @@ func (d described) full() string { return quote(d.schema) + "." + quote(d.name) 
 // create returns the table's CREATE TABLE statement.
 func (d described) create() string {
 	defaults := []struct{ typ, value string }{
-		{"enum", "'new'"}, {"boolean", "false"}, {"time", "now()"}, {"date", "CURRENT_DATE"}, {"json", "'{}'"}, {"uuid", "gen_random_uuid()"}, {"bytea", `'\x'`},
+		{"enum", "'new'"}, {"boolean", "false"}, {"time", "now()"}, {"date", "CURRENT_DATE"}, {"json", "'{}'"},
+		{"uuid", "gen_random_uuid()"}, {"bytea", `'\x'`},
 		{"text[]", "'{}'"}, {"varchar[]", "'{}'"}, {"varchar", "''"}, {"char", "''"}, {"text", "''"}, {"", "0"},
 	}
 	var lines []string
@@ -188,7 +189,8 @@ func value(r *rand.Rand, c describedColumn) any {
 	case "bytea":
 		return `\x` + hex.EncodeToString([]byte(text(9)))
 	case "jsonb":
-		return fmt.Sprintf(`{"b": %s.%s, "a" :[1,true , null, %q], "b": {"9007199254740993":9007199254740993}, "zz" : %se5}`, "1"+digits(20), digits(3), digits(5), "1"+digits(2))
+		return fmt.Sprintf(`{"b": %s.%s, "a" :[1,true , null, %q], "b": {"9007199254740993":9007199254740993}, "zz" : %se5}`,
+			"1"+digits(20), digits(3), digits(5), "1"+digits(2))
 	}
 	panic("no value for " + c.typ)
 }
@@ -224,7 +226,8 @@ func (d described) insert(t *testing.T, conn *pgx.Conn, r *rand.Rand, n int) {
 				args[i] = "k"
 			}
 		}
-		work.Queue(fmt.Sprintf("INSERT INTO %s (%s) VALUES (%s) ON CONFLICT DO NOTHING", d.full(), strings.Join(names, ", "), strings.Join(values, ", ")), args...)
+		work.Queue(fmt.Sprintf("INSERT INTO %s (%s) VALUES (%s) ON CONFLICT DO NOTHING",
+			d.full(), strings.Join(names, ", "), strings.Join(values, ", ")), args...)
 	}
 	if err := conn.SendBatch(t.Context(), work).Close(); err != nil {
 		t.Fatalf("%s: %v", d.full(), err)
@@ -395,7 +398,8 @@ func rowsOf(t *testing.T, conn *pgx.Conn, c Mapped) (one, other string) {
 		}
 		parts = append(parts, part)
 	}
-	rows, err := conn.Query(t.Context(), fmt.Sprintf("SELECT ARRAY[%s] FROM %s.%s LIMIT 2", strings.Join(parts, ", "), quote(c.Mapping.Schema), quote(c.Mapping.Table)))
+	rows, err := conn.Query(t.Context(), fmt.Sprintf("SELECT ARRAY[%s] FROM %s.%s LIMIT 2",
+		strings.Join(parts, ", "), quote(c.Mapping.Schema), quote(c.Mapping.Table)))
 	if err != nil {
 		t.Fatal(err)
 	}

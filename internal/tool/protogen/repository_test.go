@@ -135,7 +135,8 @@ func TestLeftOversAreFound(t *testing.T) {
 		}
 		err = filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 			name, _ := filepath.Rel(dir, path)
-			if slices.ContainsFunc(compile.GoOutput.Suffixes, func(s string) bool { return strings.HasSuffix(name, s) }) && !slices.Contains(found, filepath.ToSlash(name)) {
+			if slices.ContainsFunc(compile.GoOutput.Suffixes, func(s string) bool { return strings.HasSuffix(name, s) }) &&
+				!slices.Contains(found, filepath.ToSlash(name)) {
 				t.Errorf("%s in %s would not be detected as a leftover", name, target.dir)
 			}
 			return err

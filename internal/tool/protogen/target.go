@@ -68,7 +68,9 @@ func repository(ctx context.Context) (string, error) {
 
 // buildPrograms builds the plugins into build/tools. Go's build cache makes repeated calls fast.
 func buildPrograms(ctx context.Context, root string) error {
-	args := append([]string{"build", "-C", filepath.Join(root, "tools"), "-o", filepath.Join(root, "build", "tools") + string(filepath.Separator)},
+	args := append([]string{
+		"build", "-C", filepath.Join(root, "tools"), "-o", filepath.Join(root, "build", "tools") + string(filepath.Separator),
+	},
 		programs()...)
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Stderr = os.Stderr
@@ -81,7 +83,8 @@ func buildPrograms(ctx context.Context, root string) error {
 // buildOwn builds protoc-gen-rkcy. It is rebuilt for each target, because generating an earlier
 // target may have changed the options that it reads.
 func buildOwn(ctx context.Context, root string) error {
-	cmd := exec.CommandContext(ctx, "go", "build", "-C", root, "-o", filepath.Join("build", "tools", "protoc-gen-rkcy"), "./cmd/protoc-gen-rkcy")
+	cmd := exec.CommandContext(ctx, "go", "build", "-C", root, "-o", filepath.Join("build", "tools", "protoc-gen-rkcy"),
+		"./cmd/protoc-gen-rkcy")
 	cmd.Stderr = os.Stderr
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build protoc-gen-rkcy: %w", err)
@@ -119,7 +122,8 @@ func runGenerator(ctx context.Context, root, dir, name string, request *pluginpb
 		if err := buildOwn(ctx, root); err != nil {
 			return nil, err
 		}
-		return compile.Program(program, fmt.Sprintf("%s,against=%s,vtproto=%t", relative, dir, !strings.HasSuffix(filepath.ToSlash(dir), golden)))(ctx, request)
+		return compile.Program(program, fmt.Sprintf("%s,against=%s,vtproto=%t",
+			relative, dir, !strings.HasSuffix(filepath.ToSlash(dir), golden)))(ctx, request)
 	case "vtproto":
 		return compile.Function(relative, func(plugin *protogen.Plugin) error {
 			for _, f := range plugin.Files {

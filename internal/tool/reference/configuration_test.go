@@ -23,10 +23,14 @@ func Configuration(ctx context.Context, folder string) (string, error) {
 	var b strings.Builder
 	b.WriteString(`# The platform file
 
-Made from ` + "`proto/rkcy/platform/v1/file.proto`" + ` by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale.
+Made from ` + "`proto/rkcy/platform/v1/file.proto`" + ` by ` + "`go test ./internal/tool/reference -update`" +
+		`; a test fails when this page is stale.
 
-Write it in YAML or JSON, and name it with ` + "`-f FILE`" + `; without, a program uses the one that is built in. [Override](../guide/deployment.md#override-a-setting) a key with
-` + "`--set kafka.bootstrap=VALUE` or `" + platformfile.EnvKafkaBootstrap + "`" + `; ` + "`" + platformfile.EnvPostgresDSN + "`" + ` replaces the ` + "`dsn`" + ` of the primary target. Durations are written ` + "`500ms`, `30s`, `24h`, `7d`, `forever`" + `, sizes
+Write it in YAML or JSON, and name it with ` + "`-f FILE`" +
+		`; without, a program uses the one that is built in. [Override](../guide/deployment.md#override-a-setting) a key with
+` + "`--set kafka.bootstrap=VALUE` or `" + platformfile.EnvKafkaBootstrap + "`" + `; ` +
+		"`" + platformfile.EnvPostgresDSN + "`" + ` replaces the ` + "`dsn`" +
+		` of the primary target. Durations are written ` + "`500ms`, `30s`, `24h`, `7d`, `forever`" + `, sizes
 ` + "`1048576`, `512KiB`, `1MiB`, `2GiB`" + `.
 
 | field | type | default | limits | |

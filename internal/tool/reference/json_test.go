@@ -35,9 +35,14 @@ const (
 func jsonCommands() map[string]printed {
 	return map[string]printed{
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
-		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"}, "platform replace": {once, "cli.replaceResult"},
-		"log recover": {once, "cli.recoverResult"}, "db backup": {once, "cli.backupResult"}, "db restore": {once, "cli.backupResult"},
-		"db verify": {once, "cli.verifyResult"}, "instance repair": {once, "cli.repairResult"}, "instance erase": {once, "cli.eraseResult"},
+		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"},
+		"platform replace": {once, "cli.replaceResult"},
+		"log recover":      {once, "cli.recoverResult"},
+		"db backup":        {once, "cli.backupResult"},
+		"db restore":       {once, "cli.backupResult"},
+		"db verify":        {once, "cli.verifyResult"},
+		"instance repair":  {once, "cli.repairResult"},
+		"instance erase":   {once, "cli.eraseResult"},
 	}
 }
 
@@ -54,7 +59,8 @@ func JSON(program *cobra.Command, folders ...string) (string, error) {
 	var b strings.Builder
 	b.WriteString(`# JSON output
 
-This page lists the output of each command with ` + "`--json`" + `. It is generated from the source by ` + "`go test ./internal/tool/reference -update`" + `,
+This page lists the output of each command with ` + "`--json`" + `. It is generated from the source by ` +
+		"`go test ./internal/tool/reference -update`" + `,
 and a test fails if it is out of date.
 
 * Later versions may add fields, so ignore unknown ones. Existing fields keep their names and meanings.

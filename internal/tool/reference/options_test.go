@@ -13,7 +13,8 @@ func Options(programs ...*cobra.Command) string {
 	var b strings.Builder
 	b.WriteString(`# Commands and options
 
-Made from the source by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale. ` + "`--help`" + ` says the same. ` + "`rpg`" + ` is the
+Made from the source by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale. ` +
+		"`--help`" + ` says the same. ` + "`rpg`" + ` is the
 example: a program of yours has the same commands, but for those of its own service below ` + "`edge`, `txn explain` and `sim`" + `.
 
 Exit codes: 0 done, 2 wrong usage, 3 refused, 4 unavailable, 130 interrupted before it served, 1 anything else.
@@ -66,7 +67,8 @@ func command(b *strings.Builder, c *cobra.Command) {
 		rows = append(rows, fmt.Sprintf("| %s | %s | %s |\n", code(flag), value, cell(usage)))
 	}
 	c.LocalFlags().VisitAll(add)
-	if strings.Contains(c.UsageTemplate(), "HasAvailableInheritedFlags") { // otherwise the command rejects inherited flags, and its help omits them
+	// Otherwise the command rejects inherited flags, and its help omits them.
+	if strings.Contains(c.UsageTemplate(), "HasAvailableInheritedFlags") {
 		c.InheritedFlags().VisitAll(add)
 	}
 	if len(rows) > 0 {

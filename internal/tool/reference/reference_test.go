@@ -73,7 +73,8 @@ func upToDate(t *testing.T, name, want string, words ...string) {
 
 func TestOptions(t *testing.T) {
 	page := Options(rpg(t), cli.NewTool(scaffold.Commands()...))
-	upToDate(t, "options.md", page, "### rpg run\n", "### rpg txn show\n", "`--embedded`", "### rkcy new\n", "`--replace PATH`", "### rpg edge create player\n", "### rpg sim\n", "`--idempotency-key")
+	upToDate(t, "options.md", page, "### rpg run\n", "### rpg txn show\n", "`--embedded`", "### rkcy new\n",
+		"`--replace PATH`", "### rpg edge create player\n", "### rpg sim\n", "`--idempotency-key")
 }
 
 func TestJSON(t *testing.T) {
@@ -86,7 +87,9 @@ func TestJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	upToDate(t, "json.md", page,
-		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |", "| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |", "| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
+		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |",
+		"| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |",
+		"| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
 	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "doctor") {
 		t.Errorf("got %v, want an error that names the missing command doctor", err)
 	}
@@ -101,8 +104,11 @@ func TestConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	upToDate(t, "configuration.md", page,
-		"| `concerns[].partitions` | number | `4` | 1 to 4096 | ", "| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ", "| `edge.default_timeout` | duration | `30s` | 1ms to 10m | ",
-		"| `concerns[].retention.dead_letter` | duration | `30d` | 1m to forever | ", "| `storage.targets[].role` | text | `primary` | primary, secondary | ")
+		"| `concerns[].partitions` | number | `4` | 1 to 4096 | ",
+		"| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ",
+		"| `edge.default_timeout` | duration | `30s` | 1ms to 10m | ",
+		"| `concerns[].retention.dead_letter` | duration | `30d` | 1m to forever | ",
+		"| `storage.targets[].role` | text | `primary` | primary, secondary | ")
 	for _, line := range strings.Split(page, "\n") {
 		if strings.HasPrefix(line, "| `") && strings.HasSuffix(line, "|  |") && !strings.Contains(line, "name`") {
 			t.Errorf("a field has no description; give it a comment: %s", line)
@@ -115,7 +121,8 @@ func TestProto(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.", "| `accept` | string, repeated |", "of an rpc")
+	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.",
+		"| `accept` | string, repeated |", "of an rpc")
 	if _, err := Proto(t.Context(), "nowhere/at/all"); err != nil {
 		t.Errorf("a linked-in .proto file must be found without its directory: %v", err)
 	}

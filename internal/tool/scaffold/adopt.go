@@ -78,7 +78,10 @@ func (p *project) adopt(ctx context.Context, source importer.Config, stdout io.W
 	paths := []string{"cluster", "instances", "platform", "portal", "read", "transactions", "txns", "ws"}
 	for _, m := range messages {
 		key := m.Fields[0]
-		t := table{Message: m.Name, Concern: codegen.ConcernName(m.Name), Key: key.Name, Path: m.Table.Name, Creates: !m.ReadOnly(), Reads: !m.InsertOnly}
+		t := table{
+			Message: m.Name, Concern: codegen.ConcernName(m.Name), Key: key.Name, Path: m.Table.Name,
+			Creates: !m.ReadOnly(), Reads: !m.InsertOnly,
+		}
 		if !plainPath.MatchString(t.Path) {
 			t.Path = t.Concern
 		}

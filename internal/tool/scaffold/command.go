@@ -51,10 +51,12 @@ NAME is the name of the program and of its platform. With --from, it defaults to
 the database. If the project's directory already exists, it must be empty. The project
 depends on the version of Rocketcycle that this rkcy program was built from. If you built
 rkcy from a source checkout, pass the path of that checkout with --replace.`,
-		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new ledger --replace ~/rocketcycle\n  rkcy new --from postgres://shop@127.0.0.1/shop",
+		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new ledger --replace ~/rocketcycle\n" +
+			"  rkcy new --from postgres://shop@127.0.0.1/shop",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || len(args) == 0 && source.DSN == "" {
-				return usage(fmt.Errorf("%s takes one argument, the name of the project, but got %d; see %s --help", cmd.CommandPath(), len(args), cmd.CommandPath()))
+				return usage(fmt.Errorf("%s takes one argument, the name of the project, but got %d; see %s --help",
+					cmd.CommandPath(), len(args), cmd.CommandPath()))
 			}
 			return nil
 		},
@@ -78,7 +80,8 @@ rkcy from a source checkout, pass the path of that checkout with --replace.`,
 	cmd.Flags().StringVar(&module, "module", "", "`PATH` of the Go module (default: the project's name)")
 	cmd.Flags().StringVar(&dir, "dir", "", "create the project in the directory `DIR` (default: the project's name)")
 	cmd.Flags().StringVar(&replace, "replace", "", "`PATH` of a checkout of rocketcycle to build with, instead of a released version")
-	cmd.Flags().StringVar(&source.DSN, "from", "", "`ADDRESS` of a database whose tables become the Concerns, as postgres://user:password@host:port/name")
+	cmd.Flags().StringVar(&source.DSN, "from", "",
+		"`ADDRESS` of a database whose tables become the Concerns, as postgres://user:password@host:port/name")
 	tableFlags(cmd, &source)
 	return cmd
 }

@@ -82,7 +82,9 @@ func TestDev(t *testing.T) {
 		t.Skip("builds a project several times")
 	}
 	s := &devSession{t: t, dir: filepath.Join(traversableDir(t), "ledger"), lines: make(chan string, 1000)}
-	if err := execute(t, []string{"new", "ledger"}, []string{"--module", "example.com/ledger", "--dir", s.dir, "--replace", root(t)}); err != nil {
+	if err := execute(t, []string{"new", "ledger"}, []string{
+		"--module", "example.com/ledger", "--dir", s.dir, "--replace", root(t),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	output, input, err := os.Pipe()
@@ -155,7 +157,8 @@ func TestDev(t *testing.T) {
 	}
 	s.awaitReady()
 	s.post("/v1/accounts", `{"id":"dave","memo":"renamed"}`, "renamed")
-	if got := inProject(t, s.dir, nil, "build/ledger", "db", "sql", "SELECT memo FROM account WHERE id = 'carol'"); !strings.Contains(got, "new") {
+	if got := inProject(t, s.dir, nil, "build/ledger", "db", "sql",
+		"SELECT memo FROM account WHERE id = 'carol'"); !strings.Contains(got, "new") {
 		t.Errorf("the row has %s", got)
 	}
 

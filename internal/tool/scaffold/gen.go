@@ -76,7 +76,8 @@ Run the command in the directory that contains go.mod.`,
 	cmd.Flags().StringVar(&flags.protos, "proto", "proto", "`DIR` that contains the .proto files")
 	cmd.Flags().StringVar(&flags.typeScript, "typescript", "", "also generate TypeScript types in `DIR`")
 	cmd.Flags().StringVar(&flags.export, "export", "", "also write the .proto files that clients need, with their imports, to `DIR`")
-	cmd.Flags().BoolVar(&flags.verify, "verify", false, "only check the generated code, without writing any files, and fail if it is out of date")
+	cmd.Flags().BoolVar(&flags.verify, "verify", false,
+		"only check the generated code, without writing any files, and fail if it is out of date")
 	return cmd
 }
 
@@ -105,7 +106,8 @@ func (f genFlags) check() error {
 	at, err := filepath.Abs(f.export)
 	for ; err == nil && at != filepath.Dir(at); at = filepath.Dir(at) {
 		if info, err := os.Stat(at); err == nil && os.SameFile(info, protos) {
-			return fmt.Errorf("--export: %s is within %s, which holds the project's .proto files; choose a directory outside it", f.export, f.protos)
+			return fmt.Errorf("--export: %s is within %s, which holds the project's .proto files; choose a directory outside it",
+				f.export, f.protos)
 		}
 	}
 	return err
@@ -147,7 +149,8 @@ func verifyTrees(cmd *cobra.Command, trees []genTree) error {
 		count += len(tree.files)
 	}
 	if len(problems) > 0 {
-		return refused(fmt.Errorf("generated code is out of date; run %s without --verify\n\t%s", cmd.CommandPath(), strings.Join(problems, "\n\t")))
+		return refused(fmt.Errorf("generated code is out of date; run %s without --verify\n\t%s",
+			cmd.CommandPath(), strings.Join(problems, "\n\t")))
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(), "%d generated files are up to date\n", count)
 	return err

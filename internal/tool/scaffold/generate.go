@@ -79,7 +79,8 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 // generateGo runs protoc-gen-go in-process.
 func generateGo(plugin *protogen.Plugin) error {
 	plugin.SupportedFeatures = internal_gengo.SupportedFeatures
-	plugin.SupportedEditionsMinimum, plugin.SupportedEditionsMaximum = internal_gengo.SupportedEditionsMinimum, internal_gengo.SupportedEditionsMaximum
+	plugin.SupportedEditionsMinimum, plugin.SupportedEditionsMaximum = internal_gengo.SupportedEditionsMinimum,
+		internal_gengo.SupportedEditionsMaximum
 	for _, f := range plugin.Files {
 		if f.Generate {
 			internal_gengo.GenerateFile(plugin, f)

@@ -30,8 +30,9 @@ with the original. If you use --verify without --table, the command imports noth
 the tables in the .proto file from an earlier import.
 
 Run the command in the directory that contains go.mod.`,
-		Example: "  rkcy import --dsn postgres://shop@127.0.0.1/shop --table stock --table wallet\n  rkcy import --dsn postgres://shop@127.0.0.1/shop --verify",
-		Args:    noArguments,
+		Example: "  rkcy import --dsn postgres://shop@127.0.0.1/shop --table stock --table wallet\n" +
+			"  rkcy import --dsn postgres://shop@127.0.0.1/shop --verify",
+		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(cfg.Tables) == 0 && !cfg.Verify {
 				return usage(errors.New("name at least one table with --table"))
@@ -40,7 +41,8 @@ Run the command in the directory that contains go.mod.`,
 		},
 	}
 	tableFlags(cmd, &cfg)
-	cmd.Flags().BoolVar(&cfg.Verify, "verify", false, "check that the platform can read every row and write it back unchanged; the check writes only to temporary tables")
+	cmd.Flags().BoolVar(&cfg.Verify, "verify", false,
+		"check that the platform can read every row and write it back unchanged; the check writes only to temporary tables")
 	databaseFlags(cmd, &cfg)
 	return cmd
 }
@@ -64,7 +66,8 @@ The triggers then also reject writes by every other role.`,
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return withDatabase(cmd, &cfg, importer.Config.Guard) },
 	}
-	cmd.Flags().StringVar(&cfg.StorageRole, "storage-role", "", "allow writes only by this database `ROLE`, which only the platform's storage workers should use")
+	cmd.Flags().StringVar(&cfg.StorageRole, "storage-role", "",
+		"allow writes only by this database `ROLE`, which only the platform's storage workers should use")
 	databaseFlags(cmd, &cfg)
 	return cmd
 }
@@ -79,17 +82,23 @@ func noArguments(cmd *cobra.Command, args []string) error {
 // tableFlags adds the flags that select tables and columns.
 func tableFlags(cmd *cobra.Command, cfg *importer.Config) {
 	flags := cmd.Flags()
-	flags.StringArrayVar(&cfg.Tables, "table", nil, "`NAME` of a table to import, optionally qualified as SCHEMA.TABLE; repeat the flag for each table")
-	flags.StringArrayVar(&cfg.Without, "without", nil, "`TABLE.COLUMN` to exclude from the import; the platform neither reads nor changes it")
-	flags.StringArrayVar(&cfg.ReadOnly, "read-only", nil, "`TABLE.COLUMN` that other programs continue to write and the platform only reads; give just TABLE to cover all its columns")
-	flags.StringArrayVar(&cfg.Accept, "accept", nil, "`NAME` of a trigger, constraint, index or other feature that the platform cannot enforce; import the table anyway, and leave it to your handlers to comply with that rule")
+	flags.StringArrayVar(&cfg.Tables, "table", nil,
+		"`NAME` of a table to import, optionally qualified as SCHEMA.TABLE; repeat the flag for each table")
+	flags.StringArrayVar(&cfg.Without, "without", nil,
+		"`TABLE.COLUMN` to exclude from the import; the platform neither reads nor changes it")
+	flags.StringArrayVar(&cfg.ReadOnly, "read-only", nil, "`TABLE.COLUMN` that other programs continue to write and "+
+		"the platform only reads; give just TABLE to cover all its columns")
+	flags.StringArrayVar(&cfg.Accept, "accept", nil, "`NAME` of a trigger, constraint, index or other feature that "+
+		"the platform cannot enforce; import the table anyway, and leave it to your handlers to comply with that rule")
 }
 
 func databaseFlags(cmd *cobra.Command, cfg *importer.Config) {
 	flags := cmd.Flags()
-	flags.StringVar(&cfg.DSN, "dsn", "", "`ADDRESS` of the database, as postgres://user:password@host:port/name (default: $RKCY_POSTGRES_DSN)")
+	flags.StringVar(&cfg.DSN, "dsn", "",
+		"`ADDRESS` of the database, as postgres://user:password@host:port/name (default: $RKCY_POSTGRES_DSN)")
 	flags.StringVar(&cfg.Protos, "proto", "proto", "`DIR` that contains the .proto files")
-	flags.StringVar(&cfg.Out, "out", importedFile, "path of the .proto `FILE` that describes the imported tables, relative to the --proto directory")
+	flags.StringVar(&cfg.Out, "out", importedFile,
+		"path of the .proto `FILE` that describes the imported tables, relative to the --proto directory")
 }
 
 func withDatabase(cmd *cobra.Command, cfg *importer.Config, do func(importer.Config, context.Context, io.Writer) error) error {

@@ -63,15 +63,16 @@ func newProject(ctx context.Context, name, modulePath, dir, replace string) (*pr
 	errorf := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	switch {
 	case !utf8.ValidString(name) || !validName.MatchString(name):
-		errorf("the name %q is not allowed; use lowercase letters, digits and single hyphens, starting with a letter, e.g. ticket-shop", name)
+		errorf("the name %q is not allowed; use lowercase letters, digits and single hyphens, "+
+			"starting with a letter, e.g. ticket-shop", name)
 	case len(name) > maxName:
 		errorf("the name %q has %d characters; at most %d are allowed", name, len(name), maxName)
 	case name == "rkcy" || name == "main" || name == "internal" || name == "vendor" || name == "google" || name == "imported":
 		errorf("the name %q is reserved; choose another", name)
 	}
 	p := &project{
-		Name: name, Module: modulePath, dir: dir, ProtoPackage: strings.ReplaceAll(name, "-", "_"), GoPackage: strings.ReplaceAll(name, "-", "") + "v1",
-		Go: goVersion, Gateway: gatewayVersion, GoGRPC: goGRPCVersion,
+		Name: name, Module: modulePath, dir: dir, ProtoPackage: strings.ReplaceAll(name, "-", "_"),
+		GoPackage: strings.ReplaceAll(name, "-", "") + "v1", Go: goVersion, Gateway: gatewayVersion, GoGRPC: goGRPCVersion,
 	}
 	for _, word := range strings.Split(name, "-") {
 		if word != "" {
@@ -167,7 +168,8 @@ func (p *project) findPlatform(replace string) error {
 	if dir := checkout(); dir != "" {
 		at = dir
 	}
-	return fmt.Errorf("this rkcy was built from a checkout, not from a version that the go command can fetch; to build the project with that checkout, pass --replace %s", at)
+	return fmt.Errorf("this rkcy was built from a checkout, not from a version that the go command can fetch; "+
+		"to build the project with that checkout, pass --replace %s", at)
 }
 
 // released returns the platform version that a program was built with, or "" if that version cannot

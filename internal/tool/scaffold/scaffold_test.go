@@ -55,19 +55,21 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 		name, module, dir, replace string
 		want                       []string
 	}{
-		"as it must be":      {"ticket-shop", "example.com/shop", filepath.Join(dir, "new"), checkout, nil},
-		"upper case":         {"Ledger", "", filepath.Join(dir, "a"), checkout, []string{`"Ledger"`, "lowercase"}},
-		"nothing":            {"", "", filepath.Join(dir, "a"), checkout, []string{"name"}},
-		"a path":             {"a/b", "", filepath.Join(dir, "a"), checkout, []string{`"a/b"`}},
-		"two hyphens":        {"a--b", "", filepath.Join(dir, "a"), checkout, []string{`"a--b"`}},
-		"hyphen at the end":  {"a-", "", filepath.Join(dir, "a"), checkout, []string{`"a-"`}},
-		"not UTF-8":          {"a\xff", "", filepath.Join(dir, "a"), checkout, []string{`\xff`}},
-		"too long":           {strings.Repeat("a", maxName+1), "", filepath.Join(dir, "a"), checkout, []string{"30"}},
-		"taken":              {"google", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
-		"no module":          {"a", "example.com/ shop", filepath.Join(dir, "a"), checkout, []string{"--module", "example.com/ shop"}},
-		"of Go":              {"a", "cmd/a", filepath.Join(dir, "a"), checkout, []string{"--module", "is reserved by Go"}},
-		"name of a package":  {"log", "", filepath.Join(dir, "a"), checkout, []string{"--module", `"log" is a standard library package`, "example.com/log"}},
-		"a package":          {"a", "encoding/json", filepath.Join(dir, "a"), checkout, []string{"--module", `"encoding/json" is a standard library package`}},
+		"as it must be":     {"ticket-shop", "example.com/shop", filepath.Join(dir, "new"), checkout, nil},
+		"upper case":        {"Ledger", "", filepath.Join(dir, "a"), checkout, []string{`"Ledger"`, "lowercase"}},
+		"nothing":           {"", "", filepath.Join(dir, "a"), checkout, []string{"name"}},
+		"a path":            {"a/b", "", filepath.Join(dir, "a"), checkout, []string{`"a/b"`}},
+		"two hyphens":       {"a--b", "", filepath.Join(dir, "a"), checkout, []string{`"a--b"`}},
+		"hyphen at the end": {"a-", "", filepath.Join(dir, "a"), checkout, []string{`"a-"`}},
+		"not UTF-8":         {"a\xff", "", filepath.Join(dir, "a"), checkout, []string{`\xff`}},
+		"too long":          {strings.Repeat("a", maxName+1), "", filepath.Join(dir, "a"), checkout, []string{"30"}},
+		"taken":             {"google", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
+		"no module":         {"a", "example.com/ shop", filepath.Join(dir, "a"), checkout, []string{"--module", "example.com/ shop"}},
+		"of Go":             {"a", "cmd/a", filepath.Join(dir, "a"), checkout, []string{"--module", "is reserved by Go"}},
+		"name of a package": {"log", "", filepath.Join(dir, "a"), checkout,
+			[]string{"--module", `"log" is a standard library package`, "example.com/log"}},
+		"a package": {"a", "encoding/json", filepath.Join(dir, "a"), checkout,
+			[]string{"--module", `"encoding/json" is a standard library package`}},
 		"not quite one":      {"log", "example.com/log", filepath.Join(dir, "new"), checkout, nil},
 		"not empty":          {"a", "", full, checkout, []string{"not empty", "something"}},
 		"a file":             {"a", "", file, checkout, []string{"not a directory"}},
@@ -142,7 +144,8 @@ func TestTransferIsSmall(t *testing.T) {
 	var names []string
 	lines := 0
 	for _, f := range files {
-		if strings.HasSuffix(f.Name, "_test.go") || strings.HasSuffix(f.Name, ".md") || slices.Contains([]string{"go.mod", "GNUmakefile", ".gitignore"}, f.Name) {
+		if strings.HasSuffix(f.Name, "_test.go") || strings.HasSuffix(f.Name, ".md") ||
+			slices.Contains([]string{"go.mod", "GNUmakefile", ".gitignore"}, f.Name) {
 			continue
 		}
 		names, lines = append(names, f.Name), lines+strings.Count(f.Content, "\n")
@@ -174,8 +177,9 @@ func TestReleased(t *testing.T) {
 		info debug.BuildInfo
 		want string
 	}{
-		"fetched":             {debug.BuildInfo{Main: own}, "v1.2.3"},
-		"a commit, fetched":   {debug.BuildInfo{Main: module(modulePath, "v0.0.0-20260101000000-0123456789ab", "h1:x=")}, "v0.0.0-20260101000000-0123456789ab"},
+		"fetched": {debug.BuildInfo{Main: own}, "v1.2.3"},
+		"a commit, fetched": {debug.BuildInfo{Main: module(modulePath, "v0.0.0-20260101000000-0123456789ab", "h1:x=")},
+			"v0.0.0-20260101000000-0123456789ab"},
 		"a commit, built":     {debug.BuildInfo{Main: module(modulePath, "v0.0.0-20260101000000-0123456789ab+dirty", "")}, ""},
 		"a release, built":    {debug.BuildInfo{Main: module(modulePath, "v1.2.3", "")}, ""},
 		"without a version":   {debug.BuildInfo{Main: module(modulePath, "(devel)", "")}, ""},
@@ -226,12 +230,15 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitUsage, "directory proto not found")
 	must(os.Mkdir("proto", 0o755))
 	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "no .proto file")
-	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; option go_package = "example.com/a/proto"; message A { strin id = 1; }`), 0o600))
+	must(os.WriteFile("proto/a.proto",
+		[]byte(`syntax = "proto3"; package a; option go_package = "example.com/a/proto"; message A { strin id = 1; }`), 0o600))
 	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "strin")
-	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
+	must(os.WriteFile("proto/a.proto",
+		[]byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
 		message A { option (rkcy.v1.concern) = {}; string id = 1; }`), 0o600))
 	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "key")
-	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
+	must(os.WriteFile("proto/a.proto",
+		[]byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
 		message A { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }`), 0o600))
 	must(os.WriteFile("proto/gone.rkcy.go", []byte("// Code generated by protoc-gen-rkcy. DO NOT EDIT.\n// source: gone.proto\n"), 0o600))
 	wants(execute(t, []string{"gen"}, []string{"--verify"}), edgecmd.ExitRefused, "a.rkcy.go is missing")
@@ -244,7 +251,8 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 		t.Errorf("the methods of vtprotobuf were not generated: %v", err)
 	}
 	// Removing a field without reserving it is rejected, because stored data may still contain it.
-	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
+	must(os.WriteFile("proto/a.proto",
+		[]byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
 		message A { option (rkcy.v1.concern) = {}; string key = 2 [(rkcy.v1.field).key = true]; }`), 0o600))
 	before, err := os.ReadFile("proto/a.pb.go")
 	must(err)
@@ -312,7 +320,9 @@ func traversableDir(t *testing.T) string {
 // A new project builds, passes its tests and runs without changes.
 func TestNew(t *testing.T) {
 	dir := filepath.Join(traversableDir(t), "ticket-shop")
-	if err := execute(t, []string{"new", "ticket-shop"}, []string{"--module", "example.com/ticket-shop", "--dir", dir, "--replace", root(t)}); err != nil {
+	if err := execute(t, []string{"new", "ticket-shop"}, []string{
+		"--module", "example.com/ticket-shop", "--dir", dir, "--replace", root(t),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	env := []string{"GOFLAGS=-mod=mod -ldflags=-w"}
@@ -343,7 +353,8 @@ func TestNew(t *testing.T) {
 	at := append(env, "TICKET_SHOP_EDGE="+runProject(t, dir, env, "ticket-shop").GRPC)
 	inProject(t, dir, at, "build/ticket-shop", "edge", "create", "account", "id=alice", "balance=100")
 	inProject(t, dir, at, "build/ticket-shop", "edge", "create", "account", "id=bob")
-	if got := inProject(t, dir, at, "build/ticket-shop", "edge", "transfer", "from=alice", "to=bob", "amount=30"); !strings.Contains(got, "balance: 30") {
+	if got := inProject(t, dir, at, "build/ticket-shop", "edge", "transfer", "from=alice", "to=bob",
+		"amount=30"); !strings.Contains(got, "balance: 30") {
 		t.Errorf("transfer: %s", got)
 	}
 }
@@ -353,7 +364,8 @@ func TestNew(t *testing.T) {
 func runProject(t *testing.T, dir string, env []string, name string) (at cli.Addresses) {
 	t.Helper()
 	ready := filepath.Join(dir, "ready.json")
-	cmd := exec.Command("build/"+name, "run", "--embedded", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
+	cmd := exec.Command("build/"+name, "run", "--embedded", "--set", "edge.http=127.0.0.1:0",
+		"--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, append(os.Environ(), env...), t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

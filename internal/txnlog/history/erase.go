@@ -126,12 +126,15 @@ func (x *eraser) rewrite(ctx context.Context, tx pgx.Tx, row int64) error {
 		return err
 	}
 	r := b.finish()
-	if _, err = tx.Exec(ctx, "UPDATE rkcy_outcome SET terms = $2, records = $3 WHERE id = $1", row, r.Terms, r.Records); err != nil || len(retries.entries) == 0 {
+	if _, err = tx.Exec(ctx, "UPDATE rkcy_outcome SET terms = $2, records = $3 WHERE id = $1", row, r.Terms,
+		r.Records); err != nil || len(retries.entries) == 0 {
 		return err
 	}
 	// A key names its caller, so it moves to a row that expires with the idempotency window.
-	_, err = tx.Exec(ctx, `INSERT INTO rkcy_outcome (written, first, last, generation, partition, hashed, history, key_terms, hashes, terms, records)
-SELECT written, first, last, generation, partition, hashed, false, key_terms, hashes, '{}', $2 FROM rkcy_outcome WHERE id = $1`, row, retries.finish().Records)
+	_, err = tx.Exec(ctx,
+		`INSERT INTO rkcy_outcome (written, first, last, generation, partition, hashed, history, key_terms, hashes, terms, records)
+SELECT written, first, last, generation, partition, hashed, false, key_terms, hashes, '{}', $2 FROM rkcy_outcome WHERE id = $1`,
+		row, retries.finish().Records)
 	return err
 }
 
@@ -185,7 +188,8 @@ func erased(response []byte) (*rkcyv1.Response, error) {
 	}
 	r = txnlog.Erased(r)
 	r.Txn, err = proto.Marshal(&rkcyv1.Transaction{
-		Id: own.GetId(), SubmitTimeMs: own.GetSubmitTimeMs(), Mode: own.GetMode(), Request: own.GetRequest(), Call: &rkcyv1.Step{Function: own.GetCall().GetFunction()},
+		Id: own.GetId(), SubmitTimeMs: own.GetSubmitTimeMs(), Mode: own.GetMode(), Request: own.GetRequest(),
+		Call: &rkcyv1.Step{Function: own.GetCall().GetFunction()},
 	})
 	return r, err
 }

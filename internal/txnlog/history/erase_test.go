@@ -23,9 +23,11 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	table, pool := open(t)
 	now := time.Now()
 	paid, failed, retry, other := history.IDAt(now, 1), history.IDAt(now, 2), history.IDAt(now, 3), history.IDAt(now, 4)
-	failure := protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "secret is overdrawn").With(errdetail.Key, "secret").With(errdetail.Saga, errdetail.SagaCompensated))
+	failure := protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
+		"secret is overdrawn").With(errdetail.Key, "secret").With(errdetail.Saga, errdetail.SagaCompensated))
 	records := []record.Record{
-		trade(t, paid, "secret's account", "secret", "bert", nil), trade(t, failed, "", "bert", "secret", failure), trade(t, other, "", "bert", "carl", nil),
+		trade(t, paid, "secret's account", "secret", "bert", nil), trade(t, failed, "", "bert", "secret", failure),
+		trade(t, other, "", "bert", "carl", nil),
 	}
 	// A retry that waited for the original has its results, but no steps. It is in another row.
 	repeated, err := proto.Marshal(&rkcyv1.Response{TxnId: retry[:], OriginalTxnId: paid[:], Value: []byte("secret")})
@@ -57,7 +59,8 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	}
 	naming := func(key string) (ids []txn.ID) {
 		t.Helper()
-		if err := table.Naming(t.Context(), []history.Instance{{Concern: "character", Key: key}}, func(id txn.ID, _ *rkcyv1.Transaction, _ []*rkcyv1.Step) { ids = append(ids, id) }); err != nil {
+		if err := table.Naming(t.Context(), []history.Instance{{Concern: "character", Key: key}},
+			func(id txn.ID, _ *rkcyv1.Transaction, _ []*rkcyv1.Step) { ids = append(ids, id) }); err != nil {
 			t.Fatal(err)
 		}
 		return ids
@@ -81,7 +84,8 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 		t.Errorf("%d rows still have the text, and Naming finds %v", n, naming("secret"))
 	}
 	for id, want := range map[txn.ID]txnlog.Rank{paid: txnlog.RankCommitted, failed: txnlog.RankAborted, retry: txnlog.RankCommitted} {
-		if e, ok, err := table.Find(t.Context(), id); !ok || err != nil || txnlog.RankOf(e.Answer) != want || e.Ended.Sub(now).Abs() > time.Second {
+		if e, ok, err := table.Find(t.Context(), id); !ok || err != nil || txnlog.RankOf(e.Answer) != want ||
+			e.Ended.Sub(now).Abs() > time.Second {
 			t.Errorf("Find(%v) = %v, %v, %v; want rank %v and the original time", id, e, ok, err, want)
 		}
 	}

@@ -30,7 +30,8 @@ func (t *Table) Write(ctx context.Context, records ...record.Record) error {
 	}
 	rows, err := Rows(blocks)
 	for _, r := range rows {
-		_, failed := t.pool.Exec(ctx, `INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
+		_, failed := t.pool.Exec(ctx,
+			`INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
 VALUES (0, 0, false, true, '{}', '{}', $1, $2, $3, $4)`, r.First, r.Last, r.Terms, r.Records)
 		err = errors.Join(err, failed)
 	}

@@ -171,7 +171,8 @@ func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64
 	var at rowAt
 	var first time.Time
 	n := 0
-	err := t.query(ctx, false, fmt.Sprintf("SELECT first, last, id FROM rkcy_outcome WHERE %s LIMIT %d", strings.Join(r.where, " AND "), maxSortedRows+1), r.args, []any{&first, &at.last, &at.id}, func() error {
+	err := t.query(ctx, false, fmt.Sprintf("SELECT first, last, id FROM rkcy_outcome WHERE %s LIMIT %d",
+		strings.Join(r.where, " AND "), maxSortedRows+1), r.args, []any{&first, &at.last, &at.id}, func() error {
 		n++
 		if !at.last.Before(q.Since) && (q.Until.IsZero() || first.Before(q.Until)) && (q.After == Place{} || !first.After(q.After.Ended)) {
 			r.list = append(r.list, at)
@@ -192,8 +193,8 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 			ids = append(ids, at.id)
 		}
 		r.list = r.list[len(ids):]
-		err := r.table.query(ctx, false, "SELECT last, records FROM rkcy_outcome WHERE id = ANY($1) ORDER BY last DESC, id DESC", []any{ids}, []any{&r.last.last, &transactions},
-			func() error { return take(r.last.last, transactions) })
+		err := r.table.query(ctx, false, "SELECT last, records FROM rkcy_outcome WHERE id = ANY($1) ORDER BY last DESC, id DESC",
+			[]any{ids}, []any{&r.last.last, &transactions}, func() error { return take(r.last.last, transactions) })
 		return len(r.list) > 0, err
 	}
 	where, args := slices.Clone(r.where), slices.Clone(r.args)
@@ -219,10 +220,11 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 		sql += " WHERE " + strings.Join(where, " AND ")
 	}
 	got := 0
-	err = r.table.query(ctx, true, fmt.Sprintf("%s ORDER BY last DESC, id DESC LIMIT %d", sql, n), args, []any{&r.last.last, &r.last.id, &transactions}, func() error {
-		got++
-		return take(r.last.last, transactions)
-	})
+	err = r.table.query(ctx, true, fmt.Sprintf("%s ORDER BY last DESC, id DESC LIMIT %d", sql, n), args,
+		[]any{&r.last.last, &r.last.id, &transactions}, func() error {
+			got++
+			return take(r.last.last, transactions)
+		})
 	return got == n, err
 }
 
@@ -307,9 +309,11 @@ func (s *search) take(last time.Time, transactions []byte) error {
 func (s *search) wants(e entry, terms []int64) bool {
 	has := func(t int64) bool { return slices.Contains(terms, t) }
 	at := Place{e.ended, e.id}
-	return (s.Since.IsZero() || !e.ended.Before(s.Since)) && (s.Until.IsZero() || e.ended.Before(s.Until)) && (s.After == Place{} || s.After.before(at)) &&
+	return (s.Since.IsZero() || !e.ended.Before(s.Since)) && (s.Until.IsZero() || e.ended.Before(s.Until)) &&
+		(s.After == Place{} || s.After.before(at)) &&
 		e.took() >= s.Least && (len(s.States) == 0 || slices.Contains(s.States, e.rank.State())) &&
-		!slices.ContainsFunc(s.all, func(t int64) bool { return !has(t) }) && !slices.ContainsFunc(s.groups, func(g []int64) bool { return !slices.ContainsFunc(g, has) })
+		!slices.ContainsFunc(s.all, func(t int64) bool { return !has(t) }) &&
+		!slices.ContainsFunc(s.groups, func(g []int64) bool { return !slices.ContainsFunc(g, has) })
 }
 
 func newEnded(at Place, r *rkcyv1.Response) (Ended, error) {

@@ -28,7 +28,8 @@ func TableIn(target any) *Table {
 // index scan if ordered is true, and a bitmap scan otherwise.
 func (t *Table) query(ctx context.Context, ordered bool, sql string, args, into []any, each func() error) error {
 	return pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_indexscan', $1, true), set_config('enable_bitmapscan', $2, true)",
+		if _, err := tx.Exec(ctx, "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_indexscan', "+
+			"$1, true), set_config('enable_bitmapscan', $2, true)",
 			strconv.FormatBool(ordered), strconv.FormatBool(!ordered)); err != nil {
 			return err
 		}

@@ -53,12 +53,17 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	}
 	// This helper returns a step result that contains a serialized character.
 	of := func(key string) *rkcyv1.StepResult {
-		value := fmt.Sprintf("\x0a\x24%s\x12\x240199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\x1a\x10Number %09d\x32\x12\x0a\x02i1\x12\x0ca rusty rope", key, rand.IntN(1e9)) //nolint:gosec // test data needs no secure randomness
+		//nolint:gosec // test data needs no secure randomness
+		value := fmt.Sprintf(
+			"\x0a\x24%s\x12\x240199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\x1a\x10Number %09d\x32\x12\x0a\x02i1\x12\x0ca rusty rope",
+			key, rand.IntN(1e9))
 		return &rkcyv1.StepResult{Value: []byte(value), Version: 9}
 	}
 	own, err := proto.Marshal(&rkcyv1.Transaction{
-		Id: id[:], SubmitTimeMs: id.Time().UnixMilli(), DeadlineMs: id.Time().UnixMilli() + 30_000, EffectiveTimeMs: id.Time().UnixMilli(), Request: "Trade", Caller: caller,
-		ReplyTo: &rkcyv1.ReplyTo{Partition: 3, Edge: 1 << 60}, Call: &rkcyv1.Step{Function: "rpg.v1.RpgService.Trade", Payload: []byte(from + to)},
+		Id: id[:], SubmitTimeMs: id.Time().UnixMilli(), DeadlineMs: id.Time().UnixMilli() + 30_000,
+		EffectiveTimeMs: id.Time().UnixMilli(), Request: "Trade", Caller: caller,
+		ReplyTo: &rkcyv1.ReplyTo{Partition: 3, Edge: 1 << 60},
+		Call:    &rkcyv1.Step{Function: "rpg.v1.RpgService.Trade", Payload: []byte(from + to)},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +76,9 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	if err != nil {
 		t.Fatal(err)
 	}
-	value, err := proto.Marshal(&rkcyv1.Response{TxnId: id[:], Edge: 7, Attempts: 1, Error: failure, Txn: own, Calls: calls, Value: []byte(to)})
+	value, err := proto.Marshal(&rkcyv1.Response{
+		TxnId: id[:], Edge: 7, Attempts: 1, Error: failure, Txn: own, Calls: calls, Value: []byte(to),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,8 +91,10 @@ func fillMany(t testing.TB, table *history.Table, pool *pgxpool.Pool, now time.T
 	t.Helper()
 	own := min(n, 1_000_000)
 	fill(t, table, now, own)
-	if _, err := pool.Exec(t.Context(), `INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
-SELECT 0, 0, false, true, '{}', '{}', first - n * interval '30 days', last - n * interval '30 days', terms, records FROM rkcy_outcome, generate_series(1, $1) AS n`, n/own-1); err != nil {
+	if _, err := pool.Exec(t.Context(),
+		`INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
+SELECT 0, 0, false, true, '{}', '{}', first - n * interval '30 days', last - n * interval '30 days', terms, records FROM rkcy_outcome, generate_series(1, $1) AS n`,
+		n/own-1); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -103,8 +112,10 @@ func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 			failure = &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "it has 5 gold, not 10"}
 		}
 		at := now.Add(-time.Duration(n-i) * (30 * 24 * time.Hour / time.Duration(n)))
-		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(characters)) } //nolint:gosec // test data needs no secure randomness
-		if records = append(records, trade(t, history.IDAt(at, i), fmt.Sprint("key:", i%1000), key(), key(), failure)); len(records) == batch || i == n-1 {
+		//nolint:gosec // test data needs no secure randomness
+		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(characters)) }
+		if records = append(records, trade(t, history.IDAt(at, i), fmt.Sprint("key:", i%1000), key(), key(),
+			failure)); len(records) == batch || i == n-1 {
 			if err := table.Write(t.Context(), records...); err != nil {
 				t.Fatal(err)
 			}
@@ -138,15 +149,21 @@ func TestSearch(t *testing.T) {
 		query history.Query
 		want  []txn.ID
 	}{
-		"an instance":             {history.Query{Instances: brock}, []txn.ID{late, mine}},
-		"one of several":          {history.Query{Instances: append([]history.Instance{{Concern: "player", Key: "thora"}, {Concern: "character", Key: "silva"}}, brock...)}, []txn.ID{late, mine}},
-		"that committed":          {history.Query{Instances: brock, States: []string{txnlog.StateCommitted}, Request: "Trade"}, []txn.ID{mine}},
-		"that was refused":        {history.Query{Caller: "key:shop", States: []string{txnlog.StateAborted}}, []txn.ID{late}},
-		"the next page":           {history.Query{Instances: brock, After: history.Place{Ended: slow.Time, ID: late}}, []txn.ID{mine}},
-		"a time":                  {history.Query{Since: yesterday, Until: yesterday.Add(time.Minute), Caller: "key:shop"}, []txn.ID{mine}},
-		"before that time":        {history.Query{Instances: brock, Until: yesterday}, nil},
-		"a caller and a command":  {history.Query{Caller: "key:shop", Commands: []history.Command{{Concern: "character", Name: "DebitFunds"}}}, []txn.ID{late, mine}},
-		"a function":              {history.Query{Instances: brock, Functions: []string{"Gift", "rpg.v1.RpgService.Trade"}}, []txn.ID{late, mine}},
+		"an instance": {history.Query{Instances: brock}, []txn.ID{late, mine}},
+		"one of several": {history.Query{
+			Instances: append([]history.Instance{{Concern: "player", Key: "thora"}, {Concern: "character", Key: "silva"}},
+				brock...),
+		}, []txn.ID{late, mine}},
+		"that committed":   {history.Query{Instances: brock, States: []string{txnlog.StateCommitted}, Request: "Trade"}, []txn.ID{mine}},
+		"that was refused": {history.Query{Caller: "key:shop", States: []string{txnlog.StateAborted}}, []txn.ID{late}},
+		"the next page":    {history.Query{Instances: brock, After: history.Place{Ended: slow.Time, ID: late}}, []txn.ID{mine}},
+		"a time":           {history.Query{Since: yesterday, Until: yesterday.Add(time.Minute), Caller: "key:shop"}, []txn.ID{mine}},
+		"before that time": {history.Query{Instances: brock, Until: yesterday}, nil},
+		"a caller and a command": {history.Query{
+			Caller: "key:shop", Commands: []history.Command{{Concern: "character", Name: "DebitFunds"}},
+		}, []txn.ID{late, mine}},
+		"a function": {history.Query{Instances: brock, Functions: []string{"Gift", "rpg.v1.RpgService.Trade"}},
+			[]txn.ID{late, mine}},
 		"the function of a step":  {history.Query{Caller: "key:shop", Functions: []string{"Settle"}}, []txn.ID{late, mine}},
 		"a function that is rare": {history.Query{Functions: []string{"Gift"}}, nil},
 		"a call within a step":    {history.Query{Instances: []history.Instance{{Concern: "character", Key: "silva"}}}, []txn.ID{mine}},
@@ -167,7 +184,8 @@ func TestSearch(t *testing.T) {
 			var ids []txn.ID
 			for _, e := range found {
 				ids = append(ids, e.ID)
-				if e.Txn.GetRequest() != "Trade" || e.Txn.GetCall().GetFunction() == "" || len(e.Answer.GetCalls()) == 0 || e.Ended.Before(e.ID.Time()) {
+				if e.Txn.GetRequest() != "Trade" || e.Txn.GetCall().GetFunction() == "" ||
+					len(e.Answer.GetCalls()) == 0 || e.Ended.Before(e.ID.Time()) {
 					t.Errorf("%v", e)
 				}
 			}
@@ -193,7 +211,8 @@ func TestSearch(t *testing.T) {
 			t.Logf("%v of %d transactions", time.Since(began).Round(10*time.Microsecond), *ended)
 			all, q.After = append(all, found...), next
 		}
-		if !slices.IsSortedFunc(all, func(a, b history.Ended) int { return b.Ended.Compare(a.Ended) }) || all[0].Ended.Sub(all[349].Ended) > 360*50*(30*24*time.Hour/time.Duration(min(*ended, 1_000_000))) {
+		if !slices.IsSortedFunc(all, func(a, b history.Ended) int { return b.Ended.Compare(a.Ended) }) ||
+			all[0].Ended.Sub(all[349].Ended) > 360*50*(30*24*time.Hour/time.Duration(min(*ended, 1_000_000))) {
 			t.Errorf("from %v to %v", all[0].Ended, all[349].Ended)
 		}
 	})
@@ -213,8 +232,12 @@ func TestSearchRejectsLimitBelowOne(t *testing.T) {
 func TestSearchSkipsDuplicates(t *testing.T) {
 	table, _ := open(t)
 	one, two := history.IDAt(time.Now(), 1), history.IDAt(time.Now(), 2)
-	stuck := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}})
-	undone := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Message: "\x00undone", Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}})
+	stuck := trade(t, two, "", "a", "b", &rkcyv1.Error{
+		Code: errcode.Aborted, Details: map[string]string{errdetail.Saga: errdetail.SagaStuck},
+	})
+	undone := trade(t, two, "", "a", "b", &rkcyv1.Error{
+		Code: errcode.Aborted, Message: "\x00undone", Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated},
+	})
 	undone.Time = undone.Time.Add(time.Second)
 	for _, row := range [][]record.Record{
 		{trade(t, one, "", "a", "b", nil)}, {trade(t, one, "", "a", "b", nil), stuck, stuck}, {undone, stuck}, {undone},
@@ -224,7 +247,8 @@ func TestSearchSkipsDuplicates(t *testing.T) {
 		}
 	}
 	found, _, err := table.Search(t.Context(), history.Query{Limit: 10})
-	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != txnlog.StateAborted || found[1].State != txnlog.StateCommitted {
+	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != txnlog.StateAborted ||
+		found[1].State != txnlog.StateCommitted {
 		t.Fatalf("%v, %v", found, err)
 	}
 	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != txnlog.StateAborted {
@@ -249,7 +273,8 @@ func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
 		if e, _, err := table.Find(t.Context(), id); err != nil || e.State != txnlog.StateCommitted {
 			t.Errorf("%s: Find returned %q, %v", name, e.State, err)
 		}
-		if found, _, err := table.Search(t.Context(), history.Query{Limit: 10}); err != nil || len(found) != 1 || found[0].State != txnlog.StateCommitted {
+		if found, _, err := table.Search(t.Context(), history.Query{Limit: 10}); err != nil || len(found) != 1 ||
+			found[0].State != txnlog.StateCommitted {
 			t.Errorf("%s: Search returned %v, %v", name, found, err)
 		}
 	}
@@ -262,7 +287,8 @@ func BenchmarkWrite(b *testing.B) {
 	const batch = 10_000
 	records := make([]record.Record, batch)
 	for i := range records {
-		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(1000)) } //nolint:gosec // test data needs no secure randomness
+		//nolint:gosec // test data needs no secure randomness
+		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(1000)) }
 		records[i] = trade(b, history.IDAt(time.Now(), i), "", key(), key(), nil)
 	}
 	cpu := func() time.Duration {

@@ -84,7 +84,9 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
 			retired = append(retired, txnlog.Retired{Name: topic, Partitions: r.GetPartitions(), Until: time.UnixMilli(r.GetTimeMs())})
 		}
 	}
-	layout := txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetResponsePartitions()})...)
+	layout := txnlog.NewLayout(append(topics, txnlog.Topic{
+		Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetResponsePartitions(),
+	})...)
 	layout.Retired, layout.CutTopic = retired, names.CutTopic()
 	return layout
 }
@@ -120,7 +122,9 @@ func (l *Log) Changes(concern, key string) (record.TopicPartition, error) {
 	if err != nil {
 		return record.TopicPartition{}, err
 	}
-	return record.TopicPartition{Topic: topology.NewNames(p).StorageTopic(concern), Partition: topology.PartitionerOf(c).Partition(key, c.GetPartitions())}, nil
+	return record.TopicPartition{
+		Topic: topology.NewNames(p).StorageTopic(concern), Partition: topology.PartitionerOf(c).Partition(key, c.GetPartitions()),
+	}, nil
 }
 
 // Start implements txnlog.Log.

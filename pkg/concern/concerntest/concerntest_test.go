@@ -64,7 +64,8 @@ func alice(balance int64) *account.Account { return &account.Account{Id: "alice"
 func TestRun(t *testing.T) {
 	given := accounts.Given(alice(10))
 	concerntest.Run(t, given, account.AccountDebit("alice", amount(3))).Becomes(alice(7)).Returns(alice(7)).Ok()
-	concerntest.Run(t, given, account.AccountDebit("alice", amount(11))).Rejected(errcode.FailedPrecondition, "alice", "too little").About("balance")
+	concerntest.Run(t, given, account.AccountDebit("alice", amount(11))).Rejected(errcode.FailedPrecondition, "alice",
+		"too little").About("balance")
 	concerntest.Run(t, given, account.AccountRead("alice")).Returns(alice(10)).Unchanged()
 	concerntest.Run(t, given, account.AccountDelete("alice")).Gone()
 	concerntest.Run(t, given, account.AccountCreate(alice(1))).Rejected(errcode.AlreadyExists)
@@ -77,7 +78,8 @@ func TestUnique(t *testing.T) {
 	one := &relation.Company{Id: "c", Name: "one"}
 	two := &relation.Company{Id: "c", Name: "two"}
 	concerntest.Run(t, companies, relation.CompanyCreate(one)).Takes("firm_name", "one")
-	concerntest.Run(t, companies.Given(one), relation.CompanyUpdate(two, txn.AllFields)).Takes("firm_name", "two").Releases("firm_name", "one").Becomes(two)
+	concerntest.Run(t, companies.Given(one), relation.CompanyUpdate(two, txn.AllFields)).Takes("firm_name", "two").
+		Releases("firm_name", "one").Becomes(two)
 	concerntest.Run(t, companies.Given(one), relation.CompanyDelete("c")).Releases("firm_name", "one").Gone()
 }
 
@@ -216,7 +218,9 @@ func payStep(n int64) txn.TypedStep[*account.Account] {
 }
 
 func newRunner(t testing.TB, functions ...txn.Function) *concerntest.Runner {
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: append(functions, pay)})
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: append(functions, pay),
+	})
 	r.Put(alice(10), &account.Account{Id: "bob"})
 	return r
 }
@@ -334,7 +338,8 @@ func TestExternalCallIsRetried(t *testing.T) {
 		t.Error("a rejected step was compensated")
 	}
 	refuse = 1000
-	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Rejected(errcode.Unavailable, "did not succeed within 1m30s", "the line is busy")
+	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Rejected(errcode.Unavailable,
+		"did not succeed within 1m30s", "the line is busy")
 	if refuse >= 0 {
 		t.Error("a purchase with an unknown outcome was not compensated")
 	}
@@ -359,7 +364,8 @@ func TestRunnerClock(t *testing.T) {
 		t.Errorf("undone after %v", took)
 	}
 	began = r.Now()
-	if _, err = txn.Do(t.Context(), r, saga.StockTake("a", &saga.Order{Pieces: 1}).At(began.Add(10*time.Second))); err != nil || r.Now().Sub(began) != 10*time.Second {
+	if _, err = txn.Do(t.Context(), r, saga.StockTake("a", &saga.Order{Pieces: 1}).At(began.Add(10*time.Second))); err != nil ||
+		r.Now().Sub(began) != 10*time.Second {
 		t.Errorf("%v after %v", err, r.Now().Sub(began))
 	}
 	// A request's deadline is relative to the runner's clock.
@@ -503,8 +509,10 @@ func TestPublishes(t *testing.T) {
 	given := concerntest.Of(event.NewBill(bills{show: true})).Given(bill)
 	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 7})).Publishes(&event.BillPaid{BillId: "b", Cents: 7})
 	concerntest.Run(t, given, event.BillDelete("b")).Publishes()
-	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 13})).Rejected(errcode.Internal, "golden.event.Payment", "(rkcy.v1.event)")
-	concerntest.Run(t, given, event.BillShow("b", &event.Payment{})).Rejected(errcode.Internal, "Show is read-only and cannot publish golden.event.BillPaid")
+	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 13})).Rejected(errcode.Internal,
+		"golden.event.Payment", "(rkcy.v1.event)")
+	concerntest.Run(t, given, event.BillShow("b", &event.Payment{})).Rejected(errcode.Internal,
+		"Show is read-only and cannot publish golden.event.BillPaid")
 	d := event.NewBill(bills{})
 	d.Topics = []string{"others"}
 	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Rejected(errcode.Internal, "shop.bills")

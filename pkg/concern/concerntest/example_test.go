@@ -45,7 +45,9 @@ func ExampleRun() {
 
 func ExampleRunner() {
 	t := printer{}
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: []txn.Function{pay}})
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: []txn.Function{pay},
+	})
 	r.Put(&account.Account{Id: "alice", Balance: 10}, &account.Account{Id: "bob"})
 
 	if _, err := txn.Do(context.Background(), r, txn.Invoke[*account.Account](pay, &account.Amount{Value: 3})); err != nil {

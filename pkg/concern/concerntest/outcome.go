@@ -215,7 +215,8 @@ func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 func (o *Outcome[R]) Rejected(code errcode.Code, words ...string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
-		o.t.Errorf("%s was not refused, want %v\n  given\n%s  afterwards\n%s", o.what, code, indent(Text(o.given)), indent(Text(o.Instance)))
+		o.t.Errorf("%s was not refused, want %v\n  given\n%s  afterwards\n%s",
+			o.what, code, indent(Text(o.given)), indent(Text(o.Instance)))
 		return o
 	}
 	if o.Err.Code != code {

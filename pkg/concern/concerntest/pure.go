@@ -26,7 +26,8 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 			var events, eventsAgain []proto.Message
 			result, err := c.Run(ctx.WithEvents(&events), instance, payload)
 			second, errSecond := c.Run(ctx.WithEvents(&eventsAgain), again, in)
-			check(t, d.Name+" "+c.Name, before, append([]proto.Message{instance, result}, events...), append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
+			check(t, d.Name+" "+c.Name, before, append([]proto.Message{instance, result}, events...),
+				append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
 			for _, m := range events {
 				ctx.Publish(m)
 			}
@@ -49,7 +50,8 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			again := proto.Clone(after)
 			err := validate(ctx, before, after)
-			check(t, d.Name+" ValidateUpdate", before, []proto.Message{after}, []proto.Message{again}, err, validate(ctx.WithEvents(nil), before, again))
+			check(t, d.Name+" ValidateUpdate", before, []proto.Message{after}, []proto.Message{again}, err,
+				validate(ctx.WithEvents(nil), before, again))
 			return err
 		}
 	}
@@ -59,7 +61,8 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 // check fails the test if the two runs of a handler had different outcomes.
 func check(t testing.TB, what string, before proto.Message, first, second []proto.Message, err, errSecond error) {
 	t.Helper()
-	const text = "the handler of %s is not pure: two runs on the same input had different outcomes (does it use the clock, random numbers or map order?)\n"
+	const text = "the handler of %s is not pure: two runs on the same input had different outcomes (does it use the clock, " +
+		"random numbers or map order?)\n"
 	if a, b := refusal(err), refusal(errSecond); a != b {
 		t.Errorf(text+"first:  %s\nsecond: %s", what, a, b)
 		return

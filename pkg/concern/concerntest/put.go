@@ -24,7 +24,8 @@ func (r *Runner) Put(instances ...proto.Message) {
 func (r *Runner) put(m proto.Message) {
 	r.t.Helper()
 	name := m.ProtoReflect().Descriptor().FullName()
-	d := r.definition(func(d concern.Definition) bool { return d.New().ProtoReflect().Descriptor().FullName() == name }, "of type "+string(name))
+	d := r.definition(func(d concern.Definition) bool { return d.New().ProtoReflect().Descriptor().FullName() == name },
+		"of type "+string(name))
 	key := d.KeyOf(m)
 	for _, x := range d.Indexes {
 		if old := r.rehearsal.Instance(d.Name, key); old.GetVersion() > 0 {
@@ -41,7 +42,9 @@ func (r *Runner) put(m proto.Message) {
 }
 
 // editList inserts or removes the entry of an instance in a secondary index.
-func (r *Runner) editList(x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error)) {
+func (r *Runner) editList(
+	x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error),
+) {
 	r.t.Helper()
 	value, order := model.IndexPosition(x, m)
 	if value == "" {

@@ -221,7 +221,10 @@ func (r *Runner) work(advance func(due time.Time) bool) error {
 			if c.Concern == jobrun.ConcernName {
 				continue
 			}
-			change := Change{Concern: c.Concern, Key: c.GetKey(), Before: r.message(c.Concern, c.Before), After: r.message(c.Concern, c.GetAfter())}
+			change := Change{
+				Concern: c.Concern, Key: c.GetKey(), Before: r.message(c.Concern, c.Before),
+				After: r.message(c.Concern, c.GetAfter()),
+			}
 			for _, e := range c.GetEvents() {
 				found, err := protoregistry.GlobalTypes.FindMessageByURL(e.GetType())
 				if err != nil {

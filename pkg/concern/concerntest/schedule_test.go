@@ -187,9 +187,10 @@ func TestRecurringSagaTakesTime(t *testing.T) {
 func TestUndoKeepsInstanceThatSagaHasOnlyLocked(t *testing.T) {
 	carol := &account.Account{Id: "carol"}
 	for name, step := range map[string]txn.Step{
-		"ensure":   account.AccountEnsure(carol).CompensatedBy(txn.CommandRead).Step,
-		"schedule": txn.ScheduleCall("account", "carol", "n", payStep(1).At(concerntest.Epoch().AddDate(1, 0, 0))).CompensatedBy(txn.CommandCancel).Step,
-		"cancel":   txn.CancelCall("account", "carol", "n").CompensatedBy(txn.CommandCancel).Step,
+		"ensure": account.AccountEnsure(carol).CompensatedBy(txn.CommandRead).Step,
+		"schedule": txn.ScheduleCall("account", "carol", "n", payStep(1).At(concerntest.Epoch().AddDate(1, 0, 0))).
+			CompensatedBy(txn.CommandCancel).Step,
+		"cancel": txn.CancelCall("account", "carol", "n").CompensatedBy(txn.CommandCancel).Step,
 	} {
 		open := txn.NewSaga("bank.Open", func(s txn.Saga, in *account.Amount) (*account.Amount, error) {
 			account.Accounts(s).Create(carol)

@@ -130,7 +130,9 @@ func (x *Transaction[R]) Rejected(code errcode.Code, words ...string) *Transacti
 	if len(words) > 0 {
 		want += fmt.Sprintf(" with a message that contains %q", words)
 	}
-	if p.err == nil || p.err.Code != code || slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(p.err.Message, w) }) {
+	if p.err == nil || p.err.Code != code || slices.ContainsFunc(words, func(w string) bool {
+		return !strings.Contains(p.err.Message, w)
+	}) {
 		x.fail(p, want)
 	}
 	return x
@@ -160,7 +162,8 @@ func (x *Transaction[R]) Waiting() *Transaction[R] {
 func (x *Transaction[R]) Calls(want ...string) *Transaction[R] {
 	x.t.Helper()
 	if got := x.progress().calls; !slices.Equal(got, want) {
-		x.t.Errorf("%s made unexpected calls\n%s", x.step, difference("want", strings.Join(want, "\n")+"\n", "got", strings.Join(got, "\n")+"\n"))
+		x.t.Errorf("%s made unexpected calls\n%s",
+			x.step, difference("want", strings.Join(want, "\n")+"\n", "got", strings.Join(got, "\n")+"\n"))
 	}
 	return x
 }

@@ -40,7 +40,8 @@ func TestStartFunction(t *testing.T) {
 	concerntest.Start(t, r, payStep(8)).Rejected(errcode.FailedPrecondition, "too little").
 		Calls(`account "bob" Credit`, `account "alice" Debit: FAILED_PRECONDITION`)
 	wantBalances(t, r, 7, 3)
-	if got, err := concerntest.Start(t, r, account.AccountRead("bob")).Calls(`account "bob" read`).Result(); err != nil || got.GetBalance() != 3 {
+	if got, err := concerntest.Start(t, r, account.AccountRead("bob")).Calls(`account "bob" read`).Result(); err != nil ||
+		got.GetBalance() != 3 {
 		t.Errorf("got %v, %v", got, err)
 	}
 	concerntest.Start(t, r, account.AccountRead("")).Rejected(errcode.InvalidArgument, "key is empty").Calls()
@@ -63,7 +64,8 @@ func TestCallsHideGeneratedKeys(t *testing.T) {
 		account.Accounts(s).Create(&account.Account{Id: key})
 		return txn.Call(s, account.AccountCredit(key, in).WithoutCompensation()).Get()
 	})
-	concerntest.Start(t, newRunner(t, open), txn.Invoke[*account.Account](open, amount(1))).Ok().Calls(`account "NEW" create`, `account "NEW" Credit`)
+	concerntest.Start(t, newRunner(t, open), txn.Invoke[*account.Account](open, amount(1))).Ok().Calls(
+		`account "NEW" create`, `account "NEW" Credit`)
 }
 
 func TestSagaContinuesAfterSignalAndSleep(t *testing.T) {
@@ -94,7 +96,8 @@ func TestAwaitTimesOutWhenTheClockAdvances(t *testing.T) {
 
 func TestRunAdvancesTheClockUntilTheSagaEnds(t *testing.T) {
 	r := newRunner(t, escrow)
-	if _, err := txn.Do(t.Context(), r, escrowStep()); txn.CodeOf(err) != errcode.DeadlineExceeded || r.Now().Sub(concerntest.Epoch()) != 24*time.Hour {
+	if _, err := txn.Do(t.Context(), r, escrowStep()); txn.CodeOf(err) != errcode.DeadlineExceeded ||
+		r.Now().Sub(concerntest.Epoch()) != 24*time.Hour {
 		t.Errorf("got %v at %v", err, r.Now())
 	}
 	wantBalances(t, r, 10, 0)
@@ -121,7 +124,9 @@ func TestRandDoesNotFollowFromTheID(t *testing.T) {
 		drawn = tx.Rand().Uint64()
 		return in, nil
 	})
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{enginetest.ListDefinition("list")}, Functions: []txn.Function{f}})
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []concern.Definition{enginetest.ListDefinition("list")}, Functions: []txn.Function{f},
+	})
 	id := concerntest.Start(t, r, txn.Invoke[*account.Amount](f, &account.Amount{})).Ok().ID
 	actual := drawn
 	guess := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{Function: f.Name}}}

@@ -77,10 +77,15 @@ func TestKeys(t *testing.T) {
 		{auth.Credentials{APIKey: []string{ci}}, "key:ci (submitter)"},
 		{bearer(ops), "key:ops (operator)"},
 		{auth.Credentials{Authorization: []string{"bearer  " + ops}}, "key:ops (operator)"},
-		{auth.Credentials{Certificate: &x509.Certificate{Subject: pkix.Name{CommonName: "x"}, DNSNames: []string{"worker.example"}}}, "certificate:worker (viewer)"},
-		{auth.Credentials{Certificate: &x509.Certificate{URIs: []*url.URL{{Scheme: "spiffe", Host: "example", Path: "/robot"}}}}, "certificate:robot (admin)"},
+		{auth.Credentials{
+			Certificate: &x509.Certificate{Subject: pkix.Name{CommonName: "x"}, DNSNames: []string{"worker.example"}},
+		}, "certificate:worker (viewer)"},
+		{auth.Credentials{
+			Certificate: &x509.Certificate{URIs: []*url.URL{{Scheme: "spiffe", Host: "example", Path: "/robot"}}},
+		}, "certificate:robot (admin)"},
 		// The certificate may belong to a proxy.
-		{auth.Credentials{APIKey: []string{ci}, Certificate: &x509.Certificate{DNSNames: []string{"worker.example"}}}, "key:ci (submitter)"},
+		{auth.Credentials{APIKey: []string{ci}, Certificate: &x509.Certificate{DNSNames: []string{"worker.example"}}},
+			"key:ci (submitter)"},
 	} {
 		if p, err := a.Authenticate(t.Context(), c.with); err != nil || p.String() != c.want {
 			t.Errorf("%v: got %v %v, want %s", c.with, p, err, c.want)
@@ -178,10 +183,12 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 		"negative leeway":   {with(auth.Issuer{URL: idURL, Audience: "a", Leeway: -1}), "negative"},
 		"no file":           {with(auth.Issuer{URL: idURL, JWKS: "/no/such", Audience: "a"}), "no such file"},
 		"not a set of keys": {with(auth.Issuer{URL: idURL, JWKS: "auth_test.go", Audience: "a"}), "not a JWK set"},
-		"twice":             {with(auth.Issuer{URL: idURL, Audience: "a"}, auth.Issuer{URL: idURL, Name: "b", Audience: "b"}), "configured twice"},
-		"same name":         {with(auth.Issuer{URL: idURL, Audience: "a"}, auth.Issuer{URL: otherURL, Name: idURL, Audience: "a"}), "would not be distinct"},
-		"bar in the name":   {with(auth.Issuer{URL: idURL, Name: "a|b", Audience: "a"}), `without "|"`},
-		"bar in the URL":    {with(auth.Issuer{URL: idURL + "/a|b", Audience: "a"}), `without "|"`},
+		"twice": {with(auth.Issuer{URL: idURL, Audience: "a"}, auth.Issuer{URL: idURL, Name: "b", Audience: "b"}),
+			"configured twice"},
+		"same name": {with(auth.Issuer{URL: idURL, Audience: "a"}, auth.Issuer{URL: otherURL, Name: idURL, Audience: "a"}),
+			"would not be distinct"},
+		"bar in the name": {with(auth.Issuer{URL: idURL, Name: "a|b", Audience: "a"}), `without "|"`},
+		"bar in the URL":  {with(auth.Issuer{URL: idURL + "/a|b", Audience: "a"}), `without "|"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := auth.New(c.cfg)

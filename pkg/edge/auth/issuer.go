@@ -76,7 +76,8 @@ func validateIssuers(issuers []Issuer) error {
 		check(!urls[c.URL], "it is configured twice")
 		check(urls[c.URL] || !names[c.Name], "another issuer has the name %q, so their users would not be distinct", c.Name)
 		urls[c.URL], names[c.Name] = true, true
-		check(usable(c.Name) && !strings.Contains(c.Name, separator), "the name %q must be 1 to 256 bytes of printable text without %q", c.Name, separator)
+		check(usable(c.Name) && !strings.Contains(c.Name, separator),
+			"the name %q must be 1 to 256 bytes of printable text without %q", c.Name, separator)
 		check(c.Audience != "", "the audience is missing; without it, tokens issued for other services would be accepted")
 		check(c.Leeway > 0, "the leeway must not be negative")
 		if c.JWKS == "" || isURL(c.JWKS) {

@@ -119,7 +119,8 @@ func testTokens(t *testing.T) {
 		t.Errorf("no role: %v %v", p, err)
 	}
 	for want, tenant := range map[string]any{"acme": "acme", "7": 7, "9007199254740993": int64(1<<53 + 1)} {
-		if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": tenant}})))); err != nil || p.Tenant != "id|"+want {
+		if p, err := a.Authenticate(t.Context(),
+			bearer(id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": tenant}})))); err != nil || p.Tenant != "id|"+want {
 			t.Errorf("tenant %v: got %q, %v", tenant, p.Tenant, err)
 		}
 	}
@@ -236,7 +237,8 @@ func TestRoleClaim(t *testing.T) {
 func TestIssuerGrantsNoRoleByDefault(t *testing.T) {
 	id := newIssuer(t, "k1")
 	a := fromFile(t, id, auth.Issuer{})
-	if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"role": "admin", "": "admin"})))); err != nil || !p.EndUser() {
+	if p, err := a.Authenticate(t.Context(),
+		bearer(id.sign(claims(jwt.MapClaims{"role": "admin", "": "admin"})))); err != nil || !p.EndUser() {
 		t.Errorf("got %v, %v; want an end user", p, err)
 	}
 }

@@ -259,14 +259,15 @@ func TestFaultyProviderIsReported(t *testing.T) {
 		"discovery document is not valid": {discoveryURL, "<html>"},
 		"exactly the configured URL":      {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": %q}`, idURL+"/", keysURL)},
 		"document: keys from":             {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "http://keys.example/set"}`, idURL)},
-		"GET keys.example/none: HTTP":     {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "https://keys.example/none?secret"}`, idURL)},
-		"use https":                       {keysURL, "http://keys.example/set"},
-		"document: an https":              {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "http://127.0.0.1:9/stop"}`, idURL)},
-		"set: an https":                   {keysURL, "http://localhost:9/stop"},
-		"redirects":                       {keysURL, keysURL},
-		"not a JWK set":                   {keysURL, `{"error": "busy"}`},
-		"no public key":                   {keysURL, keySet(strings.Replace(id.jwk, `"sig"`, `"enc"`, 1), `{"kty": "oct", "k": "AAAA"}`)},
-		"larger than":                     {keysURL, keySet(id.jwk) + strings.Repeat(" ", 1<<20)},
+		"GET keys.example/none: HTTP": {discoveryURL,
+			fmt.Sprintf(`{"issuer": %q, "jwks_uri": "https://keys.example/none?secret"}`, idURL)},
+		"use https":          {keysURL, "http://keys.example/set"},
+		"document: an https": {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "http://127.0.0.1:9/stop"}`, idURL)},
+		"set: an https":      {keysURL, "http://localhost:9/stop"},
+		"redirects":          {keysURL, keysURL},
+		"not a JWK set":      {keysURL, `{"error": "busy"}`},
+		"no public key":      {keysURL, keySet(strings.Replace(id.jwk, `"sig"`, `"enc"`, 1), `{"kty": "oct", "k": "AAAA"}`)},
+		"larger than":        {keysURL, keySet(id.jwk) + strings.Repeat(" ", 1<<20)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p := newProvider(id.jwk)

@@ -115,5 +115,6 @@ func ParseRole(name string) (Role, error) {
 			return r, nil
 		}
 	}
-	return None, txn.Errorf(errcode.InvalidArgument, "%q is not a role%s; valid roles: %s", name, suggest.Hint(name, RoleNames()), strings.Join(RoleNames(), ", "))
+	return None, txn.Errorf(errcode.InvalidArgument, "%q is not a role%s; valid roles: %s",
+		name, suggest.Hint(name, RoleNames()), strings.Join(RoleNames(), ", "))
 }

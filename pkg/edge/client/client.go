@@ -167,7 +167,9 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 // not help. The callback's boolean result reports whether it made progress, which resets the attempt count. Unless
 // the request is safe to send twice (repeatable is true), it is retried only if the edge reports that it had no
 // effect. deadline is the zero time if there is none.
-func (c *Client) withRetries(ctx context.Context, deadline time.Time, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
+func (c *Client) withRetries(
+	ctx context.Context, deadline time.Time, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error),
+) error {
 	for attempt := 1; ; attempt++ {
 		conn, _, err := c.current()
 		if err != nil {

@@ -432,7 +432,8 @@ func TestOutcomeRepeatsTheWait(t *testing.T) {
 		return nil, status.Error(codes.Unavailable, "the edge stops")
 	}}
 	c := connect(t, serve(t, g), serve(t, g))
-	if s, err := c.Outcome(t.Context(), "t"); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_ABORTED || len(c.Session()) > 0 {
+	if s, err := c.Outcome(t.Context(), "t"); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_ABORTED ||
+		len(c.Session()) > 0 {
 		t.Errorf("%v, %v, session %q", s, err, c.Session())
 	}
 	if _, err := c.Outcome(t.Context(), "gone"); status.Code(err) != codes.NotFound {
@@ -476,7 +477,8 @@ func TestSubscribeResumes(t *testing.T) {
 func TestSubscribeListResumesWithItsRows(t *testing.T) {
 	streams := [][]*edgev1.ListEvent{
 		{
-			{Rows: []*edgev1.ListRow{{Key: "b", Position: "2"}}, More: true}, {Heartbeat: true}, {Rows: []*edgev1.ListRow{{Key: "a", Index: 1, Position: "1"}}},
+			{Rows: []*edgev1.ListRow{{Key: "b", Position: "2"}}, More: true}, {Heartbeat: true},
+			{Rows: []*edgev1.ListRow{{Key: "a", Index: 1, Position: "1"}}},
 			{Removed: []string{"b"}, More: true}, // the stream ends within this update
 		},
 		{{Rows: []*edgev1.ListRow{{Key: "c", Index: 1, Position: "4"}, {Key: "b", Index: 2, Position: "3"}}}, {Removed: []string{"a"}}},

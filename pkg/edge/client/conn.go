@@ -51,7 +51,10 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 }
 
 // openStream is the interceptor that adds the client's credentials to a stream, and interprets its failures.
-func (c *Client) openStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *Client) openStream(
+	ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	if method == edgev1.CallService_Stream_FullMethodName { // its calls have credentials and failures of their own
 		return open(ctx, desc, conn, method, opts...)
 	}

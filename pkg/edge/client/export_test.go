@@ -32,10 +32,15 @@ func (c *Client) AwaitStream(t testing.TB) {
 // headers. It must precede the first call.
 func (c *Client) Intercept(t testing.TB, change func(context.Context) context.Context) {
 	t.Helper()
-	unary := func(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	unary := func(
+		ctx context.Context, method string, in, out any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
 		return next(change(ctx), method, in, out, conn, opts...)
 	}
-	stream := func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	stream := func(
+		ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, next grpc.Streamer,
+		opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
 		return next(change(ctx), desc, conn, method, opts...)
 	}
 	for _, addr := range c.cfg.Addrs {

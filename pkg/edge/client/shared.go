@@ -75,7 +75,8 @@ func newWaiter() *waiter {
 // errOverloaded rejects a call that would exceed the edge's limit for a stream. Sending it anyway would only lengthen the
 // queue in which it waits for the same answer.
 var errOverloaded = func() error {
-	st, _ := status.New(codes.ResourceExhausted, "this client has as many calls in flight as the edge accepts; nothing was sent, try again later").
+	st, _ := status.New(codes.ResourceExhausted,
+		"this client has as many calls in flight as the edge accepts; nothing was sent, try again later").
 		WithDetails( // fails only for the code OK
 			&errdetails.ErrorInfo{Reason: errreason.Overloaded, Domain: errreason.Domain},
 			&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Second)})

@@ -91,10 +91,13 @@ func TestConcurrentCallsShareStreamAndKeepTheirMetadata(t *testing.T) {
 		callers.Go(func() {
 			for j := range 20 {
 				id := fmt.Sprint(i, "-", j)
-				ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "a"+id, "traceparent", "t"+id, "idempotency-key", "k"+id)
+				ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "a"+id, "traceparent", "t"+id,
+					"idempotency-key", "k"+id)
 				var header metadata.MD
-				p, err := rpgv1.NewRpgServiceClient(c).CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id}}, grpc.Header(&header))
-				if err != nil || p.GetUsername() != fmt.Sprintf("[a%s] [t%[1]s] [k%[1]s]", id) || !slices.Equal(header["own-bin"], []string{"\xff" + id}) {
+				p, err := rpgv1.NewRpgServiceClient(c).CreatePlayer(ctx,
+					&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id}}, grpc.Header(&header))
+				if err != nil || p.GetUsername() != fmt.Sprintf("[a%s] [t%[1]s] [k%[1]s]", id) ||
+					!slices.Equal(header["own-bin"], []string{"\xff" + id}) {
 					t.Errorf("call %s: %v, %v, %q", id, p, err, header)
 				}
 			}
@@ -125,7 +128,8 @@ func TestUnsuitableCallsArePlain(t *testing.T) {
 		if step.header != "" {
 			ctx = metadata.AppendToOutgoingContext(ctx, "x-own", step.header)
 		}
-		if p, err := create(ctx, c, step.id); err != nil || !strings.HasPrefix(p.GetUsername(), step.header) || e.shared.Load() != step.shared {
+		if p, err := create(ctx, c, step.id); err != nil || !strings.HasPrefix(p.GetUsername(), step.header) ||
+			e.shared.Load() != step.shared {
 			t.Errorf("step %d: %v; %d calls were on the stream, want %d", i, err, e.shared.Load(), step.shared)
 		}
 	}
@@ -212,16 +216,17 @@ func TestStreamFollowsMaxAge(t *testing.T) {
 	var peers sync.Map
 	var connections, slow atomic.Int64
 	release := make(chan struct{})
-	e := serveEcho(t, edge.Config{Keepalive: edge.KeepaliveConfig{MaxAge: 300 * time.Millisecond, MaxAgeGrace: time.Hour}}, func(ctx context.Context, p *rpgv1.Player) error {
-		from, _ := peer.FromContext(ctx)
-		if _, known := peers.LoadOrStore(from.Addr.String(), true); !known {
-			connections.Add(1)
-		}
-		if p.GetId() == "slow" && slow.Add(1) == 1 {
-			<-release
-		}
-		return nil
-	})
+	e := serveEcho(t, edge.Config{Keepalive: edge.KeepaliveConfig{MaxAge: 300 * time.Millisecond, MaxAgeGrace: time.Hour}},
+		func(ctx context.Context, p *rpgv1.Player) error {
+			from, _ := peer.FromContext(ctx)
+			if _, known := peers.LoadOrStore(from.Addr.String(), true); !known {
+				connections.Add(1)
+			}
+			if p.GetId() == "slow" && slow.Add(1) == 1 {
+				<-release
+			}
+			return nil
+		})
 	c := connect(t, e.running)
 	await(t, c, &e.shared)
 	done := make(chan error, 1)
@@ -369,7 +374,8 @@ func TestCallsDoNotInheritAnotherUsersProxyHeaders(t *testing.T) {
 	c.Intercept(t, identify)
 	call := func(user string) {
 		t.Helper()
-		if p, err := create(metadata.AppendToOutgoingContext(t.Context(), "authorization", user), c, "p"); err != nil || p.GetUsername() != user {
+		if p, err := create(metadata.AppendToOutgoingContext(t.Context(), "authorization", user), c, "p"); err != nil ||
+			p.GetUsername() != user {
 			t.Fatalf("the call of %s ran as %q: %v", user, p.GetUsername(), err)
 		}
 	}

@@ -64,7 +64,8 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 	<-standing
 	for range 3 {
 		n := 0
-		if err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Key: "quick"}, func(*edgev1.InstanceEvent) error { n++; return nil }); err != nil || n != last {
+		if err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Key: "quick"},
+			func(*edgev1.InstanceEvent) error { n++; return nil }); err != nil || n != last {
 			t.Errorf("another stream: %d events, %v", n, err)
 		}
 		if _, err := create(ctx, c, "p"); err != nil {

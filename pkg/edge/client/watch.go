@@ -71,7 +71,9 @@ func (c *Client) SubscribeList(ctx context.Context, in *edgev1.SubscribeListRequ
 type callbackError struct{ error }
 
 // streamMethod is a streaming method of the push service.
-type streamMethod[In, Event any] func(edgev1.PushServiceClient, context.Context, *In, ...grpc.CallOption) (grpc.ServerStreamingClient[Event], error)
+type streamMethod[In, Event any] func(
+	edgev1.PushServiceClient, context.Context, *In, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[Event], error)
 
 // errSilent ends a stream whose heartbeats have stopped. Pings do not reveal that: an edge that cannot reach Kafka
 // responds to them, and so does a proxy in front of a frozen edge.
@@ -79,7 +81,9 @@ var errSilent = status.Error(codes.Unavailable, "the stream has no heartbeats")
 
 // follow opens a stream, passes its events to the handle function, and reopens the stream after
 // failures. Either open or handle must store the position from which to resume in the request (in).
-func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error) error {
+func follow[In, Event any](
+	ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error,
+) error {
 	if err := c.enter(); err != nil {
 		return err
 	}

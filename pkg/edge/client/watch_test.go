@@ -107,10 +107,11 @@ func TestListLeavesEdgeWithoutHeartbeats(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	var last []*edgev1.ListRow
-	err := connect(t, newEdge(), newEdge()).SubscribeList(ctx, &edgev1.SubscribeListRequest{HeartbeatMs: 1}, func(rows []*edgev1.ListRow) error {
-		last = rows
-		return nil
-	})
+	err := connect(t, newEdge(), newEdge()).SubscribeList(ctx, &edgev1.SubscribeListRequest{HeartbeatMs: 1},
+		func(rows []*edgev1.ListRow) error {
+			last = rows
+			return nil
+		})
 	if err != nil || len(last) != 1 {
 		t.Errorf("got %v after %v, want the event of the other edge", err, last)
 	}

@@ -49,7 +49,8 @@ func start(t *testing.T, cfg edge.Config) (*edgetest.Edge, *concerntest.Runner) 
 }
 
 func fund(ctx context.Context, conn grpc.ClientConnInterface, gold int64, opts ...grpc.CallOption) (*rpgv1.Character, error) {
-	return rpgv1.NewRpgServiceClient(conn).FundCharacter(ctx, &rpgv1.FundCharacterRequest{Id: "brock", Currency: &rpgv1.Currency{Gold: gold}}, opts...)
+	return rpgv1.NewRpgServiceClient(conn).FundCharacter(ctx,
+		&rpgv1.FundCharacterRequest{Id: "brock", Currency: &rpgv1.Currency{Gold: gold}}, opts...)
 }
 
 func goldIn(r *concerntest.Runner) int64 {
@@ -261,7 +262,8 @@ func TestRespondAsync(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	ask := func(want int, applied string) {
 		t.Helper()
-		request, err := http.NewRequestWithContext(within(t), http.MethodPost, e.URL()+"/v1/characters/brock:fund", strings.NewReader(`{"currency":{"gold":1}}`))
+		request, err := http.NewRequestWithContext(within(t), http.MethodPost, e.URL()+"/v1/characters/brock:fund",
+			strings.NewReader(`{"currency":{"gold":1}}`))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -356,9 +358,11 @@ func TestConfig(t *testing.T) {
 		cfg  edgetest.Config
 		want string
 	}{
-		"nobody":     {edgetest.Config{Services: rpgedge.Services()}, "concerntest"},
-		"nothing":    {edgetest.Config{Runner: runner}, "no services"},
-		"TLS":        {edgetest.Config{Services: rpgedge.Services(), Runner: runner, Edge: edge.Config{TLS: edge.TLSConfig{CertFile: "x"}}}, "TLS"},
+		"nobody":  {edgetest.Config{Services: rpgedge.Services()}, "concerntest"},
+		"nothing": {edgetest.Config{Runner: runner}, "no services"},
+		"TLS": {edgetest.Config{
+			Services: rpgedge.Services(), Runner: runner, Edge: edge.Config{TLS: edge.TLSConfig{CertFile: "x"}},
+		}, "TLS"},
 		"the edge's": {edgetest.Config{Services: rpgedge.Services(), Runner: runner, Edge: edge.Config{MaxInFlight: -1}}, "MaxInFlight"},
 		"negative":   {edgetest.Config{Services: rpgedge.Services(), Runner: runner, Timeout: -1}, "negative"},
 		"enough":     {edgetest.Config{Services: rpgedge.Services(), Runner: runner}, ""},

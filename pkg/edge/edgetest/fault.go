@@ -39,7 +39,8 @@ func LoseResponse() Fault {
 		if err != nil {
 			return nil, err
 		}
-		return nil, txn.Errorf(errcode.Unavailable, "injected fault: the response was lost; transaction %v may have taken effect", result.ID).
+		return nil, txn.Errorf(errcode.Unavailable,
+			"injected fault: the response was lost; transaction %v may have taken effect", result.ID).
 			With(errdetail.TxnID, result.ID.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
 }

@@ -85,7 +85,8 @@ func (c *httpConn) Invoke(ctx context.Context, method string, args, reply any, o
 
 // NewStream implements grpc.ClientConnInterface.
 func (c *httpConn) NewStream(_ context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-	return nil, status.Errorf(codes.Unimplemented, "%s is a streaming method; call it over gRPC, or use an http.Client with Clients.URL", method)
+	return nil, status.Errorf(codes.Unimplemented,
+		"%s is a streaming method; call it over gRPC, or use an http.Client with Clients.URL", method)
 }
 
 func (c *httpConn) headers(ctx context.Context, r *http.Request) {

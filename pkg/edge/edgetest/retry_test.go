@@ -82,7 +82,8 @@ func TestRetryWithNewTokenCreatesOnce(t *testing.T) {
 			}}, e.Clients)
 			_, err := rpgv1.NewRpgServiceClient(conn).CreatePlayer(client.WithIdempotencyKey(within(t), c.key),
 				&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: "anna_" + name}})
-			if _, unknown := errors.AsType[*client.UnknownOutcomeError](err); created.Load() != 1 || unknown != c.unknown || (err != nil) != unknown {
+			if _, unknown := errors.AsType[*client.UnknownOutcomeError](err); created.Load() != 1 ||
+				unknown != c.unknown || (err != nil) != unknown {
 				t.Errorf("got %v and %d players, want one, and an unknown outcome: %t", err, created.Load(), c.unknown)
 			}
 		})

@@ -50,9 +50,11 @@ func lockDirectory(path string) (*directory, error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor fits in an int
+	//nolint:gosec // a file descriptor fits in an int
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		_ = lock.Close()
-		return nil, txn.Errorf(errcode.FailedPrecondition, "store: directory %s is in use by another process; stop that process or choose another directory", path)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"store: directory %s is in use by another process; stop that process or choose another directory", path)
 	}
 	return &directory{path: path, lock: lock}, nil
 }
@@ -122,7 +124,8 @@ func (f *directory) full() bool {
 	if err := syscall.Statfs(f.path, &disk); err != nil {
 		return false // let Badger report the underlying problem
 	}
-	return uint64(disk.Bavail)*uint64(disk.Bsize) < 6*memtableBytes //nolint:gosec,unconvert // the field types differ between operating systems
+	//nolint:gosec,unconvert // the field types differ between operating systems
+	return uint64(disk.Bavail)*uint64(disk.Bsize) < 6*memtableBytes
 }
 
 func outOfSpace(err error) bool {
@@ -173,7 +176,9 @@ func verifyTable(file string) (err error) {
 			err = fmt.Errorf("unreadable table: %.200v", p)
 		}
 	}()
-	t, err := table.OpenInMemoryTable(raw, 1, &table.Options{ReadOnly: true, ChkMode: badgeroptions.OnTableAndBlockRead, Compression: badgeroptions.None})
+	t, err := table.OpenInMemoryTable(raw, 1, &table.Options{
+		ReadOnly: true, ChkMode: badgeroptions.OnTableAndBlockRead, Compression: badgeroptions.None,
+	})
 	if err != nil {
 		return err
 	}

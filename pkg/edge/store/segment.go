@@ -76,7 +76,8 @@ func (s *Store) readSegments() ([]segment, error) {
 			}
 			last := &out[len(out)-1]
 			last.bytes += item.KeySize() + item.ValueSize() + entryOverhead
-			if at := time.Unix(int64(item.ExpiresAt()), 0).Add(-s.cfg.MaxAge); at.After(last.newest) { //nolint:gosec // a Unix time fits in an int64
+			//nolint:gosec // a Unix time fits in an int64
+			if at := time.Unix(int64(item.ExpiresAt()), 0).Add(-s.cfg.MaxAge); at.After(last.newest) {
 				last.newest = at
 			}
 		}

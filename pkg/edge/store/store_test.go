@@ -260,7 +260,8 @@ func TestBoundedByAge(t *testing.T) {
 func TestOpenFailsWhileLocked(t *testing.T) {
 	dir := t.TempDir()
 	open(t, Config{Dir: dir})
-	if _, err := Open(Config{Dir: dir}); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "another process") {
+	if _, err := Open(Config{Dir: dir}); txn.CodeOf(err) != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), "another process") {
 		t.Error(err)
 	}
 }

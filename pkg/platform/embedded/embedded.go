@@ -23,8 +23,12 @@ func (Servers) StartBroker(ctx context.Context, dir, addr string, logger *slog.L
 
 // StartDatabase starts PostgreSQL as a child process, with its data in dir. It downloads PostgreSQL
 // first if it is not installed, and passes status messages to the progress function.
-func (Servers) StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error) {
-	server, err := devpostgres.Start(ctx, devpostgres.Config{DataDir: dir, Elsewhere: "/var/lib/rocketcycle", Database: "rkcy", Logger: logger, Progress: progress})
+func (Servers) StartDatabase(
+	ctx context.Context, dir string, logger *slog.Logger, progress func(string),
+) (dsn string, stop func() error, err error) {
+	server, err := devpostgres.Start(ctx, devpostgres.Config{
+		DataDir: dir, Elsewhere: "/var/lib/rocketcycle", Database: "rkcy", Logger: logger, Progress: progress,
+	})
 	if err != nil {
 		return "", nil, err
 	}

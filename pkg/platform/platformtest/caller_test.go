@@ -22,10 +22,14 @@ func TestInterceptorsOfApplicationSeeCaller(t *testing.T) {
 		return txn.Errorf(errcode.FailedPrecondition, "%s of %s is banned", p.Name, p.Tenant)
 	}
 	app := application()
-	app.Interceptors = append(app.Interceptors, func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+	app.Interceptors = append(app.Interceptors, func(
+		ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler,
+	) (any, error) {
 		return nil, ban(ctx)
 	})
-	app.StreamInterceptors = append(app.StreamInterceptors, func(_ any, s grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
+	app.StreamInterceptors = append(app.StreamInterceptors, func(
+		_ any, s grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler,
+	) error {
 		return ban(s.Context())
 	})
 	p := platformtest.Start(t, platformtest.Config{Application: app, RequireCredentials: true})

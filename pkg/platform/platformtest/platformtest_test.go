@@ -413,7 +413,8 @@ func TestClock(t *testing.T) {
 	must(t, <-done)
 
 	// A failed compensation is retried when the clock reaches its retry time.
-	_, err := txn.Do(within(t), p, function.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step, saga.StockCreate(&saga.Stock{Id: "b"}).Step))
+	_, err := txn.Do(within(t), p, function.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step,
+		saga.StockCreate(&saga.Stock{Id: "b"}).Step))
 	must(t, err)
 	var tries sync.WaitGroup
 	tries.Add(2)
@@ -486,9 +487,10 @@ func TestConfig(t *testing.T) {
 		cfg  platformtest.Config
 		want string
 	}{
-		"negative":         {platformtest.Config{Application: app, Partitions: -1}, "negative"},
-		"no migrations":    {platformtest.Config{Application: app, DSN: "postgres://x/y"}, "no migrations"},
-		"unknown config":   {platformtest.Config{Application: app, Configs: map[string][]proto.Message{"limits": nil}}, `no config Concern "limits"`},
+		"negative":      {platformtest.Config{Application: app, Partitions: -1}, "negative"},
+		"no migrations": {platformtest.Config{Application: app, DSN: "postgres://x/y"}, "no migrations"},
+		"unknown config": {platformtest.Config{Application: app, Configs: map[string][]proto.Message{"limits": nil}},
+			`no config Concern "limits"`},
 		"as it has to be ": {platformtest.Config{Application: app}, ""},
 	} {
 		err := c.cfg.Validate()

@@ -34,7 +34,8 @@ func TestTransactionCostsOneBrokerRequest(t *testing.T) {
 	}
 	// Ten flushes a second write to 4 partitions, each in one request or a few. The first ten use up the idle credit.
 	if limit := int(150 * (took.Seconds() + 1)); journals != 1 || others > limit {
-		t.Errorf("%d connections had one append per transaction, want 1; the others had %d in %v, want at most %d", journals, others, took, limit)
+		t.Errorf("%d connections had one append per transaction, want 1; the others had %d in %v, want at most %d",
+			journals, others, took, limit)
 	}
 }
 

@@ -290,7 +290,8 @@ func (p *Platform) Verify() {
 	}
 	for _, w := range waiting {
 		if w.GetState() == txnlog.StatePrepared || w.GetState() == txnlog.StateWaiting {
-			p.t.Errorf("transaction %s is still in state %q at %s %q, although the platform is idle", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
+			p.t.Errorf("transaction %s is still in state %q at %s %q, although the platform is idle",
+				w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
 	}
 	for _, c := range p.application.AllConcerns() {
@@ -326,11 +327,12 @@ func (p *Platform) Events(topic string) (out []proto.Message) {
 			if t.GetName() != topic {
 				continue
 			}
-			_, err := reader.ReadTo(ctx, record.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning, func(r record.Record) error {
-				m, err := changehandler.Decode(r)
-				out = append(out, m)
-				return err
-			})
+			_, err := reader.ReadTo(ctx, record.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning,
+				func(r record.Record) error {
+					m, err := changehandler.Decode(r)
+					out = append(out, m)
+					return err
+				})
 			if err != nil {
 				p.t.Fatal(err)
 			}

@@ -104,7 +104,9 @@ func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 }
 
 // Scan implements node.Target.
-func (o outage) Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error) {
+func (o outage) Scan(
+	ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool,
+) (sink.Position, error) {
 	if err := o.check(); err != nil {
 		return sink.Position{}, err
 	}
@@ -125,7 +127,9 @@ func (o outage) Load(ctx context.Context, concern string, keys []string) (map[st
 }
 
 // LoadWithDeleted implements processor.Loader.
-func (o outage) LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (o outage) LoadWithDeleted(
+	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -141,7 +145,9 @@ func (o outage) LoadDeleted(ctx context.Context, concern string) (record.Deleted
 }
 
 // LoadKeys implements processor.KeyLoader.
-func (o outage) LoadKeys(ctx context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
+func (o outage) LoadKeys(
+	ctx context.Context, keys []string, window time.Duration,
+) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	if err := o.check(); err != nil {
 		return nil, time.Time{}, err
 	}

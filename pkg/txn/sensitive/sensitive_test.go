@@ -94,7 +94,8 @@ func TestMasked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = `{"account":"(masked)","by_name":{"x":{"at":"june","scan":"(masked)"}},"extra":{"@type":"type.googleapis.com/google.protobuf.StringValue","value":"open"},` +
+	const want = `{"account":"(masked)","by_name":{"x":{"at":"june","scan":"(masked)"}},` +
+		`"extra":{"@type":"type.googleapis.com/google.protobuf.StringValue","value":"open"},` +
 		`"id":"p1","last":{"at":"monday","scan":"(masked)"},"notes":"(masked)","phone":"(masked)","tax_number":"(masked)",` +
 		`"visits":[{"at":"tuesday"},{"at":"friday","scan":"(masked)"}],"wrapped":"open too"}`
 	if string(raw) != want {

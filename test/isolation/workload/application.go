@@ -47,16 +47,22 @@ type instance = rkcyv1.UpdatePayload
 func newInstance() *instance    { return &instance{} }
 func newMessage() proto.Message { return newInstance() }
 func definition(name string) concern.Definition {
-	change := concern.Command{Name: commandAppend, NewPayload: newMessage, NewResult: newMessage, Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
-		l := at.(*instance)
-		l.Paths = append(l.Paths, in.(*instance).GetPaths()...)
-		return &instance{}, nil
-	}}
-	if name == register {
-		change = concern.Command{Name: commandSet, NewPayload: newMessage, NewResult: newMessage, Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
-			at.(*instance).Paths = in.(*instance).GetPaths()
+	change := concern.Command{
+		Name: commandAppend, NewPayload: newMessage, NewResult: newMessage,
+		Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
+			l := at.(*instance)
+			l.Paths = append(l.Paths, in.(*instance).GetPaths()...)
 			return &instance{}, nil
-		}}
+		},
+	}
+	if name == register {
+		change = concern.Command{
+			Name: commandSet, NewPayload: newMessage, NewResult: newMessage,
+			Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
+				at.(*instance).Paths = in.(*instance).GetPaths()
+				return &instance{}, nil
+			},
+		}
 	}
 	return concern.Definition{
 		Name: name, New: newMessage, KeyOf: func(m proto.Message) string { return string(m.(*instance).GetValue()) },
@@ -168,8 +174,10 @@ func (s site) slots() string {
 
 func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
-		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(), CutTopic: s.cutTopic(), Router: s,
-		Functions: functions(), Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session, SlotTopic: s.slots, Logger: log.Logger,
+		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(),
+		CutTopic: s.cutTopic(), Router: s,
+		Functions: functions(), Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session,
+		SlotTopic: s.slots, Logger: log.Logger,
 		// There are fewer journal partitions than workers can be, so some workers share one.
 		Journal: func(_ string, partition int32) record.TopicPartition {
 			return record.TopicPartition{Topic: s.journals(), Partition: partition % journalPartitions}

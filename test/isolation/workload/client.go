@@ -101,7 +101,8 @@ func (c *client) updateHotRegister(ctx context.Context) error {
 	defer cancel()
 	hot := []isolation.Object{c.keys.object(c.keys.spots[register][0])}
 	_, err := c.interpret(ctx, program{Instructions: []instruction{
-		{Candidates: hot}, {Candidates: c.candidates(listA, 2)}, {Candidates: c.candidates(listB, 2)}, {Candidates: hot, Value: c.keys.next()},
+		{Candidates: hot}, {Candidates: c.candidates(listA, 2)}, {Candidates: c.candidates(listB, 2)},
+		{Candidates: hot, Value: c.keys.next()},
 	}})
 	return err
 }

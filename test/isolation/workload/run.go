@@ -147,7 +147,8 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 			return c.run(load, base)
 		})
 	}
-	g.Go(func() error { return cl.disturb(load, rand.New(rand.NewPCG(cfg.Seed, 1<<32)), recorder) }) //nolint:gosec // a fixed seed makes the run reproducible
+	//nolint:gosec // a fixed seed makes the run reproducible
+	g.Go(func() error { return cl.disturb(load, rand.New(rand.NewPCG(cfg.Seed, 1<<32)), recorder) })
 	if err = g.Wait(); err == nil {
 		err = readAll(ctx, cfg, keys, txns, recorder)
 	}

@@ -90,7 +90,8 @@ func (s *services) run(ctx context.Context, r *frame.Request) *frame.Response {
 	if r.Key != "" {
 		md.Set("idempotency-key", r.Key)
 	}
-	decode := func(in any) error { return codec.UnmarshalUntrusted(r.Body, in.(proto.Message)) } //nolint:forcetypeassert // generated handlers pass messages
+	//nolint:forcetypeassert // generated handlers pass messages
+	decode := func(in any) error { return codec.UnmarshalUntrusted(r.Body, in.(proto.Message)) }
 	out, err := m.handler(m.impl, metadata.NewIncomingContext(ctx, md), decode, nil)
 	var body []byte
 	if err == nil {

@@ -123,7 +123,10 @@ func TestReplaceKeepsUnrelatedFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	removed, err := compile.GoOutput.Replace(dir, []compile.File{{Name: "a/model.pb.go", Content: "package a\n"}})
-	want := []string{"a/gone.openapi.json", "a/gone.pb.go", "a/gone.rkcy.go", "a/gone.rkcy.sql", "a/gone_grpc.pb.go", "a/gone_protoopaque.pb.go"}
+	want := []string{
+		"a/gone.openapi.json", "a/gone.pb.go", "a/gone.rkcy.go", "a/gone.rkcy.sql", "a/gone_grpc.pb.go",
+		"a/gone_protoopaque.pb.go",
+	}
 	if err != nil || !slices.Equal(removed, want) {
 		t.Errorf("removed %v, want %v (%v)", removed, want, err)
 	}

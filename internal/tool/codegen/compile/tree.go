@@ -38,7 +38,9 @@ func (o Output) LeftOver(dir string, files []File) ([]string, error) {
 		if err == nil && entry.IsDir() && entry.Name() == "node_modules" {
 			return fs.SkipDir
 		}
-		if err != nil || !entry.Type().IsRegular() || current[name] || !slices.ContainsFunc(o.Suffixes, func(s string) bool { return strings.HasSuffix(name, s) }) {
+		if err != nil || !entry.Type().IsRegular() || current[name] || !slices.ContainsFunc(o.Suffixes, func(s string) bool {
+			return strings.HasSuffix(name, s)
+		}) {
 			return err
 		}
 		content, err := fs.ReadFile(tree, name)

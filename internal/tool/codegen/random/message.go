@@ -92,7 +92,10 @@ func packed(r *rand.Rand, any *anypb.Any) {
 func scalar(r *rand.Rand, fd protoreflect.FieldDescriptor, nul bool) protoreflect.Value {
 	extreme := []int64{0, 1, -1, math.MaxInt32, math.MinInt32, math.MaxInt64, math.MinInt64, 1<<53 + 1, r.Int64()}
 	n := extreme[r.IntN(len(extreme))]
-	floats := []float64{0, math.Copysign(0, -1), 1.5, -1e-300, math.MaxFloat64, math.SmallestNonzeroFloat64, math.Inf(1), math.Inf(-1), math.NaN(), r.NormFloat64()}
+	floats := []float64{
+		0, math.Copysign(0, -1), 1.5, -1e-300, math.MaxFloat64, math.SmallestNonzeroFloat64, math.Inf(1), math.Inf(-1),
+		math.NaN(), r.NormFloat64(),
+	}
 	f := floats[r.IntN(len(floats))]
 	switch fd.Kind() {
 	case protoreflect.BoolKind:

@@ -56,7 +56,8 @@ func generateFile(plugin *protogen.Plugin, f *protogen.File) error {
 	// If a file is marked when the generator is created, the code assumes that every message of its package has the
 	// methods. Otherwise it checks at run time.
 	f.Generate = !slices.ContainsFunc(f.Messages, usesSibling)
-	g, err := generator.NewGenerator(plugin, []string{"clone", "equal", "marshal", "size", "unmarshal"}, &generator.Config{AllowEmpty: true})
+	g, err := generator.NewGenerator(plugin, []string{"clone", "equal", "marshal", "size", "unmarshal"},
+		&generator.Config{AllowEmpty: true})
 	if err != nil {
 		return err
 	}
