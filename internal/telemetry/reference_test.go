@@ -35,7 +35,8 @@ func reference() string {
 
 Made from the source (` + "`internal/telemetry/catalogue.go`" + `) by ` + "`go test ./internal/telemetry -update`" +
 		`; a test fails when this page is
-stale, another one when a running platform has other metrics or labels than these. How to get them: [Operate a platform](../guide/operations.md#collect-metrics-and-traces).
+stale, another one when a running platform has other metrics or labels than these. ` +
+		`How to get them: [Operate a platform](../guide/operations.md#collect-metrics-and-traces).
 
 Besides these there are the usual ` + "`go_*` and `process_*`" +
 		` of a Go program. No label has a key or an id: each has as many values as the

@@ -36,7 +36,9 @@ service Lab {
     option (rkcy.edge.v1.method).internal = true;
   }
   rpc Watch(google.protobuf.StringValue) returns (stream google.protobuf.StringValue);
-  rpc SecretWatch(google.protobuf.StringValue) returns (stream google.protobuf.StringValue) { option (rkcy.edge.v1.method).internal = true; }
+  rpc SecretWatch(google.protobuf.StringValue) returns (stream google.protobuf.StringValue) {
+    option (rkcy.edge.v1.method).internal = true;
+  }
 }
 `
 

@@ -24,7 +24,8 @@ const tokenIssuer = "bench"
 
 // insertOwned inserts $1 characters, and a player for each. User i, whose subject is characterID(i), owns the character and
 // the player with that id.
-const insertOwned = `WITH users AS (SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0') AS id FROM generate_series(0, $1::bigint - 1) AS i),
+const insertOwned = `WITH users AS (SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0') AS id
+    FROM generate_series(0, $1::bigint - 1) AS i),
 players AS (INSERT INTO player (id, username, active, limits_id, owner, rkcy_version, rkcy_time) SELECT id, id, true, '', '` +
 	tokenIssuer + `|' || id, 1, now() FROM users)
 INSERT INTO character (id, player_id, fullname, active, currency, owner, rkcy_version, rkcy_time)

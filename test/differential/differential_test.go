@@ -152,10 +152,12 @@ func newWorld(t *testing.T) *world {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.db.Close)
-	w.exec(`CREATE SCHEMA live; CREATE SCHEMA twin; CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('low', 'mid', 'high'); CREATE DOMAIN needed AS text NOT NULL;
+	w.exec(`CREATE SCHEMA live; CREATE SCHEMA twin; CREATE EXTENSION citext;
+		CREATE TYPE mood AS ENUM ('low', 'mid', 'high'); CREATE DOMAIN needed AS text NOT NULL;
 CREATE COLLATION anycase (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
 CREATE FUNCTION undo() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN OLD; END';
-CREATE FUNCTION mark() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.extra = (TG_TABLE_SCHEMA = ''live'')::integer * interval ''1 hour''; RETURN NEW; END'`)
+CREATE FUNCTION mark() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN NEW.extra = (TG_TABLE_SCHEMA = ''live'')::integer * interval ''1 hour''; RETURN NEW; END'`)
 	return w
 }
 
@@ -325,7 +327,8 @@ func (w *world) apply(p *platformtest.Platform, tr *trial, ops []operation) erro
 // compare returns an error unless both copies of a table have the same rows. Sequences have gaps, so of the
 // column "number" it compares only whether its values are distinct.
 func (w *world) compare(table, concern string) error {
-	const rowsOf = `SELECT concat(string_agg((r - 'number')::text, E'\n' ORDER BY (r - 'number')::text), E'\n', count(DISTINCT r -> 'number'), ' numbers')
+	const rowsOf = `SELECT concat(string_agg((r - 'number')::text, E'\n' ORDER BY (r - 'number')::text), E'\n',
+		count(DISTINCT r -> 'number'), ' numbers')
 FROM (SELECT to_jsonb(t) FROM %s.%s AS t) AS s(r)`
 	var have, want, rejected string
 	err := w.db.QueryRow(w.t.Context(), fmt.Sprintf("SELECT ("+rowsOf+"), ("+rowsOf+

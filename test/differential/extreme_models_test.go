@@ -87,12 +87,15 @@ func models() []model {
 const goldenTables = `CREATE SCHEMA shop; CREATE TYPE shop.state AS ENUM ('new', 'paid');
 CREATE TABLE shop."Orders" (
     id bigint PRIMARY KEY, "customerId" uuid NOT NULL, total numeric(10,2) NOT NULL, discount numeric, state shop.state NOT NULL,
-    items smallint NOT NULL, created_at timestamptz NOT NULL, paid_at timestamp(0), data jsonb NOT NULL, raw json, tags varchar(20)[] NOT NULL,
+    items smallint NOT NULL, created_at timestamptz NOT NULL, paid_at timestamp(0), data jsonb NOT NULL, raw json,
+        tags varchar(20)[] NOT NULL,
     note varchar(255), country char(2) NOT NULL, due date, email citext NOT NULL, secret bytea NOT NULL,
     CONSTRAINT orders_total_check CHECK (total >= 0 AND items > 0));
 CREATE UNIQUE INDEX ON shop."Orders" ("customerId", created_at) WHERE state = 'new';
-CREATE TABLE seat (event uuid, row text, number smallint, state shop.state, since timestamptz, holder text NOT NULL, PRIMARY KEY (event, row, number, state, since));
-CREATE TABLE shipment (s_w_id integer, s_id bigint, customer char(8) NOT NULL, carrier integer, total numeric NOT NULL, PRIMARY KEY (s_w_id, s_id));
+CREATE TABLE seat (event uuid, row text, number smallint, state shop.state, since timestamptz, holder text NOT NULL,
+    PRIMARY KEY (event, row, number, state, since));
+CREATE TABLE shipment (s_w_id integer, s_id bigint, customer char(8) NOT NULL, carrier integer, total numeric NOT NULL,
+    PRIMARY KEY (s_w_id, s_id));
 CREATE TABLE shop.stock (id integer PRIMARY KEY, amount integer NOT NULL CHECK (amount >= 0), price integer NOT NULL);
 CREATE TABLE shop.wallet (id bigint PRIMARY KEY, cents bigint NOT NULL CHECK (cents >= 0));`
 

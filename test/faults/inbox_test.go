@@ -97,7 +97,8 @@ func TestInbox(t *testing.T) {
 				if err == nil {
 					_, err = tx.Exec(t.Context(),
 						fmt.Sprintf(`INSERT INTO sold VALUES (%d, '%s'); WITH t AS (SELECT gen_random_uuid() AS id)
-INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, c, '%[2]s', 'Enter', '{"paths": ["%[1]d:1"]}' FROM t, (VALUES ('left'), ('right')) AS v(c)`,
+INSERT INTO rkcy_inbox (transaction, concern, key, command, payload)
+    SELECT id, c, '%[2]s', 'Enter', '{"paths": ["%[1]d:1"]}' FROM t, (VALUES ('left'), ('right')) AS v(c)`,
 							op, key))
 				}
 				if err == nil && r.IntN(4) == 0 {
@@ -142,7 +143,8 @@ INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, 
 	// A program that does not know whether its transaction committed may insert the same commands
 	// again.
 	_, err = db.Exec(t.Context(),
-		`INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT transaction, concern, key, command, payload FROM rkcy_inbox
+		`INSERT INTO rkcy_inbox (transaction, concern, key, command, payload)
+			SELECT transaction, concern, key, command, payload FROM rkcy_inbox
 WHERE transaction = (SELECT transaction FROM rkcy_inbox WHERE command = 'Enter' AND code = 'OK' LIMIT 1) ORDER BY number`)
 	must(err)
 	eventually(t, "everything is answered", func() error {

@@ -43,9 +43,13 @@ INSERT INTO visit SELECT id FROM wallet;
 RESET search_path`
 
 	// shape is a query that summarizes the tables' schema.
-	shape = `SELECT string_agg(concat_ws(' ', c.relname, a.attname, a.atttypid::regtype, a.attnotnull, pg_get_expr(d.adbin, d.adrelid)), ', ' ORDER BY c.relname, a.attnum) ||
- (SELECT count(*) FROM pg_trigger WHERE NOT tgisinternal) || (SELECT string_agg(conrelid::regclass || ' ' || pg_get_constraintdef(oid), ', ' ORDER BY 1) FROM pg_constraint WHERE connamespace = 'shop'::regnamespace)
-FROM pg_class AS c JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum > 0 LEFT JOIN pg_attrdef AS d ON d.adrelid = c.oid AND d.adnum = a.attnum
+	shape = `SELECT string_agg(concat_ws(' ', c.relname, a.attname, a.atttypid::regtype, a.attnotnull,
+		pg_get_expr(d.adbin, d.adrelid)), ', ' ORDER BY c.relname, a.attnum) ||
+ (SELECT count(*) FROM pg_trigger WHERE NOT tgisinternal) ||
+     (SELECT string_agg(conrelid::regclass || ' ' || pg_get_constraintdef(oid), ', ' ORDER BY 1) FROM pg_constraint
+     WHERE connamespace = 'shop'::regnamespace)
+FROM pg_class AS c JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum > 0
+    LEFT JOIN pg_attrdef AS d ON d.adrelid = c.oid AND d.adnum = a.attnum
 WHERE c.relnamespace = 'shop'::regnamespace AND c.relkind = 'r'`
 )
 

@@ -169,8 +169,10 @@ func (r *tpccRecorder) Delivery(
 func (r *tpccRecorder) compare(t *testing.T, s *system) {
 	t.Helper()
 	rows, done, err := s.query(`SELECT format('order %s/%s/%s %s %s', o_w_id, o_d_id, o_id, o_c_id, o_ol_cnt) FROM orders WHERE o_id > 20
-		UNION ALL SELECT format('delivery %s/%s/%s %s', o_w_id, o_d_id, o_id, o_carrier_id) FROM orders WHERE o_id > 14 AND o_carrier_id IS NOT NULL
-		UNION ALL SELECT format('payment %s %s/%s/%s %s', h_id, h_c_w_id, h_c_d_id, h_c_id, (h_amount * 100)::bigint) FROM history WHERE h_data LIKE '% %'`)
+		UNION ALL SELECT format('delivery %s/%s/%s %s', o_w_id, o_d_id, o_id, o_carrier_id) FROM orders
+			WHERE o_id > 14 AND o_carrier_id IS NOT NULL
+		UNION ALL SELECT format('payment %s %s/%s/%s %s', h_id, h_c_w_id, h_c_d_id, h_c_id, (h_amount * 100)::bigint)
+			FROM history WHERE h_data LIKE '% %'`)
 	defer done()
 	if err != nil {
 		t.Fatal(err)

@@ -89,7 +89,8 @@ func TestBrowserHistoryIsReadOnce(t *testing.T) {
 	p.shows("Transactions", "CreateCharacter")
 	p.visit("#/concerns") // leave the first page, which stops its timers
 	eval[string](p,
-		`window.asked = fetch; window.histories = 0; window.fetch = (url, o) => { if (url.includes('/history')) histories++; return asked(url, o); };
+		`window.asked = fetch; window.histories = 0;
+			window.fetch = (url, o) => { if (url.includes('/history')) histories++; return asked(url, o); };
 		const later = setTimeout; window.setTimeout = (run, ms) => later(run, 0); ''`)
 	p.visit("#/instances/character/" + heroes[0] + "/history")
 	read := func(want int) {

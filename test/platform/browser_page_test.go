@@ -157,7 +157,8 @@ func (p *page) accessible(name string) {
 	p.t.Helper()
 	unnamed := eval[[]string](p,
 		`[...document.querySelectorAll('button, a[href], input, select, textarea, summary, table, [role=table], [role=img], nav, dialog')]
-		.filter((e) => e.checkVisibility() && !(e.getAttribute('aria-label') || e.getAttribute('aria-labelledby') || e.textContent.trim() || e.labels?.length || e.title || e.querySelector('img[alt]:not([alt=""])')))
+		.filter((e) => e.checkVisibility() && !(e.getAttribute('aria-label') || e.getAttribute('aria-labelledby') ||
+			e.textContent.trim() || e.labels?.length || e.title || e.querySelector('img[alt]:not([alt=""])')))
 		.map((e) => e.outerHTML.slice(0, 160))`)
 	if len(unnamed) > 0 {
 		p.t.Errorf("%s: without a name: %q", name, unnamed)
@@ -189,15 +190,28 @@ func (p *page) narrow(name string) {
 // contrastScript lists texts whose contrast ratio is below 4.5. Disabled controls are exempt.
 const contrastScript = `(() => {
 	const canvas = new OffscreenCanvas(1, 1), pen = canvas.getContext('2d', {willReadFrequently: true});
-	const rgba = (c) => { pen.clearRect(0, 0, 1, 1); pen.fillStyle = c; pen.fillRect(0, 0, 1, 1); const d = pen.getImageData(0, 0, 1, 1).data; return [d[0], d[1], d[2], d[3] / 255]; };
+	const rgba = (c) => {
+		pen.clearRect(0, 0, 1, 1); pen.fillStyle = c; pen.fillRect(0, 0, 1, 1);
+		const d = pen.getImageData(0, 0, 1, 1).data;
+		return [d[0], d[1], d[2], d[3] / 255];
+	};
 	const over = (a, b) => [0, 1, 2].map((i) => a[i] * a[3] + b[i] * (1 - a[3])).concat(1);
-	const light = (c) => { const [r, g, b] = c.map((v) => { v /= 255; return v <= .03928 ? v / 12.92 : ((v + .055) / 1.055) ** 2.4; }); return .2126 * r + .7152 * g + .0722 * b; };
+	const light = (c) => {
+		const [r, g, b] = c.map((v) => { v /= 255; return v <= .03928 ? v / 12.92 : ((v + .055) / 1.055) ** 2.4; });
+		return .2126 * r + .7152 * g + .0722 * b;
+	};
 	const found = [];
 	for (const e of document.querySelectorAll('main *, aside *')) {
 		const own = [...e.childNodes].some((n) => n.nodeType === 3 && n.textContent.trim());
 		if (!own || !e.checkVisibility() || e.closest('[aria-disabled=true], svg, .none, kbd, option')) continue;
 		let back = [0, 0, 0, 0], strength = 1;
-		for (let p = e; p; p = p.parentElement) { const s = getComputedStyle(p); back = over(back, rgba(s.backgroundColor)).slice(0, 3).concat(back[3] + (1 - back[3]) * rgba(s.backgroundColor)[3]); strength *= s.opacity; if (rgba(s.backgroundColor)[3] === 1) break; }
+		for (let p = e; p; p = p.parentElement) {
+			const s = getComputedStyle(p);
+			back = over(back, rgba(s.backgroundColor)).slice(0, 3)
+				.concat(back[3] + (1 - back[3]) * rgba(s.backgroundColor)[3]);
+			strength *= s.opacity;
+			if (rgba(s.backgroundColor)[3] === 1) break;
+		}
 		const text = rgba(getComputedStyle(e).color); text[3] *= strength;
 		const a = light(over(text, back.slice(0, 3).concat(1)).slice(0, 3)), b = light(back.slice(0, 3));
 		const ratio = (Math.max(a, b) + .05) / (Math.min(a, b) + .05);

@@ -150,7 +150,8 @@ func TestBackfillCompletesChangedTree(t *testing.T) {
 	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
 	p.stop()
 
-	w.exec(`CREATE TABLE complete AS SELECT value, entries FROM rkcy_shipment_by_customer; DELETE FROM rkcy_applied_offset WHERE partition = -1;
+	w.exec(`CREATE TABLE complete AS SELECT value, entries FROM rkcy_shipment_by_customer; DELETE FROM rkcy_applied_offset
+		WHERE partition = -1;
 DELETE FROM rkcy_shipment_by_customer WHERE (value, entries) IN (TABLE backfilled)`)
 	p = w.start(app, node.AllRoles())
 	slices.Sort(ids)

@@ -14,7 +14,8 @@ import (
 
 // Two database entries: one for strings.ToUpper, and one for two unrelated modules.
 const (
-	loud = `{"schema_version": "1.3.1", "id": "GO-2000-0001", "modified": "0001-01-01T00:00:00Z", "summary": "Too loud", "details": "It shouts.",
+	loud = `{"schema_version": "1.3.1", "id": "GO-2000-0001", "modified": "0001-01-01T00:00:00Z", "summary": "Too loud",
+		"details": "It shouts.",
 "affected": [{"package": {"name": "stdlib", "ecosystem": "Go"}, "ranges": [{"type": "SEMVER", "events": [{"introduced": "0"}]}],
 "ecosystem_specific": {"imports": [{"path": "strings", "symbols": ["ToUpper"]}]}}]}`
 	other = `{"id": "GO-2000-0002", "modified": "2001-02-03T04:05:06Z", "affected": [{"package": {"name": ` +

@@ -94,7 +94,8 @@ func TestResponseOutputCoversAllFieldTypes(t *testing.T) {
 		out := dynamicpb.NewMessage(md)
 		return out, protojson.Unmarshal(
 			[]byte(`{"id":"t","color":"RED","tags":["a","b c"],"points":[{"x":1,"y":2}],"labels":{"b":"2","a\u001b":"1"},
-			"spots":{"3":{"x":1}},"ratio":"NaN","raw":"AQI=","on":true,"right":0,"at":"2030-01-02T15:04:05Z","note":"\u009b","colors":[7]}`),
+			"spots":{"3":{"x":1}},"ratio":"NaN","raw":"AQI=","on":true,"right":0,`+
+				`"at":"2030-01-02T15:04:05Z","note":"\u009b","colors":[7]}`),
 			out)
 	}
 	want := `id:     t

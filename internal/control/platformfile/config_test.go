@@ -30,7 +30,10 @@ const goodJSON = `{
 		{"name": "main", "dsn": "postgres:\/\/rpg:secret@db:5432\/rpg"},
 		{"name": "report", "type": "postgres", "role": "secondary", "dsn": "host=other dbname=rpg"}
 	]},
-	"edge": {"response_partitions": 4, "http": ":8080", "grpc": "0.0.0.0:9090", "max_request_bytes": 524288, "max_in_flight": 100, "default_timeout": "2s", "allowed_origins": ["https://game.example"], "access_log": "1/100", "keepalive": {"http_idle": "1m", "max_age": "1h"}, "trusted_proxies": ["10.0.0.0/8", "::1"]},
+	"edge": {"response_partitions": 4, "http": ":8080", "grpc": "0.0.0.0:9090",
+		"max_request_bytes": 524288, "max_in_flight": 100, "default_timeout": "2s",
+		"allowed_origins": ["https://game.example"], "access_log": "1/100",
+		"keepalive": {"http_idle": "1m", "max_age": "1h"}, "trusted_proxies": ["10.0.0.0/8", "::1"]},
 	"processor": {"cache_bytes": "1GiB", "workers": 4, "batch_max": 500}
 }`
 

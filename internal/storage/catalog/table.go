@@ -165,9 +165,11 @@ var readTables string
 // SelectFiltered reports whether row-level security can hide rows of the table named $1 from the current
 // role. It cannot if each command that the role may run has a policy with USING (true), and no restrictive one.
 const SelectFiltered = `SELECT row_security_active(t) AND EXISTS (
-    SELECT FROM (VALUES ('r', 'SELECT'), ('w', 'UPDATE'), ('d', 'DELETE')) AS c(code, privilege) WHERE has_table_privilege(t, c.privilege) AND (
+    SELECT FROM (VALUES ('r', 'SELECT'), ('w', 'UPDATE'), ('d', 'DELETE')) AS c(code, privilege)
+        WHERE has_table_privilege(t, c.privilege) AND (
         SELECT bool_and(p.polpermissive) AND bool_or(pg_get_expr(p.polqual, t) = 'true') FROM pg_policy p
-        WHERE p.polrelid = t AND p.polcmd::text IN ('*', c.code) AND EXISTS (SELECT FROM unnest(p.polroles) AS r WHERE r = 0 OR pg_has_role(r, 'USAGE'))) IS NOT TRUE)
+        WHERE p.polrelid = t AND p.polcmd::text IN ('*', c.code) AND EXISTS (SELECT FROM unnest(p.polroles) AS r
+            WHERE r = 0 OR pg_has_role(r, 'USAGE'))) IS NOT TRUE)
 FROM CAST($1::text::regclass AS oid) AS t`
 
 // ErrFiltered describes a table for which SelectFiltered returns true.

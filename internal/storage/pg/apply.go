@@ -29,7 +29,8 @@ const (
 	setWriterSession = `SELECT set_config('` + guardSetting + `', 'on', true), set_config('` + workerSetting + `', 'on', true),
 set_config('idle_in_transaction_session_timeout', '5s', true),
 ` + exactValues + `,
-set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interval', '1', true), set_config('tcp_keepalives_count', '5', true),
+set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interval', '1', true),
+    set_config('tcp_keepalives_count', '5', true),
 CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', true) END,
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', $1, true) END`
 

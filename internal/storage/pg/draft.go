@@ -251,7 +251,8 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		have[i].typ = c.Type
 		// Keep 26 characters, that is microseconds. Fit truncates, but a cast would round.
 		fmt.Fprintf(up,
-			`%[1]sconverting column %[3]s locks and rewrites table %[2]s, and programs that expect jsonb can no longer use it. Stop them, drop any index on the column, and delete this line
+			`%[1]sconverting column %[3]s locks and rewrites table %[2]s, and programs that expect jsonb can no `+
+				`longer use it. Stop them, drop any index on the column, and delete this line
 ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>> '{}', 'Z'), 26) || 'Z')::timestamptz;
 `, byHand, table, pgtype.Quote(c.Name))
 		fmt.Fprintf(down,

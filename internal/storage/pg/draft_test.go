@@ -32,7 +32,8 @@ import (
 func TestDraft(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; string name = 2;")
 	after, parseAfter := hero(t, `string id = 1; string name = 2; int64 level = 3; optional string title = 4; repeated string skills = 5;
-		Place home = 6; bool on = 7; bytes raw = 8; map<string, string> user = 9; double ratio = 10; int32 end = 11; optional bytes some = 12;`)
+		Place home = 6; bool on = 7; bytes raw = 8; map<string, string> user = 9; double ratio = 10; int32 end = 11;
+			optional bytes some = 12;`)
 	after.Columns[2].Index, after.Indexes = true, []string{"name, (COALESCE(title, '')) DESC, id DESC"}
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	open := func(mappings ...storage.Mapping) *pg.Target {

@@ -35,7 +35,8 @@ BEGIN
                 RETURN NULL;
             END IF;
         END IF;
-        RAISE EXCEPTION '% of table % is reserved for the Concern %; submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
+        RAISE EXCEPTION '% of table % is reserved for the Concern %; ` +
+		`submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege',
             HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting +
 		` = ''on'' in the same transaction, and then "instance repair --from database" for each instance.';

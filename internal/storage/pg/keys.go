@@ -28,7 +28,8 @@ const (
 	// excludes partitioned and inherited tables, whose statement triggers fire only for the table that a statement names.
 	// The trigger's xmin changes if it is disabled and enabled again, and relfilenode if ALTER TABLE rewrites the keys.
 	// Users keep the guard of imported tables in their own migrations, so the query checks that it records inserts.
-	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.changed) FROM unnest($1::text[], $2::text[]) AS t(concern, name)
+	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.changed)
+		FROM unnest($1::text[], $2::text[]) AS t(concern, name)
 JOIN pg_class r ON r.oid = to_regclass(t.name) AND r.relkind = 'r' AND NOT r.relispartition AND NOT r.relhassubclass
 JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` + guardFunction +
 		`') AND g.tgenabled IN ('O', 'A') AND g.tgtype & 4 <> 0

@@ -12,15 +12,21 @@ import (
 
 // selectForeignKeys lists the foreign keys that refer to the given tables, as the fields of foreignKey. It omits the
 // copies that partitions have.
-const selectForeignKeys = `WITH t AS (SELECT concern, to_regclass(name) AS oid, child FROM unnest($1::text[], $2::text[], $3::boolean[]) AS u(concern, name, child))
+const selectForeignKeys = `WITH t AS (SELECT concern, to_regclass(name) AS oid, child
+    FROM unnest($1::text[], $2::text[], $3::boolean[]) AS u(concern, name, child))
 SELECT k.conname::text, coalesce(c.concern, ''), p.concern, coalesce(c.child, false), p.child, k.conrelid::regclass::text,
-ARRAY(SELECT attname::text FROM unnest(k.conkey) WITH ORDINALITY AS u(num, n) JOIN pg_attribute ON attrelid = k.conrelid AND attnum = num ORDER BY n),
-ARRAY(SELECT attname::text FROM unnest(k.confkey) WITH ORDINALITY AS u(num, n) JOIN pg_attribute ON attrelid = k.confrelid AND attnum = num ORDER BY n),
-k.confdeltype::text, has_schema_privilege(k.connamespace, 'USAGE') AND has_table_privilege(k.conrelid, 'SELECT') AND NOT row_security_active(k.conrelid),
-ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = k.confrelid AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum),
+ARRAY(SELECT attname::text FROM unnest(k.conkey) WITH ORDINALITY AS u(num, n)
+    JOIN pg_attribute ON attrelid = k.conrelid AND attnum = num ORDER BY n),
+ARRAY(SELECT attname::text FROM unnest(k.confkey) WITH ORDINALITY AS u(num, n)
+    JOIN pg_attribute ON attrelid = k.confrelid AND attnum = num ORDER BY n),
+k.confdeltype::text, has_schema_privilege(k.connamespace, 'USAGE') AND has_table_privilege(k.conrelid, 'SELECT')
+    AND NOT row_security_active(k.conrelid),
+ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = k.confrelid AND attnum > 0 AND NOT attisdropped
+    AND attgenerated = '' ORDER BY attnum),
 ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = k.confrelid AND attidentity = 'a')
 FROM pg_constraint AS k JOIN t AS p ON p.oid = k.confrelid LEFT JOIN t AS c ON c.oid = k.conrelid
-WHERE k.contype = 'f' AND NOT EXISTS (SELECT FROM pg_constraint AS o WHERE o.oid = k.conparentid AND o.confrelid = k.confrelid AND c.oid IS NULL)
+WHERE k.contype = 'f' AND NOT EXISTS (SELECT FROM pg_constraint AS o
+    WHERE o.oid = k.conparentid AND o.confrelid = k.confrelid AND c.oid IS NULL)
 ORDER BY 2, 3, 1`
 
 // writeOrder returns the Concerns in the order in which their rows are written: a referenced table

@@ -94,10 +94,12 @@ func TestEraserDeletesOnlyExpiredRows(t *testing.T) {
 	// More rows have expired than one statement deletes.
 	execute(t, dsn,
 		`INSERT INTO rkcy_outcome (written, generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
-SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, false, now(), now(), '{1}', '{1}', '{}', ''
+SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, false, now(), now(),
+    '{1}', '{1}', '{}', ''
 FROM generate_series(0, 2500) AS n`)
 	execute(t, dsn, `INSERT INTO rkcy_inbox (concern, key, command, created, answered) VALUES
-('thing', 'a', 'delete', now() - interval '9 days', now() - interval '8 days'), ('thing', 'a', 'delete', now(), now() - interval '50 minutes'),
+('thing', 'a', 'delete', now() - interval '9 days', now() - interval '8 days'),
+    ('thing', 'a', 'delete', now(), now() - interval '50 minutes'),
 ('thing', 'a', 'delete', now() - interval '9 days', NULL)`)
 	wantBefore := func(age time.Duration, want bool) {
 		t.Helper()

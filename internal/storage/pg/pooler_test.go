@@ -49,7 +49,8 @@ func wantCleanSessions(t *testing.T, dsn string, size int) {
 		// PgBouncer itself sets the excluded parameters.
 		var left []string
 		if err := tx.QueryRow(ctx, `SELECT ARRAY(SELECT statement FROM pg_prepared_statements
-UNION ALL SELECT name FROM pg_settings WHERE source = 'session' AND name NOT IN ('application_name', 'client_encoding', 'DateStyle', 'TimeZone')
+UNION ALL SELECT name FROM pg_settings WHERE source = 'session' AND name NOT IN ('application_name', 'client_encoding',
+    'DateStyle', 'TimeZone')
 UNION ALL SELECT 'advisory lock' FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()
 UNION ALL SELECT relname::text FROM pg_class WHERE relnamespace = pg_my_temp_schema()
 UNION ALL SELECT name FROM pg_cursors WHERE is_holdable
@@ -207,7 +208,8 @@ func TestConcurrentMigrateThroughPooler(t *testing.T) {
 func TestMigrateStopsWhenLockIsLost(t *testing.T) {
 	t.Parallel()
 	app := fstest.MapFS{"00001_a.sql": file(`-- +goose Up
-SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_database d ON d.oid = database WHERE locktype = 'advisory' AND datname = current_database();
+SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_database d ON d.oid = database
+    WHERE locktype = 'advisory' AND datname = current_database();
 SELECT pg_sleep(60);
 `)}
 	onBothRoutes(t, func(t *testing.T, dsn string) {

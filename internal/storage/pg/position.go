@@ -41,7 +41,8 @@ AND p.cut_number = $8 AND p.diverged = ''`
 		appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`
 	upsertAppliedOffsets = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
 SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[], $5::bigint[])
-ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now()`
+ON CONFLICT (concern, generation, partition) DO UPDATE
+    SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now()`
 )
 
 // Position implements sink.Target.

@@ -155,7 +155,8 @@ func TestNewInstanceInheritsNothing(t *testing.T) {
 	fresh := sharedDatabase(t)
 	login, post := existing(t, "login", "name text key", "points integer", "rank integer read_only"),
 		existing(t, "post", "id integer key", "author text")
-	const logins = `CREATE TABLE login (name text PRIMARY KEY, points int NOT NULL CHECK (points >= 0), rank int NOT NULL, secret text, admin boolean NOT NULL DEFAULT false);
+	const logins = `CREATE TABLE login (name text PRIMARY KEY, points int NOT NULL CHECK (points >= 0), rank int NOT NULL,
+		secret text, admin boolean NOT NULL DEFAULT false);
 INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true);`
 	posts := func(action string) string {
 		return `CREATE TABLE post (id int PRIMARY KEY, author text NOT NULL REFERENCES login ON DELETE ` + action +
@@ -250,7 +251,8 @@ func TestCreateNeverOverwritesRow(t *testing.T) {
 	// Old versions of ICU ignore the attributes in a language tag, such as und-u-ks-level2.
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
 		`CREATE COLLATION anycase (provider = icu, locale = '@colStrength=secondary', deterministic = false);
-CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL); INSERT INTO purse VALUES ('anna', 500), ('bert', 200), ('carl', 300)`,
+CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL);
+INSERT INTO purse VALUES ('anna', 500), ('bert', 200), ('carl', 300)`,
 		purse)
 	sift(t, target, put(t, purse, created, "ANNA", 0), put(t, purse, created, "bert", 0),
 		put(t, purse, created, "carl", 0), remove(purse, "carl"), put(t, purse, created, "dora", 0))
@@ -342,7 +344,8 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	t.Run("in a partition", func(t *testing.T) {
 		m := existing(t, "seat", "hall integer key", "id integer key", "place integer")
 		target := fresh(t,
-			`CREATE TABLE seat (hall int, id int, place int NOT NULL, PRIMARY KEY (hall, id), UNIQUE (hall, place)) PARTITION BY LIST (hall);
+			`CREATE TABLE seat (hall int, id int, place int NOT NULL, PRIMARY KEY (hall, id), UNIQUE (hall, place))
+				PARTITION BY LIST (hall);
 CREATE TABLE seat_1 PARTITION OF seat DEFAULT; INSERT INTO seat VALUES (1, 1, 1), (1, 2, 2)`, m)
 		writeChanges(t, target, put(t, m, updated, "1", "1", 2), put(t, m, updated, "1", "2", 1))
 		wantTable(t, target, "TABLE seat", "(1,1,2) (1,2,1)")
@@ -357,7 +360,8 @@ func TestUpdatesEqualTheirOperations(t *testing.T) {
 		existing(t, "owner", "id integer key", "place integer", "parent integer null"),
 		existing(t, "pet", "id integer key", "place integer", "parent integer null"),
 	}
-	const tables = `CREATE TABLE %[1]sowner (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int REFERENCES %[1]sowner %[2]s, secret int);
+	const tables = `CREATE TABLE %[1]sowner (id int PRIMARY KEY, place int NOT NULL UNIQUE,
+		parent int REFERENCES %[1]sowner %[2]s, secret int);
 CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int REFERENCES %[1]sowner %[2]s, secret int);`
 	for seed := range seeds(4, 12) {
 		// No operation deletes a row to which another one refers, so the action must make no difference.

@@ -11,7 +11,8 @@ const (
 	// values and definitions, and which rows it finds. It is for transactions that run none of the application's SQL.
 	standardSettings = `SELECT ` + exactValues +
 		`, set_config('DateStyle', 'ISO, MDY', true), set_config('IntervalStyle', 'postgres', true),
-set_config('bytea_output', 'hex', true), set_config('standard_conforming_strings', 'on', true), set_config('quote_all_identifiers', 'off', true),
+set_config('bytea_output', 'hex', true), set_config('standard_conforming_strings', 'on', true),
+    set_config('quote_all_identifiers', 'off', true),
 set_config('gin_fuzzy_search_limit', '0', true)`
 
 	// findCitext makes the operators of the type public.citext visible for the rest of a transaction. Without them,

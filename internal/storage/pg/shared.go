@@ -40,7 +40,8 @@ watched AS (SELECT name, c.oid, c.xmin AS table_version, g.xmin AS trigger_versi
 	readMark = withWatched + `SELECT pg_current_snapshot()::text,
 md5(concat(extract(epoch FROM pg_postmaster_start_time()), (SELECT xmin FROM pg_class WHERE oid = '` + changedTable + `'::regclass),
     string_agg(concat(' ', oid, ':', table_version, ':', trigger_version), '' ORDER BY oid))),
-coalesce(bool_and(always), true), $2 <> '' AND pg_snapshot_xmax(nullif($2, '')::pg_snapshot) <= pg_snapshot_xmax(pg_current_snapshot()) FROM watched`
+coalesce(bool_and(always), true),
+$2 <> '' AND pg_snapshot_xmax(nullif($2, '')::pg_snapshot) <= pg_snapshot_xmax(pg_current_snapshot()) FROM watched`
 	readChanged = `SELECT concern, key FROM ` + changedTable + ` WHERE changed >= pg_snapshot_xmin($1::text::pg_snapshot)
 AND NOT pg_visible_in_snapshot(changed, $1::text::pg_snapshot) LIMIT $2`
 

@@ -17,7 +17,8 @@ func TestChangedMissesNoChange(t *testing.T) {
 		target := withTables(t, fresh(t),
 			`CREATE TABLE topic (id int PRIMARY KEY, title text NOT NULL, posts int NOT NULL, edits int NOT NULL);
 CREATE TABLE post (id int PRIMARY KEY, topic int NOT NULL);
-CREATE FUNCTION count_post() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN UPDATE topic SET posts = posts + 1 WHERE id = NEW.topic; RETURN NULL; END$$;
+CREATE FUNCTION count_post() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN UPDATE topic SET posts = posts + 1
+    WHERE id = NEW.topic; RETURN NULL; END$$;
 CREATE TRIGGER count_post AFTER INSERT ON post FOR EACH ROW EXECUTE FUNCTION count_post();
 CREATE FUNCTION count_edit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.edits = NEW.edits + 1; RETURN NEW; END$$;
 CREATE TRIGGER count_edit BEFORE UPDATE ON topic FOR EACH ROW WHEN (OLD.title <> NEW.title) EXECUTE FUNCTION count_edit();

@@ -64,7 +64,8 @@ func (s *Snapshot) Size(ctx context.Context) (instances, bytes int64, err error)
 		tables = append(tables, w.table)
 	}
 	// pg_partition_tree returns nothing for an ordinary table.
-	const query = `SELECT coalesce(sum(greatest(c.reltuples, 0)) FILTER (WHERE t.n = 1), 0)::bigint, coalesce(sum(pg_table_size(c.oid)), 0)::bigint
+	const query = `SELECT coalesce(sum(greatest(c.reltuples, 0)) FILTER (WHERE t.n = 1), 0)::bigint,
+		coalesce(sum(pg_table_size(c.oid)), 0)::bigint
 FROM unnest($1::text[]) WITH ORDINALITY AS t(name, n) LEFT JOIN LATERAL pg_partition_tree(to_regclass(t.name)) AS p ON p.isleaf
 JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
 	if err := s.tx.QueryRow(ctx, query, tables).Scan(&instances, &bytes); err != nil {

@@ -25,8 +25,10 @@ ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = i.indrelid AND (at
     (SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = i.indexrelid AND refobjid = i.indrelid))),
 ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = i.indrelid AND attnum = ANY(k.columns) AND i.indisunique
     AND (attnotnull OR to_jsonb(i) ->> 'indnullsnotdistinct' IS DISTINCT FROM 'true')),
-(SELECT count(*) FROM pg_attribute WHERE attrelid = r.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attname NOT LIKE 'rkcy\_%'
-    AND NOT r.relhasrules AND NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid = r.oid OR tgrelid IN (SELECT relid FROM pg_partition_tree(r.oid)))
+(SELECT count(*) FROM pg_attribute WHERE attrelid = r.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+    AND attname NOT LIKE 'rkcy\_%'
+    AND NOT r.relhasrules AND NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid = r.oid OR tgrelid IN
+        (SELECT relid FROM pg_partition_tree(r.oid)))
         AND NOT tgisinternal AND tgname NOT LIKE 'rkcy\_%'))
 FROM pg_index AS i CROSS JOIN LATERAL (SELECT (i.indkey::int2[])[0:i.indnkeyatts - 1]) AS k(columns)
 JOIN unnest($3::text[]) WITH ORDINALITY AS t(name, n)

@@ -22,7 +22,8 @@ const (
 	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT *, $4::boolean FROM unnest($1::text[], $2::bytea[], $3::text[])`
 	// declareEntries selects the fields of listedRow, given the index's table.
 	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n, t.entries, e.sort_key, e.key FROM (
-SELECT *, count(*) OVER (PARTITION BY value) AS n, row_number() OVER (PARTITION BY value ORDER BY sort_key, key) AS i FROM pg_temp.rkcy_entry
+SELECT *, count(*) OVER (PARTITION BY value) AS n, row_number() OVER (PARTITION BY value ORDER BY sort_key, key) AS i
+    FROM pg_temp.rkcy_entry
 ) AS e LEFT JOIN %s AS t ON e.i = 1 AND t.value COLLATE "C" = e.value ORDER BY e.value, e.i`
 )
 

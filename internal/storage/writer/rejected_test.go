@@ -98,7 +98,8 @@ func TestStallEndsWhenInstancesAreDeletedOrCorrected(t *testing.T) {
 	dsn := devpostgres.Test(r).NewDatabase(r)
 	target := database(r, dsn)
 	r.exec(dsn, `ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude');
-INSERT INTO rkcy_rejected (concern, generation, partition, key, change, reason) SELECT 'other', 1, 0, n::text, '', '' FROM generate_series(1, 999) AS n`)
+INSERT INTO rkcy_rejected (concern, generation, partition, key, change, reason) SELECT 'other', 1, 0, n::text, '', ''
+    FROM generate_series(1, 999) AS n`)
 	rude := func(key string) *rkcyv1.Change {
 		return storagetest.Put(r.kind.Thing(key, map[string]any{"user": "rude"}), 1)
 	}

@@ -254,8 +254,10 @@ func TestHandWrittenMethodsGetTheRunner(t *testing.T) {
 func TestInvalidServiceOptionsAreRejected(t *testing.T) {
 	// The rpc under test is on line 5.
 	const before = header + `import "google/api/annotations.proto"; import "rkcy/edge/v1/options.proto"; ` + cart +
-		`message M { int32 n = 1; } message Key { string id = 1; } message Wide { string id = 1; int64 n = 2; } message Two { Cart cart = 1; string note = 2; }
-		service CartCommands { option (rkcy.v1.commands).concern = "Cart"; rpc Add(M) returns (Cart); rpc Mail(M) returns (Cart) { option (rkcy.v1.command).external = {}; } }
+		`message M { int32 n = 1; } message Key { string id = 1; } message Wide { string id = 1; int64 n = 2; } ` +
+		`message Two { Cart cart = 1; string note = 2; }
+		service CartCommands { option (rkcy.v1.commands).concern = "Cart"; rpc Add(M) returns (Cart); ` +
+		`rpc Mail(M) returns (Cart) { option (rkcy.v1.command).external = {}; } }
 		`
 	rpc := func(signature, options string) string {
 		return "service S { rpc F" + signature + " { " + options + " } rpc Undo(Key) returns (M) { option (rkcy.v1.function) = {}; } }"

@@ -397,7 +397,8 @@ string j = 11 [(rkcy.v1.field).refers_to = "Cart"];
 string k = 12 [(rkcy.v1.field).refers_to = "Cart"];
 option (rkcy.v1.concern).index = {name: "by_k", by: "k"};
 }
-message Feed { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; string x = 2 [(rkcy.v1.field).column = {read_only: true}]; }
+message Feed { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; ` +
+				`string x = 2 [(rkcy.v1.field).column = {read_only: true}]; }
 message Note {}`,
 			[]string{
 				`shop.proto:5: field Line.a: option (rkcy.v1.field).refers_to is "Trolley", ` +
@@ -456,7 +457,8 @@ message F { option (rkcy.v1.concern).table = "line_f"; string id = 1 [(rkcy.v1.f
 			},
 		},
 		"config Concern": {
-			`message Limit { option (rkcy.v1.concern) = {config: true, table: "limits"}; string id = 1 [(rkcy.v1.field) = {key: true, sql_index: true}];
+			`message Limit { option (rkcy.v1.concern) = {config: true, table: "limits"}; ` +
+				`string id = 1 [(rkcy.v1.field) = {key: true, sql_index: true}];
 string a = 2 [(rkcy.v1.field) = {unique: true, refers_to: "Limit"}];
 string b = 3 [(rkcy.v1.field).transient = true];
 }
@@ -520,7 +522,8 @@ func TestNameConflictsAcrossFiles(t *testing.T) {
 		}
 	}
 	_, err := generate(t, dir, "other.proto")
-	const want = `other.proto:2: message Cart: the Concern's name "cart" is taken by message Cart (shop.proto:2); set another with option (rkcy.v1.concern).name
+	const want = `other.proto:2: message Cart: the Concern's name "cart" is taken by message Cart (shop.proto:2); ` +
+		`set another with option (rkcy.v1.concern).name
 other.proto:2: message Cart: table "cart" is taken by message Cart (shop.proto:2); set another with option (rkcy.v1.concern).table`
 	if err == nil || err.Error() != want {
 		t.Errorf("refused with\n%v\nwant\n%s", err, want)

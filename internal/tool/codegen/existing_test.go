@@ -30,12 +30,15 @@ const before = `CREATE SCHEMA shop; CREATE EXTENSION citext; CREATE TYPE shop.st
 CREATE TABLE shop."Orders" (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, "customerId" uuid NOT NULL, total numeric(10,2) NOT NULL, discount numeric,
     state shop.state NOT NULL DEFAULT 'new', items smallint NOT NULL, created_at timestamptz NOT NULL DEFAULT now(), paid_at timestamp(0),
-    data jsonb NOT NULL DEFAULT '{}', raw json, tags varchar(20)[] NOT NULL DEFAULT '{}', note varchar(255), country char(2) NOT NULL, due date,
+    data jsonb NOT NULL DEFAULT '{}', raw json, tags varchar(20)[] NOT NULL DEFAULT '{}', note varchar(255),
+        country char(2) NOT NULL, due date,
     email citext NOT NULL, secret bytea NOT NULL, owned_by_others text DEFAULT 'kept');
-CREATE TABLE seat (event uuid, row text, number smallint, state shop.state, since timestamptz, holder text NOT NULL, PRIMARY KEY (event, row, number, state, since));
+CREATE TABLE seat (event uuid, row text, number smallint, state shop.state, since timestamptz, holder text NOT NULL,
+    PRIMARY KEY (event, row, number, state, since));
 CREATE TABLE price (id text PRIMARY KEY, amount numeric(12,2) NOT NULL, rkcy_version bigint NOT NULL, rkcy_time timestamptz NOT NULL);
 INSERT INTO shop."Orders" ("customerId", total, items, country, email, secret, created_at, data, paid_at)
-VALUES ('018F6B1E-3C5A-7D2E-9B40-5F1C2A7E6D83', 12.5, 3, 'DE', 'Zoe@x.org', '\x00', '2026-12-19 21:24:27.123456+02', '{"n": 9007199254740993, "a":1.50}', '2026-12-19 21:24:27');
+VALUES ('018F6B1E-3C5A-7D2E-9B40-5F1C2A7E6D83', 12.5, 3, 'DE', 'Zoe@x.org', '\x00', '2026-12-19 21:24:27.123456+02',
+    '{"n": 9007199254740993, "a":1.50}', '2026-12-19 21:24:27');
 INSERT INTO seat VALUES ('018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83', 'A/1', 7, 'new', '2026-12-19 21:24:27+02', 'zoe');`
 
 func order() *existing.Order {

@@ -23,7 +23,8 @@ import (
 
 func TestInvalidIndexesAreRejected(t *testing.T) {
 	const fields = `string id = 1 [(rkcy.v1.field).key = true]; string a = 2; repeated string many = 3; Cart cart = 4;
-string secret = 5 [(rkcy.v1.field).sensitive = true]; string hidden = 6 [debug_redact = true]; string brief = 7 [(rkcy.v1.field).transient = true];
+string secret = 5 [(rkcy.v1.field).sensitive = true]; string hidden = 6 [debug_redact = true];
+    string brief = 7 [(rkcy.v1.field).transient = true];
 string data = 8 [(rkcy.v1.field).column = {type: "jsonb"}];`
 	for _, c := range []struct{ option, more, want string }{
 		{`index: {name: "ByA"}`, "", `the index name "ByA" must be in lower snake case`},

@@ -18,7 +18,8 @@ import (
 // extensions and of the platform.
 const listTables = `SELECT c.oid::regclass::text FROM pg_class c
 WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND pg_table_is_visible(c.oid) AND c.relnamespace <> 'pg_catalog'::regnamespace
-AND NOT starts_with(c.relname, 'rkcy_') AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
+AND NOT starts_with(c.relname, 'rkcy_') AND NOT EXISTS
+    (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
 ORDER BY c.relname`
 
 // read reads the named tables, and checks c.Choices against them.

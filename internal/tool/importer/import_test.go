@@ -68,8 +68,10 @@ func TestChecks(t *testing.T) {
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
 	ddl := `SET timezone TO 'UTC'; CREATE EXTENSION citext; CREATE TYPE state AS ENUM ('new', 'active', 'done');
-CREATE TABLE it (id integer PRIMARY KEY, n integer, m integer, s smallint, big bigint, amount numeric(10,2), total numeric, r real, f double precision, b boolean, note text, code varchar(9), fixed char(3),
- state state, u uuid, since timestamptz, until timestamptz, day_at timestamptz, d date, data jsonb, tags text[], email citext, secret bytea, interval_column interval);
+CREATE TABLE it (id integer PRIMARY KEY, n integer, m integer, s smallint, big bigint, amount numeric(10,2),
+    total numeric, r real, f double precision, b boolean, note text, code varchar(9), fixed char(3),
+ state state, u uuid, since timestamptz, until timestamptz, day_at timestamptz, d date, data jsonb, tags text[],
+     email citext, secret bytea, interval_column interval);
 CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 	for i, expression := range slices.Concat(known, slices.Sorted(maps.Keys(refusedChecks))) {
 		ddl += fmt.Sprintf("ALTER TABLE it ADD CONSTRAINT c%03d CHECK (%s);\n", i, expression)

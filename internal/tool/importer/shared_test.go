@@ -21,7 +21,8 @@ import (
 )
 
 const sharedTables = `CREATE TYPE side AS ENUM ('left', 'right');
-CREATE TABLE seat (since timestamptz, side side, price integer NOT NULL, lowest integer NOT NULL DEFAULT 0, holder text NOT NULL, PRIMARY KEY (since, side), CONSTRAINT lowest CHECK (price >= lowest));
+CREATE TABLE seat (since timestamptz, side side, price integer NOT NULL, lowest integer NOT NULL DEFAULT 0,
+    holder text NOT NULL, PRIMARY KEY (since, side), CONSTRAINT lowest CHECK (price >= lowest));
 CREATE TABLE venue (id integer PRIMARY KEY, name text UNIQUE);
 INSERT INTO seat VALUES ('2026-01-02 03:04:05.6+00', 'left', 5, 0, 'anna');`
 

@@ -58,7 +58,8 @@ func TestServed(t *testing.T) {
 		"model.proto": `syntax = "proto3"; package m; import "rkcy/v1/options.proto"; option go_package = "example.com/m";
 			message M { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }
 			service C { option (rkcy.v1.commands).concern = "M"; rpc Do(M) returns (M); }`,
-		"edge.proto": `syntax = "proto3"; package m; import "model.proto"; import "google/api/annotations.proto"; option go_package = "example.com/m";
+		"edge.proto": `syntax = "proto3"; package m; import "model.proto"; import "google/api/annotations.proto"; ` +
+			`option go_package = "example.com/m";
 			service S { rpc Do(M) returns (M) { option (google.api.http) = {get: "/m"}; } }`,
 		"plain.proto": `syntax = "proto3"; package m; option go_package = "example.com/m"; message P {}`,
 	})

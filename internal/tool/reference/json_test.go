@@ -64,7 +64,8 @@ This page lists the output of each command with ` + "`--json`" + `. It is genera
 and a test fails if it is out of date.
 
 * Later versions may add fields, so ignore unknown ones. Existing fields keep their names and meanings.
-* A command that finds problems or succeeds only in part prints its output and exits with a nonzero status. A command that fails entirely prints only an error.
+* A command that finds problems or succeeds only in part prints its output and exits with a nonzero status. ` +
+		`A command that fails entirely prints only an error.
 * Messages are defined in ` + "`proto/`" + ` and printed as JSON. Their 64-bit integers are strings.
 * The ` + "`edge`" + ` commands that call a method of your service print its response.
 

@@ -93,7 +93,8 @@ func fillMany(t testing.TB, table *history.Table, pool *pgxpool.Pool, now time.T
 	fill(t, table, now, own)
 	if _, err := pool.Exec(t.Context(),
 		`INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
-SELECT 0, 0, false, true, '{}', '{}', first - n * interval '30 days', last - n * interval '30 days', terms, records FROM rkcy_outcome, generate_series(1, $1) AS n`,
+SELECT 0, 0, false, true, '{}', '{}', first - n * interval '30 days', last - n * interval '30 days', terms, records
+    FROM rkcy_outcome, generate_series(1, $1) AS n`,
 		n/own-1); err != nil {
 		t.Fatal(err)
 	}
