@@ -23,7 +23,11 @@ linters:
     - unconvert
     - usestdlibvars
     - depguard       # keeps Kafka and PostgreSQL clients in their packages
+    - lll            # the end of a long line goes unread
   settings:
+    lll:
+      line-length: 140 # wrap at about 120
+      tab-width: 4
     exhaustive:
       default-signifies-exhaustive: true
       # The constants of these types are range bounds or a protocol's full list of
