@@ -19,7 +19,7 @@ import (
 )
 
 // BenchmarkList compares listing 50 players through the storage layer with the equivalent
-// handwritten SQL query. docs/performance.md reports the result.
+// handwritten SQL query.
 func BenchmarkList(b *testing.B) {
 	dsn := platformtest.Database(b)
 	if _, err := pg.Migrate(b.Context(), dsn, db.Migrations(), nil); err != nil {
