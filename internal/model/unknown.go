@@ -60,7 +60,7 @@ func gainsUnknown(before, after proto.Message) bool {
 	}
 	stored := unknownFields(before)
 	for f := range unknownFields(after) {
-		if !stored[f] {
+		if stored[f] == 0 {
 			return true
 		}
 	}
@@ -73,9 +73,9 @@ type unknownField struct {
 	raw string
 }
 
-// unknownFields returns the unknown fields of a message at any depth, except for reserved ones.
-func unknownFields(m proto.Message) map[unknownField]bool {
-	fields := map[unknownField]bool{}
+// unknownFields counts the unknown fields of a message at any depth, except for reserved ones.
+func unknownFields(m proto.Message) map[unknownField]int {
+	fields := map[unknownField]int{}
 	protowalk.EachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
 		for rest := m.GetUnknown(); len(rest) > 0; {
 			number, _, size := protowire.ConsumeField(rest)
@@ -83,7 +83,7 @@ func unknownFields(m proto.Message) map[unknownField]bool {
 				size = len(rest)
 			}
 			if !m.Descriptor().ReservedRanges().Has(number) {
-				fields[unknownField{m.Descriptor().FullName(), string(rest[:size])}] = true
+				fields[unknownField{m.Descriptor().FullName(), string(rest[:size])}]++
 			}
 			rest = rest[size:]
 		}
@@ -109,10 +109,22 @@ func keepUnknown(s *Concern, stored *rkcyv1.Instance, after proto.Message, resto
 	before, _ := s.decode(stored, "") // cannot fail: the command has decoded it
 	size := codec.Size(after)
 	lost := eachPair(before.ProtoReflect(), after.ProtoReflect(), false, copyUnknown)
-	if lost == nil && !restore && hasUnknown(before) && codec.Size(after) != size {
+	if lost == nil && codec.Size(after) != size && (!restore && hasUnknown(before) || duplicates(before, after)) {
 		lost = after.ProtoReflect().Descriptor()
 	}
 	return errNewer(s, lost)
+}
+
+// duplicates reports whether after has more copies of one of the unknown fields of before. That happens if a message
+// has moved, and its fields were also copied to the one that has taken its place.
+func duplicates(before, after proto.Message) bool {
+	now := unknownFields(after)
+	for f, n := range unknownFields(before) {
+		if now[f] > n {
+			return true
+		}
+	}
+	return false
 }
 
 // copyUnknown is the function for eachPair that implements keepUnknown.

@@ -87,6 +87,9 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"}]`, ""},
 		{replacing, `,"job":{"miller":"a"}`, `,"job":{"smith":"b"}`, ""},
 		{replacing, `,"gold":5,"worn":{"worth":6}`, `,"gold":5,"bag":[{"worth":6}]`, `,"gold":5,"bag":[{"worth":6}]`},
+		// An item has moved, and a new one has taken its place.
+		{replacing, `,"worn":{"worth":6}`, `,"worn":{"name":"a"},"bag":[{"worth":6}]`, ""},
+		{replacing, `,"bag":[{"worth":6}]`, `,"worn":{"worth":6},"bag":[{}]`, ""},
 		{ambiguous, `,"gold":5`, `,"worn":{}`, ""}, // a newer release may have spent the gold
 		{ambiguous, `,"gold":5`, `,"gold":5,"worn":{}`, `,"gold":5,"worn":{}`},
 		{[]string{"Reset"}, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, ""},
