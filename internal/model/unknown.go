@@ -1,9 +1,6 @@
 package model
 
 import (
-	"maps"
-	"slices"
-
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -148,18 +145,21 @@ func restoreElements(before, after protoreflect.List) bool {
 		raw, _ := codec.Marshal(txnlimit.WithoutUnknown(v.Message().Interface())) // an invalid instance is refused later
 		return string(raw)
 	}
+	// If the list was copied with its unknown fields, those elements need no match, and none is restored.
+	copied := countUnknown(after) > 0
+	skip := func(v protoreflect.Value) bool { return copied && hasUnknown(v.Message().Interface()) }
 	unmatched := map[string][]protoreflect.Value{}
 	for i := range before.Len() {
-		key := known(before.Get(i))
-		unmatched[key] = append(unmatched[key], before.Get(i))
-	}
-	for i := range after.Len() {
-		if hasUnknown(after.Get(i).Message().Interface()) { // the list was copied with its unknown fields
-			return true
+		if v := before.Get(i); !skip(v) {
+			key := known(v)
+			unmatched[key] = append(unmatched[key], v)
 		}
 	}
 	changed := false
 	for i := range after.Len() {
+		if skip(after.Get(i)) {
+			continue
+		}
 		if key := known(after.Get(i)); len(unmatched[key]) > 0 {
 			after.Set(i, unmatched[key][0])
 			unmatched[key] = unmatched[key][1:]
@@ -167,9 +167,17 @@ func restoreElements(before, after protoreflect.List) bool {
 			changed = true
 		}
 	}
-	return !changed || !slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(unmatched))...), func(v protoreflect.Value) bool {
-		return hasUnknown(v.Message().Interface())
-	})
+	return !changed || countUnknown(after) >= countUnknown(before)
+}
+
+// countUnknown returns the number of messages in a list that contain unknown fields.
+func countUnknown(list protoreflect.List) (n int) {
+	for i := range list.Len() {
+		if hasUnknown(list.Get(i).Message().Interface()) {
+			n++
+		}
+	}
+	return n
 }
 
 // filledOneof is a function for eachPair. It finds a oneof that seemed empty, and has been set. An unknown field may be

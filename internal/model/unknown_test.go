@@ -90,6 +90,10 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		// An item has moved, and a new one has taken its place.
 		{replacing, `,"worn":{"worth":6}`, `,"worn":{"name":"a"},"bag":[{"worth":6}]`, ""},
 		{replacing, `,"bag":[{"worth":6}]`, `,"worn":{"worth":6},"bag":[{}]`, ""},
+		// One element was rebuilt, and the others were kept.
+		{append(replacing, "Reset"), `,"bag":[{"worth":5},{"worth":6}]`, `,"bag":[{"name":"a"},{"worth":6}]`, ""},
+		{replacing, `,"bag":[{"worth":5},{},{"worth":6}]`, `,"bag":[{},{"worth":6}]`, `,"bag":[{},{"worth":6}]`},
+		{replacing, `,"bag":[{"worth":5}]`, `,"bag":[{"name":"a","worth":5},{}]`, `,"bag":[{"name":"a","worth":5},{}]`},
 		{ambiguous, `,"gold":5`, `,"worn":{}`, ""}, // a newer release may have spent the gold
 		{ambiguous, `,"gold":5`, `,"gold":5,"worn":{}`, `,"gold":5,"worn":{}`},
 		{[]string{"Reset"}, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, ""},
