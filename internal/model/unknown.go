@@ -130,12 +130,27 @@ func copyUnknown(before, after protoreflect.Message) (lost protoreflect.Descript
 		after.SetUnknown(before.GetUnknown())
 	}
 	before.Range(func(fd protoreflect.FieldDescriptor, was protoreflect.Value) bool {
-		if fd.IsList() && fd.Message() != nil && !restoreElements(was.List(), after.Get(fd).List()) {
+		switch {
+		case fd.IsList() && fd.Message() != nil && !restoreElements(was.List(), after.Get(fd).List()):
 			lost = fd
+		case fd.IsMap() && fd.MapValue().Message() != nil:
+			// An entry that is gone may have been rebuilt under another key.
+			if is := after.Get(fd).Map(); hasExtraEntry(was.Map(), is, true) && hasExtraEntry(is, was.Map(), false) {
+				lost = fd
+			}
 		}
 		return lost == nil
 	})
 	return lost
+}
+
+// hasExtraEntry reports whether m has a key that other lacks, and whose value does or does not contain unknown fields.
+func hasExtraEntry(m, other protoreflect.Map, unknown bool) (found bool) {
+	m.Range(func(key protoreflect.MapKey, value protoreflect.Value) bool {
+		found = !other.Has(key) && hasUnknown(value.Message().Interface()) == unknown
+		return !found
+	})
+	return found
 }
 
 // restoreElements replaces each element of after by an element of before that differs only in its unknown fields. Elements

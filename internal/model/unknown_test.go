@@ -80,7 +80,10 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 	}{
 		{append(replacing, "Reset"), `,"gold":5`, `,"worn":{}`, `,"worn":{},"gold":5`},
 		{replacing, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, `,"worn":{"name":"a","worth":5}`},
-		{replacing, `,"lent":{"a":{"worth":5},"b":{"worth":6}}`, `,"lent":{"a":{},"c":{}}`, `,"lent":{"a":{"worth":5},"c":{}}`},
+		{replacing, `,"lent":{"a":{"worth":5},"b":{"worth":6}}`, `,"lent":{"a":{}}`, `,"lent":{"a":{"worth":5}}`},
+		{replacing, `,"lent":{"a":{"worth":5}}`, `,"lent":{"a":{},"c":{}}`, `,"lent":{"a":{"worth":5},"c":{}}`},
+		{replacing, `,"lent":{"a":{"worth":5}}`, `,"lent":{"c":{"worth":5}}`, `,"lent":{"c":{"worth":5}}`},
+		{append(replacing, "Reset"), `,"lent":{"a":{"worth":5}}`, `,"lent":{"c":{}}`, ""},
 		{replacing, `,"bag":[{"name":"a","worth":5},{"name":"b","worth":6}]`, `,"bag":[{"name":"b"}]`, `,"bag":[{"name":"b","worth":6}]`},
 		{replacing, `,"bag":[{"name":"a","worth":5}]`, `,"bag":[{"name":"b"},{"name":"a"}]`,
 			`,"bag":[{"name":"b"},{"name":"a","worth":5}]`},
