@@ -47,6 +47,9 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 	var numbers []protowire.Number
 	for i := range desc.Fields().Len() {
 		fd := desc.Fields().Get(i)
+		if fd.JSONName() == "unstored" { // stands for the option transient, which this file cannot import
+			continue
+		}
 		numbers = append(numbers, fd.Number())
 		c := storage.Column{Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd)}
 		if pgtype.Textual(fd) {

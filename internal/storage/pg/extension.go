@@ -80,6 +80,9 @@ func (e *extension) consider(mine, other *model, fd protoreflect.FieldDescriptor
 			"if the field was renamed, keep its column with %s; if not, give it another number, or drop the unused column",
 			number, mine.Message, columns[0].Name, ownColumns[0].Name, keepColumn(columns[0].Name))
 	}
+	if ownColumns == nil && columns != nil && mine.isGenerated() {
+		own = nil // transient here, but the other release relies on its column
+	}
 	if earlier := e.fields[number]; earlier != nil {
 		own = earlier.desc.Fields().ByNumber(number)
 	}

@@ -147,6 +147,18 @@ func TestOlderReleaseClearsNewerField(t *testing.T) {
 	d.want(next, "hero", "h", parse(`{"id":"h"}`))
 }
 
+// If the older release loaded such a field as zero, its next change would overwrite the column.
+func TestOlderReleaseStoresFieldThatWasTransient(t *testing.T) {
+	first, _ := hero(t, `string id = 1; int64 gold = 2 [json_name = "unstored"];`)
+	second, parse := hero(t, "string id = 1; int64 gold = 2;")
+	d := newSharedDatabase(t, first)
+	next := d.release(second)
+	d.must(storagetest.WriteAll(t.Context(), next, batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"5"}`), 1))))
+	d.want(d.first, "hero", "h", parse(`{"id":"h","gold":"5"}`))
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"2"}`), 2))))
+	d.want(next, "hero", "h", parse(`{"id":"h","gold":"2"}`))
+}
+
 func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
 	first, parse := hero(t, "string id = 1; int64 gold = 2;")
 	d := newSharedDatabase(t, first)
