@@ -112,6 +112,16 @@ func UnmarshalUntrusted(raw []byte, m proto.Message) error {
 	return MergeUntrusted(raw, m)
 }
 
+// UnmarshalKnown is like UnmarshalUntrusted, but discards unknown fields at any depth.
+func UnmarshalKnown(raw []byte, m proto.Message) error {
+	// An unknown field makes the encoding irregular.
+	if g, ok := m.(Generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
+		proto.Reset(m)
+		return g.UnmarshalVT(raw)
+	}
+	return proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(raw, m)
+}
+
 // MergeUntrusted is like UnmarshalUntrusted, but merges raw into m. It may overwrite the memory of m's bytes fields.
 func MergeUntrusted(raw []byte, m proto.Message) error {
 	if g, ok := m.(Generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {

@@ -14,14 +14,16 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
-	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
 // serverCodec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
 // Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
 // the error in request.decodeErr instead.
-type serverCodec struct{ encoding.CodecV2 }
+type serverCodec struct {
+	encoding.CodecV2
+	requests grpccodec.Codec
+}
 
 // request is the value that remoteStream passes to gRPC for decoding.
 type request struct {
@@ -32,7 +34,10 @@ type request struct {
 // rawMessage is an encoded message, which the codec passes through.
 type rawMessage []byte
 
-func newCodec() serverCodec { return serverCodec{frame.GRPCCodec{CodecV2: grpccodec.New()}} }
+func newCodec() serverCodec {
+	c := grpccodec.New()
+	return serverCodec{frame.GRPCCodec{CodecV2: c}, c}
+}
 
 func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	r, ours := v.(*request)
@@ -43,22 +48,11 @@ func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		*raw = data.Materialize()
 		return nil
 	}
-	if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
+	// Behind the edge, unknown fields would pass for the data of a newer release.
+	if err := c.requests.UnmarshalKnown(data, r.target); err != nil {
 		r.decodeErr = explain(data, r.target, err).Err()
-	} else if m, ok := r.target.(proto.Message); ok {
-		dropUnknown(m)
 	}
 	return nil
-}
-
-// dropUnknown removes the unknown fields of a request. Behind the edge, they would pass for the data of a newer release.
-func dropUnknown(m proto.Message) {
-	protowalk.EachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
-		if len(m.GetUnknown()) > 0 {
-			m.SetUnknown(nil)
-		}
-		return true
-	})
 }
 
 // Marshal implements encoding.CodecV2.

@@ -58,10 +58,9 @@ func decodeBody(format frame.Codec, m *method, body []byte, v any) error {
 	case !ok:
 		return errNoMessage
 	case format == frame.Proto:
-		if err := codec.UnmarshalUntrusted(body, in); err != nil {
+		if err := codec.UnmarshalKnown(body, in); err != nil {
 			return explain(mem.BufferSlice{mem.SliceBuffer(body)}, in, err).Err()
 		}
-		dropUnknown(in)
 		return nil
 	case len(bytes.TrimSpace(body)) == 0:
 		return nil // an empty message

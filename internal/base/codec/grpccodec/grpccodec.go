@@ -46,13 +46,22 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 
 // Unmarshal implements encoding.CodecV2.
 func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
+	return c.unmarshal(data, v, codec.UnmarshalUntrusted)
+}
+
+// UnmarshalKnown is like Unmarshal, but discards unknown fields.
+func (c Codec) UnmarshalKnown(data mem.BufferSlice, v any) error {
+	return c.unmarshal(data, v, codec.UnmarshalKnown)
+}
+
+func (c Codec) unmarshal(data mem.BufferSlice, v any, decode func([]byte, proto.Message) error) error {
 	m, err := message(v)
 	if err != nil {
 		return err
 	}
 	raw := data.MaterializeToBuffer(c.pool)
 	defer raw.Free()
-	return codec.UnmarshalUntrusted(raw.ReadOnlyData(), m)
+	return decode(raw.ReadOnlyData(), m)
 }
 
 func message(v any) (proto.Message, error) {
