@@ -157,7 +157,9 @@ func TestRunReportsWhyStartFailed(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return n.Run(t.Context())
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // a node that does start would never return
+		defer cancel()
+		return n.Run(ctx)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -175,8 +177,9 @@ func TestRunReportsWhyStartFailed(t *testing.T) {
 			[]string{"127.0.0.1:1"}},
 		"not published": {func(c *node.Config) { c.Platform.Name = new("nowhere") }, errcode.NotFound,
 			[]string{"nowhere", "platform update"}},
-		"other Concerns": {func(c *node.Config) { c.Application.Concerns = c.Application.Concerns[:1] },
-			errcode.FailedPrecondition, []string{"character"}},
+		"unpublished Concern": {func(c *node.Config) {
+			c.Application.Concerns = append(c.Application.Concerns, bankRelease("account").Concerns...)
+		}, errcode.FailedPrecondition, []string{`"account"`, "platform update"}},
 		"port in use": {func(c *node.Config) { c.Platform.Edge.Http = &taken }, errcode.FailedPrecondition, []string{taken}},
 		"not an address": {func(c *node.Config) {
 			c.Platform.Storage.Targets = []*platformv1.Target{
