@@ -48,7 +48,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 		}
 		for i, w := range wanted(m) {
 			if len(have[w.table]) == 0 {
-				if i == 0 && len(orphanTables) > 0 {
+				if i == 0 && m.Index == nil && len(orphanTables) > 0 { // a new index is always built afresh
 					fmt.Fprintf(&up,
 						"%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; "+
 							"if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",

@@ -241,3 +241,20 @@ func TestFilledColumnIsIncompatible(t *testing.T) {
 	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Put(parse(`{"id":"h"}`), 2))))
 	d.want(next, "hero", "h", parse(`{"id":"h","gold":"100"}`))
 }
+
+// A changed index needs a new name, which leaves the old table unused. The new one is not a renamed Concern.
+func TestDraftOfIndexIgnoresUnusedTables(t *testing.T) {
+	unused, _ := hero(t, "string id = 1;")
+	accounts := account.AccountMapping()
+	d := newSharedDatabase(t, unused)
+	d.exec(pg.Schema(accounts))
+	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []storage.Mapping{
+		accounts, sink.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"}),
+	}})
+	d.must(err)
+	defer target.Close()
+	if draft, err := target.Draft(t.Context()); err != nil || !strings.Contains(draft, "account_name") ||
+		strings.Contains(draft, "by hand") {
+		t.Errorf("the draft is %v\n%s", err, draft)
+	}
+}
