@@ -160,13 +160,9 @@ func TestDrillLogTopicDeleted(t *testing.T) {
 			t.Parallel()
 			d, p := newDrill(t, "")
 			topic, _ := d.topicOf(kind)
-			remedy := "recover"
-			if kind == topology.KindPlatform { // without its configuration, the platform looks like a new one
-				remedy = "platform update"
-			}
 			d.ledger.during(p, func() {
 				d.require(d.kafkaAdmin().DeleteTopics(t.Context(), []string{topic}))
-				d.wantRed(remedy)
+				d.wantRed("recover")
 				p.kill()
 			})
 			d.command("platform", "update").want(t, exitRefused, topic, "log", "recover")

@@ -107,7 +107,7 @@ processor:
 	rpg(t, s.env(), "run", "-f", filepath.Join(t.TempDir(), "nowhere.yaml")).want(t, 2, "nowhere.yaml", "does not exist")
 }
 
-// A process does not start if the published platform does not match the program.
+// A process does not start if the published platform lacks one of its Concerns.
 func TestServersOtherApplication(t *testing.T) {
 	t.Parallel()
 	s := newBareServers(t)
@@ -128,7 +128,7 @@ func TestServersOtherApplication(t *testing.T) {
 		t.Fatal(err)
 	}
 	rpg(t, s.env(), "db", "migrate", "-f", s.file).want(t, 0)
-	s.refusedStart(3, "monster", "character", "platform update")
+	s.refusedStart(3, "character", "platform update")
 }
 
 func TestServersPlatformUpdate(t *testing.T) {
