@@ -44,13 +44,16 @@ func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ours {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	if raw, ok := r.target.(*rawMessage); ok {
-		*raw = data.Materialize()
-		return nil
-	}
-	// Behind the edge, unknown fields would pass for the data of a newer release.
-	if err := c.requests.UnmarshalKnown(data, r.target); err != nil {
-		r.decodeErr = explain(data, r.target, err).Err()
+	switch target := r.target.(type) {
+	case *rawMessage:
+		*target = data.Materialize()
+	case *frame.Raw:
+		*target = data.Materialize()
+	default:
+		// Behind the edge, unknown fields would pass for the data of a newer release.
+		if err := c.requests.UnmarshalKnown(data, target); err != nil {
+			r.decodeErr = explain(data, target, err).Err()
+		}
 	}
 	return nil
 }
