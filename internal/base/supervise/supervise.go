@@ -26,11 +26,18 @@ func Run(ctx context.Context, logger *slog.Logger, name string, run func(context
 			pause = shortest
 		}
 		logger.Error("a part failed; restarting it", "part", name, "error", err, "pause", pause)
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if Sleep(ctx, pause) != nil {
 			return
 		}
 		pause = min(2*pause, longest)
 	}
+}
+
+// Sleep waits for d or until ctx is done, and returns ctx.Err().
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
 }

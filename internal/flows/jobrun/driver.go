@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -58,7 +59,7 @@ type Loader func(ctx context.Context, concern string, keys []string) (map[string
 
 // Serve drives the job whenever it is running, until ctx is done. It calls connect only then.
 func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txnclient.Client, error), logger *slog.Logger) {
-	for sleep(ctx, pollInterval) == nil {
+	for supervise.Sleep(ctx, pollInterval) == nil {
 		// The row may be out of date, but it saves an idle platform from running transactions.
 		rows, err := load(ctx, ConcernName, []string{d.Job.Name})
 		r := newRecord()
@@ -188,7 +189,7 @@ func (p *pass) step(ctx context.Context) error {
 	}
 	// The pause precedes the batch, and any other commit during it voids the batch. All Drivers thus share the rate.
 	if cost := len(keys) + (n-len(keys))/skipsPerInstance; !p.Unthrottled {
-		if err := sleep(ctx, time.Duration(cost)*time.Second/time.Duration(rate)-time.Since(p.paced)); err != nil {
+		if err := supervise.Sleep(ctx, time.Duration(cost)*time.Second/time.Duration(rate)-time.Since(p.paced)); err != nil {
 			return err
 		}
 		p.paced = time.Now()
@@ -254,12 +255,4 @@ func (p *pass) commit(ctx context.Context, b *jobv1.Batch) error {
 		p.state = state
 	}
 	return err
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -50,7 +51,7 @@ func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) error {
 			futile++
 		}
 		fewest = min(fewest, found)
-		if err := sleep(ctx, reportDelay); err != nil {
+		if err := supervise.Sleep(ctx, reportDelay); err != nil {
 			return err
 		}
 	}
@@ -102,7 +103,7 @@ func (d *driver) awaitDatabase(ctx context.Context, x *rkcyv1.IndexState) (at si
 		if complete {
 			break
 		}
-		err = sleep(ctx, pollInterval)
+		err = supervise.Sleep(ctx, pollInterval)
 	}
 	return at, err
 }

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
@@ -92,7 +93,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer cancel()
 	running := map[task]context.CancelFunc{}
 	var settled *registry.State // a state that needs nothing from this process, whatever the sessions
-	for sleep(ctx, pollInterval) == nil {
+	for supervise.Sleep(ctx, pollInterval) == nil {
 		s := cfg.State()
 		if s == settled {
 			continue
@@ -203,7 +204,7 @@ func (d *driver) retry(ctx context.Context, a action, x *rkcyv1.IndexState) {
 				x.Failure = "" // publish it after the next attempt
 			}
 		}
-		if sleep(ctx, pause) != nil {
+		if supervise.Sleep(ctx, pause) != nil {
 			return
 		}
 	}
@@ -264,17 +265,8 @@ func (d *driver) awaitPhase(ctx context.Context, x *rkcyv1.IndexState) (*frontie
 			return f, nil
 		}
 		if err == nil {
-			err = sleep(ctx, pollInterval/2)
+			err = supervise.Sleep(ctx, pollInterval/2)
 		}
 	}
 	return nil, err
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }
