@@ -114,20 +114,19 @@ func UnmarshalUntrusted(raw []byte, m proto.Message) error {
 
 // UnmarshalKnown is like UnmarshalUntrusted, but discards unknown fields at any depth.
 func UnmarshalKnown(raw []byte, m proto.Message) error {
-	// An unknown field makes the encoding irregular.
-	if g, ok := m.(Generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
-		proto.Reset(m)
-		return g.UnmarshalVT(raw)
-	}
-	return proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(raw, m)
+	proto.Reset(m)
+	return mergeUntrusted(raw, m, true)
 }
 
 // MergeUntrusted is like UnmarshalUntrusted, but merges raw into m. It may overwrite the memory of m's bytes fields.
-func MergeUntrusted(raw []byte, m proto.Message) error {
+func MergeUntrusted(raw []byte, m proto.Message) error { return mergeUntrusted(raw, m, false) }
+
+func mergeUntrusted(raw []byte, m proto.Message, discardUnknown bool) error {
+	// An unknown field makes the encoding irregular.
 	if g, ok := m.(Generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
 		return g.UnmarshalVT(raw)
 	}
-	return proto.UnmarshalOptions{Merge: true}.Unmarshal(raw, m)
+	return proto.UnmarshalOptions{Merge: true, DiscardUnknown: discardUnknown}.Unmarshal(raw, m)
 }
 
 // Sanitize checks untrusted bytes as UnmarshalUntrusted does, and returns what AppendReport would return for their

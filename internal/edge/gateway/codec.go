@@ -20,10 +20,7 @@ import (
 // serverCodec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
 // Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
 // the error in request.decodeErr instead.
-type serverCodec struct {
-	encoding.CodecV2
-	requests grpccodec.Codec
-}
+type serverCodec struct{ encoding.CodecV2 }
 
 // request is the value that remoteStream passes to gRPC for decoding.
 type request struct {
@@ -34,9 +31,9 @@ type request struct {
 // rawMessage is an encoded message, which the codec passes through.
 type rawMessage []byte
 
+// newCodec returns a codec that discards unknown fields. Behind the edge, they would pass for the data of a newer release.
 func newCodec() serverCodec {
-	c := grpccodec.New()
-	return serverCodec{frame.GRPCCodec{CodecV2: c}, c}
+	return serverCodec{frame.GRPCCodec{CodecV2: grpccodec.New().DiscardUnknown()}}
 }
 
 func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
@@ -44,16 +41,10 @@ func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ours {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	switch target := r.target.(type) {
-	case *rawMessage:
-		*target = data.Materialize()
-	case *frame.Raw:
-		*target = data.Materialize()
-	default:
-		// Behind the edge, unknown fields would pass for the data of a newer release.
-		if err := c.requests.UnmarshalKnown(data, target); err != nil {
-			r.decodeErr = explain(data, target, err).Err()
-		}
+	if raw, ok := r.target.(*rawMessage); ok {
+		*raw = data.Materialize()
+	} else if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
+		r.decodeErr = explain(data, r.target, err).Err()
 	}
 	return nil
 }

@@ -12,13 +12,19 @@ import (
 )
 
 // Codec replaces gRPC's protobuf codec. It does not trust the bytes that it decodes.
-type Codec struct{ pool mem.BufferPool }
+type Codec struct {
+	pool   mem.BufferPool
+	decode func([]byte, proto.Message) error
+}
 
 // New returns a codec with its own buffers. gRPC's default pool zeroes a 1 MiB buffer for every message above 32 KiB,
 // and a batch of a hundred requests is already that large.
 func New() Codec {
-	return Codec{mem.NewTieredBufferPool(2<<10, 8<<10, 32<<10, 64<<10, 128<<10, 256<<10, 1<<20)}
+	return Codec{mem.NewTieredBufferPool(2<<10, 8<<10, 32<<10, 64<<10, 128<<10, 256<<10, 1<<20), codec.UnmarshalUntrusted}
 }
+
+// DiscardUnknown returns a copy of c that discards unknown fields when it decodes.
+func (c Codec) DiscardUnknown() Codec { return Codec{c.pool, codec.UnmarshalKnown} }
 
 // Name implements encoding.CodecV2.
 func (Codec) Name() string { return "proto" }
@@ -46,22 +52,13 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 
 // Unmarshal implements encoding.CodecV2.
 func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
-	return c.unmarshal(data, v, codec.UnmarshalUntrusted)
-}
-
-// UnmarshalKnown is like Unmarshal, but discards unknown fields.
-func (c Codec) UnmarshalKnown(data mem.BufferSlice, v any) error {
-	return c.unmarshal(data, v, codec.UnmarshalKnown)
-}
-
-func (c Codec) unmarshal(data mem.BufferSlice, v any, decode func([]byte, proto.Message) error) error {
 	m, err := message(v)
 	if err != nil {
 		return err
 	}
 	raw := data.MaterializeToBuffer(c.pool)
 	defer raw.Free()
-	return decode(raw.ReadOnlyData(), m)
+	return c.decode(raw.ReadOnlyData(), m)
 }
 
 func message(v any) (proto.Message, error) {
