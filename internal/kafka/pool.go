@@ -78,7 +78,8 @@ func (p *Pool) acquireFeed(r *Reader) (*feed, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.feeds == 0 {
-		c, err := r.consumer(kafka.ConfigMap{})
+		// A new subscription waits for the fetch in progress, and a starting process makes several in a row.
+		c, err := r.consumer(kafka.ConfigMap{"fetch.wait.max.ms": 100})
 		if err != nil {
 			return nil, err
 		}
