@@ -32,7 +32,7 @@ func (s *Concern) call(
 		after.ProtoReflect().SetUnknown(unknown)
 	}
 	if err == nil && instance != nil {
-		err = keepUnknown(s, stored, after, after != instance && cannotKnow(v, c))
+		err = keepUnknown(s, stored, after, after != instance && cannotKnow(v, c, instance))
 	}
 	if err == nil && s.Definition.Fit != nil {
 		err = s.Definition.Fit(ctx.EffectiveTime(), after)

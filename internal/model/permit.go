@@ -61,7 +61,7 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 			"the result of %s could reveal private fields of %s %q, which the caller may not see",
 			c.Name, name, step.GetKey())
 	case c.Name == txn.CommandUpdate:
-		p.payload, err = s.prepareUpdate(instance, p.payload)
+		p.payload, err = s.prepareUpdate(instance, p.payload, cannotKnow(v, c, instance))
 	}
 	p.denial = txn.AsError(err)
 	return p
@@ -80,10 +80,13 @@ func (s *Concern) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
 }
 
 // prepareUpdate returns the payload of an end user's update, which names only fields that the caller may set.
-func (s *Concern) prepareUpdate(instance proto.Message, raw []byte) (_ []byte, err error) {
+func (s *Concern) prepareUpdate(instance proto.Message, raw []byte, sameSchema bool) (_ []byte, err error) {
 	change := &rkcyv1.UpdatePayload{}
 	if err = decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, err
+	}
+	if len(change.GetPaths()) == 0 && !sameSchema && hasUnknown(instance) { // the paths would omit fields that the sender knows
+		return nil, errNewer(s, instance.ProtoReflect().Descriptor())
 	}
 	change.Paths, err = s.rule.PrepareUpdate(instance, change.GetPaths())
 	if err != nil {

@@ -90,11 +90,10 @@ func unknownFields(m proto.Message) map[unknownField]int {
 }
 
 // cannotKnow reports whether the author of a command's new instance cannot have meant to clear unknown fields. That holds
-// for this program's handlers, and for a client, which must not use a field until all processes have it. But a function
-// or a pending call may have built its update in the newer release.
-func cannotKnow(v *rkcyv1.Visit, c *Command) bool {
-	replaces := c.Name == txn.CommandUpdate || c.Name == txn.CommandUpsert
-	return !replaces || v.GetTxn().GetCall().GetFunction() == "" && !protocol.IsAccepted(v)
+// for this program's handlers, and for an update whose sender has the same schema. A transaction that calls a function
+// has none, because any release may have run that function.
+func cannotKnow(v *rkcyv1.Visit, c *Command, instance proto.Message) bool {
+	return c.Name != txn.CommandUpdate || v.GetTxn().GetSchema() == codec.Schema(instance.ProtoReflect().Descriptor())
 }
 
 // keepUnknown looks for unknown fields of a stored instance that are missing from the same place in its successor. It

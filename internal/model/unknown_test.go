@@ -3,6 +3,7 @@ package model
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/bufbuild/protocompile"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -13,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -71,8 +73,10 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	const forged = "forged" // the command must refuse its payload
-	const byFunction, pending = " by a function", " pending"
-	ambiguous := []string{txn.CommandUpdate + byFunction, txn.CommandUpsert + byFunction, txn.CommandUpdate + pending}
+	const byFunction, byNewer = " by a function", " by a newer edge"
+	ambiguous := []string{
+		txn.CommandUpdate + byFunction, txn.CommandUpsert + byFunction, txn.CommandUpdate + byNewer, txn.CommandUpsert + byNewer,
+	}
 	replacing := []string{txn.CommandUpdate, txn.CommandUpsert, "Rebuild"}
 	for _, c := range []struct {
 		commands         []string
@@ -98,16 +102,24 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		{replacing, `,"bag":[{"worth":5},{},{"worth":6}]`, `,"bag":[{},{"worth":6}]`, `,"bag":[{},{"worth":6}]`},
 		{replacing, `,"bag":[{"worth":5}]`, `,"bag":[{"name":"a","worth":5},{}]`, `,"bag":[{"name":"a","worth":5},{}]`},
 		{ambiguous, `,"gold":5`, `,"worn":{}`, ""}, // a newer release may have spent the gold
+		{ambiguous, `,"worn":{"worth":5}`, `,"worn":{}`, ""},
 		{ambiguous, `,"gold":5`, `,"gold":5,"worn":{}`, `,"gold":5,"worn":{}`},
 		{[]string{"Reset"}, `,"worn":{"worth":5}`, `,"worn":{"name":"a"}`, ""},
 		{replacing, `,"gold":5`, `,"gold":6`, forged},
 		{replacing, `,"gold":5`, `,"worn":{"worth":5}`, forged},
 	} {
 		for _, name := range c.commands {
-			in, origin := newer(c.in), &rkcyv1.Transaction{Id: make([]byte, 16)}
-			name, origin.Accepted = strings.CutSuffix(name, pending)
+			in, sender := newer(c.in), older
+			if strings.HasSuffix(name, byNewer) {
+				name, sender = strings.TrimSuffix(name, byNewer), newer
+			}
+			request := txn.Step{Concern: "hero", Key: "h", Command: name, Payload: rkcyimpl.UpdatePayload(sender(""), txn.AllFields)}
 			if strings.HasSuffix(name, byFunction) {
-				name, origin.Call = strings.TrimSuffix(name, byFunction), &rkcyv1.Step{Function: "spend"}
+				name, request = strings.TrimSuffix(name, byFunction), txn.Step{Function: "spend"}
+			}
+			origin, err := protocol.NewTransaction(txn.NewID(), request, time.Now(), time.Now())
+			if err != nil {
+				t.Fatal(err)
 			}
 			if name == txn.CommandUpdate || name == txn.CommandUpsert {
 				in = &rkcyv1.UpdatePayload{Value: encode(in)}
@@ -128,6 +140,44 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 			if fails && (out.Err == nil || out.Err.Code != code) || !fails && !proto.Equal(got, newer(c.want)) {
 				t.Errorf("%s of %s by %s gave %v, %v; want %s", name, c.stored, c.in, got, out.Err, c.want)
 			}
+		}
+	}
+}
+
+// An end user's update of all fields applies only to those that the processor knows, so it cannot clear a newer one.
+func TestEndUserCannotKeepASpentField(t *testing.T) {
+	older, newer := heroParser(t, "", "", ""), heroParser(t, "int64 gold = 6;", "", "")
+	s, err := New(concern.Definition{
+		Name: "hero", New: func() proto.Message { return older("").ProtoReflect().New().Interface() },
+		KeyOf: func(proto.Message) string { return "h" }, Visibility: &rkcyv1.Visibility{Owner: []string{"id"}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		in    proto.Message
+		fails bool
+	}{{older(`,"worn":{}`), false}, {newer(`,"worn":{}`), true}} {
+		origin, err := protocol.NewTransaction(txn.NewID(), txn.Step{
+			Concern: "hero", Key: "h", Command: txn.CommandUpdate, Payload: rkcyimpl.UpdatePayload(c.in, txn.AllFields), AsCaller: true,
+		}, time.Now(), time.Now())
+		if err != nil {
+			t.Fatal(err)
+		}
+		origin.CallerName, origin.EndUser = "h", true
+		stored := &rkcyv1.Instance{Version: 1}
+		stored.Value, _ = proto.Marshal(newer(`,"gold":5`))
+		var out seam.Effect
+		if abort := s.byName[txn.CommandUpdate].Execute(&seam.Call{
+			Visit: &rkcyv1.Visit{Txn: origin}, Step: origin.GetCall(), Instance: &seam.Copy{Committed: stored, Current: stored},
+			Limits: seam.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+		}, &out); abort != nil {
+			t.Fatal(abort)
+		}
+		got := newer("")
+		_ = proto.Unmarshal(out.Change.GetAfter().GetValue(), got) // compared below
+		if c.fails && (out.Err == nil || out.Err.Code != errcode.Unimplemented) || !c.fails && !proto.Equal(got, newer(`,"gold":5,"worn":{}`)) {
+			t.Errorf("an update that should fail (%t) gave %v, %v", c.fails, got, out.Err)
 		}
 	}
 }

@@ -48,6 +48,9 @@ func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time)
 	if !s.NotBefore.IsZero() {
 		t.NotBeforeMs = s.NotBefore.UnixMilli()
 	}
+	if update, ok := s.Payload.(interface{ Schema() uint32 }); ok {
+		t.Schema = update.Schema()
+	}
 	s.Saga, s.NotBefore = false, time.Time{}
 	if err := EncodeStep(t.GetCall(), &s, false); err != nil {
 		return err

@@ -82,7 +82,7 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 		t.Errorf("the payload is %x, %v; want %x", got, err, want)
 	}
 	//nolint:forcetypeassert // a panic would fail the test
-	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) {
+	if got := rkcyimpl.UpdatePayload(in, txn.AllFields).(interface{ GetValue() []byte }).GetValue(); !bytes.Equal(got, want) {
 		t.Errorf("update has %x, want %x", got, want)
 	}
 	for _, a := range []*Arena{nil, {}} { // a replay has no arena

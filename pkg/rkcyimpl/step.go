@@ -68,8 +68,19 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if err != nil {
 		return unserializable{err}
 	}
-	return &rkcyv1.UpdatePayload{Value: codec.Canonical(in.ProtoReflect().Type(), value), Paths: paths}
+	mt := in.ProtoReflect().Type()
+	return update{&rkcyv1.UpdatePayload{Value: codec.Canonical(mt, value), Paths: paths}, codec.Schema(mt.Descriptor())}
 }
+
+// update is an UpdatePayload with the schema of its value. The schema is not part of the encoding, because a replay or a
+// retry in another release must produce the same bytes.
+type update struct {
+	*rkcyv1.UpdatePayload
+	schema uint32
+}
+
+// Schema returns the value for Transaction.schema.
+func (u update) Schema() uint32 { return u.schema }
 
 // unserializable stands in for an invalid payload. It carries the error to the point where the step is
 // called, so that step constructors need not return one.

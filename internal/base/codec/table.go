@@ -1,11 +1,13 @@
 package codec
 
 import (
+	"fmt"
 	"math"
 	"reflect"
 	"sync"
 	"sync/atomic"
 
+	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
@@ -18,6 +20,7 @@ type table struct {
 	sparse   map[uint64]*field
 	flags    flags // apply to every message of the type
 	mapEntry bool
+	schema   uint32 // see Schema; set only by tableOf
 }
 
 const maxDense = 256
@@ -83,6 +86,9 @@ var (
 
 const recentBits = 12
 
+// Schema returns a hash of the field numbers of a message type, and of the types within it.
+func Schema(md protoreflect.MessageDescriptor) uint32 { return tableOf(md).schema }
+
 func tableOf(md protoreflect.MessageDescriptor) *table {
 	var address uint64
 	if v := reflect.ValueOf(md); v.Kind() == reflect.Pointer {
@@ -94,8 +100,15 @@ func tableOf(md protoreflect.MessageDescriptor) *table {
 	}
 	found, ok := tables.Load(md)
 	if !ok {
-		found = newTable(md, map[protoreflect.MessageDescriptor]*table{})
-		tables.Store(md, found)
+		types := map[protoreflect.MessageDescriptor]*table{}
+		t := newTable(md, types)
+		for md := range types {
+			for i := range md.Fields().Len() {
+				t.schema += uint32(xxhash.Sum64String(fmt.Sprint(md.FullName(), " ", md.Fields().Get(i).Number()))) //nolint:gosec // a hash
+			}
+		}
+		found = t
+		tables.Store(md, t)
 	}
 	t := found.(*table) //nolint:forcetypeassert // the map holds no other type
 	cached.Store(t)

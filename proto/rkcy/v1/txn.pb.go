@@ -918,6 +918,9 @@ type Transaction struct {
 	EndUser bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
 	// Set if a function has scheduled the transaction.
 	Scheduled *Scheduled `protobuf:"bytes,22,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	// If "call" is an update or an upsert, a hash of the fields that its sender knows in the Concern's message; otherwise 0.
+	// A processor that knows the same fields can be sure that the sender did not mean to clear any other.
+	Schema uint32 `protobuf:"fixed32,23,opt,name=schema,proto3" json:"schema,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1093,6 +1096,13 @@ func (x *Transaction) GetScheduled() *Scheduled {
 		return x.Scheduled
 	}
 	return nil
+}
+
+func (x *Transaction) GetSchema() uint32 {
+	if x != nil {
+		return x.Schema
+	}
+	return 0
 }
 
 func (x *Transaction) GetSecret() []byte {
@@ -5383,7 +5393,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
-	"\x04busy\x18\x03 \x01(\bR\x04busy\"\x99\x06\n" +
+	"\x04busy\x18\x03 \x01(\bR\x04busy\"\xb1\x06\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -5408,6 +5418,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\rcaller_tenant\x18\x14 \x01(\tR\fcallerTenant\x12\x19\n" +
 	"\bend_user\x18\x15 \x01(\bR\aendUser\x120\n" +
 	"\tscheduled\x18\x16 \x01(\v2\x12.rkcy.v1.ScheduledR\tscheduled\x12\x16\n" +
+	"\x06schema\x18\x17 \x01(\aR\x06schema\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -220,6 +220,7 @@ func (m *Transaction) CloneVT() *Transaction {
 	r.CallerTenant = m.CallerTenant
 	r.EndUser = m.EndUser
 	r.Scheduled = m.Scheduled.CloneVT()
+	r.Schema = m.Schema
 	if rhs := m.Id; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -2086,6 +2087,9 @@ func (this *Transaction) EqualVT(that *Transaction) bool {
 		return false
 	}
 	if !this.Scheduled.EqualVT(that.Scheduled) {
+		return false
+	}
+	if this.Schema != that.Schema {
 		return false
 	}
 	if string(this.Secret) != string(that.Secret) {
@@ -4972,6 +4976,14 @@ func (m *Transaction) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		dAtA[i] = 0x6
 		i--
 		dAtA[i] = 0xa2
+	}
+	if m.Schema != 0 {
+		i -= 4
+		binary.LittleEndian.PutUint32(dAtA[i:], uint32(m.Schema))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xbd
 	}
 	if m.Scheduled != nil {
 		size, err := m.Scheduled.MarshalToSizedBufferVT(dAtA[:i])
@@ -9246,6 +9258,9 @@ func (m *Transaction) SizeVT() (n int) {
 		l = m.Scheduled.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.Schema != 0 {
+		n += 6
+	}
 	l = len(m.Secret)
 	if l > 0 {
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
@@ -12887,6 +12902,16 @@ func (m *Transaction) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 23:
+			if wireType != 5 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Schema", wireType)
+			}
+			m.Schema = 0
+			if (iNdEx + 4) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Schema = uint32(binary.LittleEndian.Uint32(dAtA[iNdEx:]))
+			iNdEx += 4
 		case 100:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Secret", wireType)
