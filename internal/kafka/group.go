@@ -75,8 +75,10 @@ type Group struct {
 	owned    []kafka.TopicPartition
 	// revoked lists the partitions revoked during the current Poll.
 	revoked []record.TopicPartition
-	closing bool
-	polled  []record.Record // the result of the last Poll; the next call reuses it
+	// stranded is set if the library may never rejoin the group; see Subscribe.
+	stranded bool
+	closing  bool
+	polled   []record.Record // the result of the last Poll; the next call reuses it
 	// ends is the result of Ends.
 	ends map[record.TopicPartition]int64
 	// resumed is set by Resume, so that the next Poll wakes the library's fetchers.
@@ -167,7 +169,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 		return nil, fmt.Errorf("kafka: group %s: %w", g.Group, err)
 	}
 	group := &Group{cfg: cfg, c: c, settings: settings, group: g, listener: listener, ends: map[record.TopicPartition]int64{}}
-	if err := group.Subscribe(g.Topics); err != nil {
+	if err := group.subscribe(); err != nil {
 		return nil, errors.Join(err, group.Close())
 	}
 	return group, nil
@@ -175,7 +177,21 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 
 // Subscribe replaces the member's topics. A later Poll revokes the partitions of the removed topics.
 func (g *Group) Subscribe(topics []string) error {
-	if err := g.c.SubscribeTopics(topics, g.rebalance); err != nil {
+	// If the library has to look up a new topic itself, it takes the removed ones for deleted. It then reports their
+	// partitions as lost, and rejoins only if the member is the group's leader. Other members would keep them forever.
+	for _, topic := range topics {
+		if !slices.Contains(g.group.Topics, topic) {
+			_, _ = g.c.GetMetadata(&topic, false, 2000) // if this fails, Poll may return errStranded
+		}
+	}
+	g.group.Topics = topics
+	return g.subscribe()
+}
+
+var errStranded = errors.New("kafka: the member has lost its partitions while its topics changed, and must join again")
+
+func (g *Group) subscribe() error {
+	if err := g.c.SubscribeTopics(g.group.Topics, g.rebalance); err != nil {
 		return fmt.Errorf("kafka: group %s: %w", g.group.Group, err)
 	}
 	return nil
@@ -206,7 +222,10 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		e.Partitions = g.inUse(e.Partitions)
 		tps := fromKafkaPartitions(e.Partitions)
 		if len(g.owned) > 0 && len(tps) > 0 {
-			g.listener.Revoked(tps, g.c.AssignmentLost())
+			lost := g.c.AssignmentLost()
+			g.stranded = g.stranded ||
+				lost && slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return !slices.Contains(g.group.Topics, tp.Topic) })
+			g.listener.Revoked(tps, lost)
 		}
 		g.revoked = append(g.revoked, tps...)
 		return g.unassign(e.Partitions)
@@ -323,6 +342,9 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 			g.wake()
 		}
 		event := g.c.poll(ctx, timeout)
+		if g.stranded {
+			return nil, errStranded
+		}
 		if g.revoked != nil {
 			records = slices.DeleteFunc(records, func(r record.Record) bool {
 				return slices.Contains(g.revoked, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})

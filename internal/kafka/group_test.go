@@ -359,6 +359,29 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	}
 }
 
+// A member that is not the group's leader changes its topic, and nothing else causes a rebalance.
+func TestFollowerRejoinsWithItsNewTopic(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t, 2)
+	next := newFixtureOn(t, b.cfg, 1)
+	b.cooperative = true
+	ctx := within(t, time.Minute)
+	group := kafkatest.Name(t, "g")
+	leader := b.join(t, group, true)
+	await(ctx, t, "the leader owns all", func() bool { return len(leader.owns()) == 2 })
+	follower := b.join(t, group, true)
+	await(ctx, t, "they share", func() bool { return len(follower.owns()) == 1 })
+	follower.stop()
+	noError(t, follower.Subscribe([]string{next.topic}))
+	await(ctx, t, "the follower has moved", func() bool {
+		must[[]record.Record](t)(follower.Poll(ctx, 1, 0))
+		return slices.Equal(follower.owns(), []record.TopicPartition{next.tp(0)}) && len(leader.owns()) == 2
+	})
+	if follower.lost {
+		t.Error("the follower has lost its partition, instead of handing it over")
+	}
+}
+
 func TestMismatchedRebalanceProtocolIsReported(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)

@@ -216,7 +216,7 @@ func lookUpLeaders(c *consumer, topic string) { _, _ = c.GetMetadata(&topic, fal
 
 // Follow calls fn for each record of a partition, starting at the given offset, until ctx is done.
 // The started callback, if not nil, is called once the start position is fixed; every record
-// written after that is delivered. With Config.Pool, the first records can take half a second, because they wait for the
+// written after that is delivered. With Config.Pool, the first records can take 100 ms, because they wait for the
 // shared client's fetch in progress. fn must not modify the key or value of a record.
 func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int64, started func(), fn func(record.Record)) error {
 	if from == OffsetEnd {

@@ -19,6 +19,15 @@ import (
 // awaitOwned waits until the processors are ready and own the given sets of partitions, in any order.
 func awaitOwned(t *testing.T, processors []*Processor, want ...string) {
 	t.Helper()
+	defer func() {
+		if t.Failed() {
+			for _, p := range processors {
+				t.Logf("ready: %t, owned: %v, stalls: %v", p.Ready(), p.Owned(), p.Status().Stalls)
+			}
+			groups, err := processors[0].assigner.admin.DescribeGroups(t.Context(), []string{processors[0].cfg.Group})
+			t.Logf("group: %+v, %v", groups, err)
+		}
+	}()
 	await(t, fmt.Sprint("the processors own ", want), func() bool {
 		var got []string
 		for _, p := range processors {
