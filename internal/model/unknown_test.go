@@ -176,7 +176,8 @@ func TestEndUserCannotKeepASpentField(t *testing.T) {
 		}
 		got := newer("")
 		_ = proto.Unmarshal(out.Change.GetAfter().GetValue(), got) // compared below
-		if c.fails && (out.Err == nil || out.Err.Code != errcode.Unimplemented) || !c.fails && !proto.Equal(got, newer(`,"gold":5,"worn":{}`)) {
+		refused := out.Err != nil && out.Err.Code == errcode.Unimplemented
+		if refused != c.fails || !refused && !proto.Equal(got, newer(`,"gold":5,"worn":{}`)) {
 			t.Errorf("an update that should fail (%t) gave %v, %v", c.fails, got, out.Err)
 		}
 	}

@@ -299,14 +299,14 @@ func TestStandbyStaysWithinCacheBytes(t *testing.T) {
 	keys := numberedKeys("k", 16)
 	r.must(txn.CommandCreate, keys...)
 	r.db.apply(r.rig, 16)
-	// The block with the outcome record counts until it is evicted, and may displace up to three instances meanwhile.
+	// Until they are flushed, the outcome record and the instances of one partition may displace those of the other.
 	var s Warmth
 	await(t, "the standby has caught up", func() bool {
 		s = standby.Status().Standby
 		return s.Partitions == 2 && s.Instances > 0 && s.UnflushedBytes == 0 && s.Lag == 0
 	})
-	if s.Instances < 2 || s.Instances > 5 || s.Bytes > limit {
-		t.Errorf("the copies have %d instances in %d bytes, want 2 to 5 in at most %d", s.Instances, s.Bytes, limit)
+	if s.Instances > 5 || s.Bytes > limit {
+		t.Errorf("the copies have %d instances in %d bytes, want at most 5 in at most %d", s.Instances, s.Bytes, limit)
 	}
 	stop()
 	r.wantAppends(0, keys...)
