@@ -136,6 +136,40 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 	w.must(err)
 }
 
+// The builder stops in the middle, rows on both sides of that point change, and another process completes the index.
+func TestInterruptedBuildIsCompleted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("indexes many rows")
+	}
+	const rows, index = 20_000, "shipment_by_customer"
+	older := depotApplication()
+	newer := depotApplication(fmt.Sprintf("INSERT INTO shipment SELECT 1, i, 'c' || i / 2 FROM generate_series(0, %d) AS i", rows-1))
+	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
+	w := newDepot(t, older)
+	w.start(older, node.AllRoles()).stop()
+	w.must(w.publish(newer))
+	front := w.start(newer, node.Roles{Edge: true, Processor: true})
+	builder := w.start(newer, node.Roles{Storage: true})
+	w.awaitIndex(index, func(x *rkcyv1.IndexState) bool { return x.GetTotal() > 0 })
+	builder.stop()
+	w.awaitIndex(index, inPhase(rkcyv1.IndexState_PHASE_BUILDING))
+	if got, err := list(t.Context(), front, "c0"); txn.CodeOf(err) != errcode.Unavailable {
+		t.Fatalf("the incomplete index lists %v, %v", got, err)
+	}
+	for id, customer := range map[int64]string{0: "c9999", rows - 1: "c0"} {
+		_, err := txn.Do(t.Context(), front, indexed.ShipmentUpdate(shipment(id, customer), "customer"))
+		w.must(err)
+	}
+
+	w.start(newer, node.Roles{Storage: true})
+	w.awaitIndex(index, inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
+	wantList(t, front, "c0", 1, rows-1)
+	wantList(t, front, "c9999", 0, rows-2)
+	for c := int64(1); c < rows/2-1; c += 97 {
+		wantList(t, front, fmt.Sprint("c", c), 2*c, 2*c+1)
+	}
+}
+
 // withTicketIndexes returns a release in which the type of a ticket is unique, its tag orders an index, and its owner is
 // the key of another ticket, together with the release before it.
 func withTicketIndexes(statements ...string) (older, newer platform.Application) {
