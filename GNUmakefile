@@ -49,7 +49,7 @@ test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lis
 
 .PHONY: drill
 drill: ## lose Kafka, restore a database and roll back releases under load, and check the data
-	$(MAKE) test-all SLICE=drill
+	$(MAKE) test-all SLICE='drill releases'
 
 .PHONY: simulate
 simulate: ## run the deterministic simulation with 10,000 seeds

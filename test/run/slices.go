@@ -169,8 +169,11 @@ var all = []slice{
 	}}},
 	{"race-programs", "the example programs, with the race detector",
 		[]call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
-	{"race-drill", "the drills, with the race detector", []call{
-		{packages: []string{"test/integration"}, choice: []string{"-run", drills}, flags: []string{"-race"}},
+	{"race-drill", "the slice drill, with the race detector", []call{
+		{packages: []string{"test/integration"}, choice: []string{"-run", drills, "-skip", releases}, flags: []string{"-race"}},
+	}},
+	{"race-releases", "the slice releases, with the race detector", []call{
+		{packages: []string{"test/integration"}, choice: []string{"-run", releases}, flags: []string{"-race"}},
 	}},
 	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
@@ -217,8 +220,10 @@ var all = []slice{
 	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", chaos("embedded", "-run", alerts)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip",
 		strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded, alerts}, "|"))},
-	{"drill", "disasters and operator mistakes with their remedies, and releases with their rollbacks",
-		[]call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
+	{"drill", "disasters and operator mistakes, with their remedies",
+		[]call{{packages: []string{"test/integration"}, choice: []string{"-run", drills, "-skip", releases}}}},
+	{"releases", "upgrades and rollbacks under load, and a job over a million instances",
+		[]call{{packages: []string{"test/integration"}, choice: []string{"-run", releases}}}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units",
 		[]call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
@@ -226,8 +231,8 @@ var all = []slice{
 
 func raced(packages ...string) []call { return []call{{packages: packages, flags: []string{"-race"}}} }
 
-// drills matches the names of the drills in test/integration.
-const drills = "^TestDrill"
+// drills matches the names of the drills in test/integration, and releases those that change a running application.
+const drills, releases = "^TestDrill", "^TestDrill(Release|Job)"
 
 // Groups of fault scenarios. Each is a regular expression that matches subtest names of TestChaos in test/faults.
 const (
