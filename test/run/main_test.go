@@ -79,15 +79,19 @@ func TestSlicesCoverEveryPackage(t *testing.T) {
 			}
 		}
 		for _, name := range want {
-			choices := got[module+name]
-			if !slices.ContainsFunc(choices, func(choice string) bool {
-				skipped, skips := strings.CutPrefix(choice, "-skip ")
-				return choice == "" || skips && slices.Contains(choices, "-run "+skipped)
-			}) {
+			if !covers(got[module+name], "") {
 				t.Errorf("%s is not fully tested by the slices %s…", name, tier[0].name)
 			}
 		}
 	}
+}
+
+// covers reports whether one of the choices is the given -run flag, and the others include whatever it skips.
+func covers(choices []string, run string) bool {
+	return slices.ContainsFunc(choices, func(choice string) bool {
+		chosen, skipped, skips := strings.Cut(choice, "-skip ")
+		return strings.TrimSpace(chosen) == run && (!skips || covers(choices, "-run "+skipped))
+	})
 }
 
 // A call without packages would test the current directory, and a repeated package wastes time.

@@ -148,9 +148,13 @@ var lessGC = []string{"GOGC=400"}
 // all is the full suite, in slices of up to half an hour. Each continuous integration run includes one
 // of them.
 var all = []slice{
-	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector",
-		raced("pkg/txn/...", "pkg/concern/...", "pkg/job", "pkg/rkcyimpl", "internal/engine/...", "internal/processor",
-			"pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
+	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector", []call{{
+		packages: []string{
+			"pkg/txn/...", "pkg/concern/...", "pkg/job", "pkg/rkcyimpl", "internal/engine/...", "internal/processor",
+			"pkg/storage/...", "internal/storage/...", "internal/kafka/...",
+		},
+		but: []string{"internal/engine"}, flags: []string{"-race"},
+	}, {packages: []string{"internal/engine"}}}}, // it starts no goroutines, and the detector would add a quarter of an hour
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "pkg/service", "internal/edge/...")},
 	{"race-platform", "command line and portal, with the race detector", raced(platformPackages...)},
 	{"race-nodes", "platforms that run in the process of the test, with the race detector", []call{
