@@ -23,7 +23,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -342,9 +341,9 @@ func TestResolveFencesLateVisit(t *testing.T) {
 	w.wantBalances(100, 100)
 }
 
-func TestResolveUsesResponseHistoryAndChanges(t *testing.T) {
+func TestResolveFollowsTheOutcomeRecord(t *testing.T) {
 	if testing.Short() {
-		t.Skip("resolves three transactions in turn")
+		t.Skip("resolves two transactions in turn")
 	}
 	t.Parallel()
 	w := newLossyWorld(t)
@@ -354,32 +353,12 @@ func TestResolveUsesResponseHistoryAndChanges(t *testing.T) {
 	w.resolve(id, "", "committed")
 	w.wantBalances(90, 110)
 
-	pool, err := pgxpool.New(t.Context(), w.cfg.Primary().GetDsn())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer pool.Close()
-	ended := history.NewTable(pool)
-	loseMarkerAndResponse := func() string {
-		id := w.loseCommitMarker()
-		eventually(t, "the history has the response", func() bool {
-			parsed, _ := txn.ParseID(id)
-			o := &txnlog.Outcome{}
-			return ended.AddResponses(t.Context(), map[txn.ID]*txnlog.Outcome{parsed: o}) == nil && o.Response != nil
-		})
-		w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions())
-		return id
-	}
-	id = loseMarkerAndResponse()
-	w.resolve(id, "", "has no recorded outcome")
-	w.resolve(id, "abort", "has committed")
-	w.resolve(id, "commit", "committed")
-	w.wantBalances(80, 120)
-
-	id = loseMarkerAndResponse()
-	w.operator.History = ended
+	// The outcome record is in a storage topic, which keeps it while the lock holds back the database.
+	id = w.loseCommitMarker()
+	w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions())
+	w.resolve(id, "abort", "has a recorded outcome that contradicts")
 	w.resolve(id, "", "committed")
-	w.wantBalances(70, 130)
+	w.wantBalances(80, 120)
 }
 
 // An earlier resolution recorded its decision and was then interrupted. It may have sent some of
@@ -396,7 +375,7 @@ func TestResolveKeepsEarlierDecision(t *testing.T) {
 	id := w.lose("character", isSecondVisit, func() { go func() { done <- w.trade(abandoned, 10, 0) }() })
 	abandon()
 	<-done
-	w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions()) // now no evidence contradicts a commit
+	w.deleteAll(w.cfg.Names().StorageTopic("character"), 2) // now no evidence contradicts a commit
 	if _, err := w.operator.Begin(t.Context(), "test", "decide", "transaction "+id+": abort", nil); err != nil {
 		t.Fatal(err)
 	}
