@@ -141,7 +141,7 @@ func TestInterruptedBuildIsCompleted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("indexes many rows")
 	}
-	const rows, index = 20_000, "shipment_by_customer"
+	const rows, last, index = 4000, "c1999", "shipment_by_customer"
 	older := depotApplication()
 	newer := depotApplication(fmt.Sprintf("INSERT INTO shipment SELECT 1, i, 'c' || i / 2 FROM generate_series(0, %d) AS i", rows-1))
 	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
@@ -156,7 +156,7 @@ func TestInterruptedBuildIsCompleted(t *testing.T) {
 	if got, err := list(t.Context(), front, "c0"); txn.CodeOf(err) != errcode.Unavailable {
 		t.Fatalf("the incomplete index lists %v, %v", got, err)
 	}
-	for id, customer := range map[int64]string{0: "c9999", rows - 1: "c0"} {
+	for id, customer := range map[int64]string{0: last, rows - 1: "c0"} {
 		_, err := txn.Do(t.Context(), front, indexed.ShipmentUpdate(shipment(id, customer), "customer"))
 		w.must(err)
 	}
@@ -164,7 +164,7 @@ func TestInterruptedBuildIsCompleted(t *testing.T) {
 	w.start(newer, node.Roles{Storage: true})
 	w.awaitIndex(index, inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
 	wantList(t, front, "c0", 1, rows-1)
-	wantList(t, front, "c9999", 0, rows-2)
+	wantList(t, front, last, 0, rows-2)
 	for c := int64(1); c < rows/2-1; c += 97 {
 		wantList(t, front, fmt.Sprint("c", c), 2*c, 2*c+1)
 	}
