@@ -75,6 +75,8 @@ type Group struct {
 	owned    []kafka.TopicPartition
 	// revoked lists the partitions revoked during the current Poll.
 	revoked []record.TopicPartition
+	// assigned is set if the current Poll has received an assignment.
+	assigned bool
 	// stranded is set if the library may never rejoin the group; see Subscribe.
 	stranded bool
 	closing  bool
@@ -169,7 +171,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 		return nil, fmt.Errorf("kafka: group %s: %w", g.Group, err)
 	}
 	group := &Group{cfg: cfg, c: c, settings: settings, group: g, listener: listener, ends: map[record.TopicPartition]int64{}}
-	if err := group.subscribe(); err != nil {
+	if err := group.Subscribe(g.Topics); err != nil {
 		return nil, errors.Join(err, group.Close())
 	}
 	return group, nil
@@ -181,21 +183,17 @@ func (g *Group) Subscribe(topics []string) error {
 	// partitions as lost, and rejoins only if the member is the group's leader. Other members would keep them forever.
 	for _, topic := range topics {
 		if !slices.Contains(g.group.Topics, topic) {
-			_, _ = g.c.GetMetadata(&topic, false, 2000) // if this fails, Poll may return errStranded
+			lookUpLeaders(g.c, topic, 2*time.Second) // if this fails, Poll may return errStranded
 		}
 	}
 	g.group.Topics = topics
-	return g.subscribe()
-}
-
-var errStranded = errors.New("kafka: the member has lost its partitions while its topics changed, and must join again")
-
-func (g *Group) subscribe() error {
-	if err := g.c.SubscribeTopics(g.group.Topics, g.rebalance); err != nil {
+	if err := g.c.SubscribeTopics(topics, g.rebalance); err != nil {
 		return fmt.Errorf("kafka: group %s: %w", g.group.Group, err)
 	}
 	return nil
 }
+
+var errStranded = errors.New("kafka: the member has lost its partitions while its topics changed, and must join again")
 
 func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 	switch e := event.(type) {
@@ -216,7 +214,7 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		if meta, err := g.c.GetConsumerGroupMetadata(); err == nil {
 			g.membership.Store(meta)
 		}
-		g.mismatchSince = time.Time{}
+		g.mismatchSince, g.assigned = time.Time{}, true
 		g.listener.Assigned(fromKafkaPartitions(e.Partitions))
 	case kafka.RevokedPartitions:
 		e.Partitions = g.inUse(e.Partitions)
@@ -313,7 +311,7 @@ const pollBytes = 16 << 20
 // Poll waits up to the given duration for a record, and returns it with any others that are
 // immediately available. It stops at the given maximum number of records or at 16 MiB, but may
 // exceed both because it never divides an aggregated record. It returns no records from a partition
-// after Listener.Revoked was called for it.
+// after Listener.Revoked was called for it. An assignment ends the wait.
 //
 // Any error except ErrUndecodable is fatal for the member. The next call overwrites the returned slice,
 // but not the keys and values of its records.
@@ -323,7 +321,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 	records := g.polled[:0]
 	defer func() { g.polled = records }()
 	size := 0
-	g.revoked = nil
+	g.revoked, g.assigned = nil, false
 	if g.group.HeartbeatInterval > 0 {
 		// The library checks whether a heartbeat is due only when its main thread wakes up, which an
 		// idle one does once a second. This request wakes it.
@@ -356,7 +354,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 		}
 		switch e := event.(type) {
 		case nil:
-			if len(records) > 0 || time.Now().After(deadline) || timeout == 0 {
+			if len(records) > 0 || g.assigned || time.Now().After(deadline) || timeout == 0 {
 				return records, nil
 			}
 		case *kafka.Message:

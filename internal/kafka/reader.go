@@ -212,7 +212,9 @@ func assign(c *consumer, tp record.TopicPartition, from int64) error {
 
 // lookUpLeaders makes a consumer look up the leaders of a topic now. If the topic is assigned to a client that is
 // already connected, the library does so only when a one-second timer fires. That timer also repeats a failed lookup.
-func lookUpLeaders(c *consumer, topic string) { _, _ = c.GetMetadata(&topic, false, 200) }
+func lookUpLeaders(c *consumer, topic string, wait time.Duration) {
+	_, _ = c.GetMetadata(&topic, false, int(wait.Milliseconds()))
+}
 
 // Follow calls fn for each record of a partition, starting at the given offset, until ctx is done.
 // The started callback, if not nil, is called once the start position is fixed; every record

@@ -78,11 +78,7 @@ func (m *Membership) Run(ctx context.Context) error {
 		return fmt.Errorf("member: %w", err)
 	}
 	for ctx.Err() == nil {
-		wait := 200 * time.Millisecond
-		if !group.joined { // Poll does not return early for an assignment, and the process waits for this one to start
-			wait = 10 * time.Millisecond
-		}
-		if _, err := g.Poll(ctx, 1, wait); err != nil {
+		if _, err := g.Poll(ctx, 1, 200*time.Millisecond); err != nil {
 			return errors.Join(fmt.Errorf("member: %w", err), g.Close())
 		}
 		if group.joined && (m.needsAnnouncement.Swap(false) || !m.announced()) {
