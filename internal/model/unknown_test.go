@@ -73,11 +73,12 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	const forged = "forged" // the command must refuse its payload
-	const byFunction, byNewer = " by a function", " by a newer edge"
+	const byFunction, byNewer, pending = " by a function", " by a newer edge", " pending"
 	ambiguous := []string{
 		txn.CommandUpdate + byFunction, txn.CommandUpsert + byFunction, txn.CommandUpdate + byNewer, txn.CommandUpsert + byNewer,
+		txn.CommandUpdate + byNewer + pending,
 	}
-	replacing := []string{txn.CommandUpdate, txn.CommandUpsert, "Rebuild"}
+	replacing := []string{txn.CommandUpdate, txn.CommandUpdate + pending, txn.CommandUpsert, "Rebuild"}
 	for _, c := range []struct {
 		commands         []string
 		stored, in, want string // want is empty if the command must fail
@@ -110,6 +111,7 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 	} {
 		for _, name := range c.commands {
 			in, sender := newer(c.in), older
+			name, accepted := strings.CutSuffix(name, pending)
 			if strings.HasSuffix(name, byNewer) {
 				name, sender = strings.TrimSuffix(name, byNewer), newer
 			}
@@ -121,6 +123,7 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			origin.Accepted = accepted
 			if name == txn.CommandUpdate || name == txn.CommandUpsert {
 				in = &rkcyv1.UpdatePayload{Value: encode(in)}
 			}

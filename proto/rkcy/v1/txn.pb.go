@@ -918,8 +918,8 @@ type Transaction struct {
 	EndUser bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
 	// Set if a function has scheduled the transaction.
 	Scheduled *Scheduled `protobuf:"bytes,22,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
-	// If "call" is an update or an upsert, a hash of the fields that its sender knows in the Concern's message; otherwise 0.
-	// A processor that knows the same fields can be sure that the sender did not mean to clear any other.
+	// If a client has submitted an update or an upsert, a hash of the fields that it knows in the Concern's message; otherwise 0,
+	// also for a scheduled update. A processor that knows the same fields can be sure that the client did not mean to clear any other.
 	Schema uint32 `protobuf:"fixed32,23,opt,name=schema,proto3" json:"schema,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
