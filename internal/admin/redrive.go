@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -272,9 +273,7 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveI
 // docs/design/flows.md#dead-letters.
 func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (rejection *txn.Error, err error) {
 	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.lastSend); pause > 0 {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, pause) != nil {
 			return nil, txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before dead letter %s was sent", r.name())
 		}
 	}

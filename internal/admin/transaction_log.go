@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -92,10 +93,7 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 		}
 		// The response says that the saga is stuck, but the state topic does not. Either the saga
 		// is being retried or its state record has not been written yet, so check again shortly.
-		select {
-		case <-wait.Done():
-		case <-time.After(pause):
-		}
+		_ = supervise.Sleep(wait, pause)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -75,10 +76,8 @@ func takeOver(ctx context.Context, dataDir string, out io.Writer) (io.Closer, er
 		if txn.CodeOf(err) != errcode.FailedPrecondition {
 			return lock, err
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 5*time.Millisecond) != nil {
 			return nil, ctx.Err()
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -165,9 +166,7 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 	return c.withProgress(func(progress func(*jobv1.Job)) (*jobv1.Job, error) {
 		for s.GetState() == jobv1.Job_STATE_RUNNING {
 			progress(s)
-			select {
-			case <-time.After(250 * time.Millisecond):
-			case <-ctx.Done():
+			if supervise.Sleep(ctx, 250*time.Millisecond) != nil {
 				return nil, txn.Errorf(errcode.Cancelled,
 					"stopped waiting, but the job continues; to stop it, run \"%s instance job pause %s\"", c.app.Name, j.Name)
 			}

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
@@ -196,9 +197,7 @@ func (c *child) supervise(ctx context.Context, program string) {
 			pause = minRestartDelay
 		}
 		c.logger.Error("child exited; restarting it", "error", err, "pause", pause)
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, pause) != nil {
 			return
 		}
 		pause = min(2*pause, maxRestartDelay)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -166,10 +167,8 @@ func (a *Admin) awaitTopics(ctx context.Context, least map[string]int) error {
 		if len(missing) == 0 {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 20*time.Millisecond) != nil {
 			return fmt.Errorf("kafka: topic %s is not ready: %w", missing[0], ctx.Err())
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
@@ -220,10 +219,8 @@ func (a *Admin) metadata(ctx context.Context, topic *string, allTopics bool) (*k
 		if isUnanswered(err) {
 			wait = min(wait+time.Second, longestAttempt)
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 10*time.Millisecond) != nil {
 			return nil, &UnreachableError{Bootstrap: a.cfg.Bootstrap, Err: fmt.Errorf("%w (%w)", err, ctx.Err())}
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

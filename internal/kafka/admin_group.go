@@ -9,6 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -55,10 +56,8 @@ func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) 
 			return nil, denied(err)
 		}
 		g.cfg.Logger.Debug("fetching group offsets failed; retrying", "error", err)
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 20*time.Millisecond) != nil {
 			return nil, errors.Join(ctx.Err(), err)
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -42,13 +43,11 @@ func retry(ctx context.Context, request, refresh func(context.Context) error) er
 		} else if e, ok := errors.AsType[kafka.Error](err); !ok || !isLeaderChange(e) && !isCoordinatorChange(e) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, retryBackoff) != nil {
 			if errors.Is(err, ctx.Err()) {
 				return err
 			}
 			return errors.Join(ctx.Err(), err)
-		case <-time.After(retryBackoff):
 		}
 		if refresh != nil {
 			if err := refresh(ctx); err != nil {

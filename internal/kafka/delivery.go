@@ -10,6 +10,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -88,10 +89,8 @@ func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporte
 		if e, ok := errors.AsType[kafka.Error](err); !ok || e.Code() != kafka.ErrQueueFull {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, time.Millisecond) != nil {
 			return ctx.Err()
-		case <-time.After(time.Millisecond):
 		}
 	}
 }

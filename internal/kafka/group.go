@@ -13,6 +13,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -424,10 +425,8 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 			return positions(tps, got), nil
 		}
 		g.cfg.Logger.Debug("fetching committed offsets failed; retrying", "error", err)
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 20*time.Millisecond) != nil {
 			return nil, fmt.Errorf("kafka: committed offsets at %s: %w", g.cfg.Bootstrap, errors.Join(ctx.Err(), err))
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -138,10 +139,8 @@ func (r *cutReporter) follow(ctx context.Context, from int64) {
 			return
 		}
 		r.member.cfg.Logger.Warn("cannot read the cut topic; retrying", "error", err)
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 5*time.Second) != nil {
 			return
-		case <-time.After(5 * time.Second):
 		}
 	}
 }

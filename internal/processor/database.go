@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -158,10 +159,7 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	if err != nil {
 		cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic,
 			"partition", scan.Partition.Partition, "error", err)
-		select {
-		case <-time.After(keyScanPause):
-		case <-ctx.Done():
-		}
+		_ = supervise.Sleep(ctx, keyScanPause)
 	}
 	return err == nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 	"weak"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -63,9 +64,7 @@ func (pl *preloader) run(ctx context.Context) {
 				wait = preloadPause
 			}
 		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, wait) != nil {
 			return
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -82,9 +83,7 @@ func (rs *restorer) start(tp record.TopicPartition) {
 			}
 			rs.stalls.set(restoreCondition(tp, err), time.Now())
 			rs.member.cfg.Logger.Warn("restore failed; retrying", "topic", tp.Topic, "partition", tp.Partition, "error", err)
-			select {
-			case <-time.After(min(time.Duration(100<<min(attempt, 6))*time.Millisecond, 5*time.Second)):
-			case <-ctx.Done():
+			if supervise.Sleep(ctx, min(time.Duration(100<<min(attempt, 6))*time.Millisecond, 5*time.Second)) != nil {
 				return
 			}
 		}

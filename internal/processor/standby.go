@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -140,10 +141,7 @@ func (s *standby) run(ctx context.Context, m *member) {
 			s.dropAll()
 			until = time.Now().Add(standbyPause)
 		}
-		select {
-		case <-time.After(time.Until(until)):
-		case <-ctx.Done():
-		}
+		_ = supervise.Sleep(ctx, time.Until(until))
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -60,10 +61,7 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 		case status.Code(err) != codes.Unavailable || time.Since(lost) > resumeFor:
 			return callError(err, addr, opts, cfg)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(resumePause):
-		}
+		_ = supervise.Sleep(ctx, resumePause)
 	}
 }
 

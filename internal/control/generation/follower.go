@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -175,10 +176,7 @@ func (f *Follower) recommit(ctx context.Context, config *rkcyv1.PlatformConfig, 
 		limited, cancel := context.WithTimeout(ctx, recommitTimeout)
 		err := f.read(limited, config, r.GetGeneration(), func(ctx context.Context) {
 			for len(f.uncommitted(ctx, config, c, r)) > 0 {
-				select {
-				case <-ctx.Done():
-				case <-time.After(passedInterval):
-				}
+				_ = supervise.Sleep(ctx, passedInterval)
 			}
 		})
 		cancel()

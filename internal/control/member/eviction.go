@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -136,10 +137,8 @@ func (m *Member) watchTopics(ctx context.Context, admin *kafka.Admin) {
 		} else if err != nil {
 			pause = topicsBackoff
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, pause) != nil {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

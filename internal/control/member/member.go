@@ -24,6 +24,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -88,10 +89,8 @@ func (m *Member) State() *registry.State { return m.state.Load() }
 // Await waits until OnState has seen the record at an offset of the platform topic.
 func (m *Member) Await(ctx context.Context, offset int64) error {
 	for m.applied.Load() <= offset {
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, time.Millisecond) != nil {
 			return fmt.Errorf("this process has not read the platform topic up to offset %d: %w", offset, ctx.Err())
-		case <-time.After(time.Millisecond):
 		}
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -51,10 +52,8 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 				"topics", slices.DeleteFunc(topics, func(t string) bool { return ids[t] != "" }))
 			return ids, nil
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, topicIDsPause) != nil {
 			return nil, Unavailable(ctx.Err())
-		case <-time.After(topicIDsPause):
 		}
 	}
 }

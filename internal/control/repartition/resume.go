@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -37,10 +38,7 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 		if ctx.Err() == nil {
 			failure = err
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(10 * time.Millisecond):
-		}
+		_ = supervise.Sleep(ctx, 10*time.Millisecond)
 	}
 	done.Pause = time.Since(r.start)
 	switch {

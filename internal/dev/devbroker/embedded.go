@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/durable"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // EmbeddedConfig configures an embedded broker.
@@ -226,14 +227,12 @@ func lockDir(ctx context.Context, dir string) (*os.File, error) {
 		if err == nil {
 			return f, nil
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 20*time.Millisecond) != nil {
 			_ = f.Close()
 			if errors.Is(err, syscall.EWOULDBLOCK) {
 				return nil, fmt.Errorf("data directory %s is in use by another broker: %w", dir, err)
 			}
 			return nil, fmt.Errorf("lock %s: %w", dir, err)
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/durable"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // superuser is the role that owns everything.
@@ -345,10 +346,8 @@ func (s *Server) Restart(ctx context.Context) error {
 		default:
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, wait) != nil {
 			return errors.Join(err, ctx.Err())
-		case <-time.After(wait):
 		}
 	}
 }

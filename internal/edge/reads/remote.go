@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -92,10 +93,8 @@ func (s *Service) readFromOwners(ctx context.Context, r tunnel.Read, missing []i
 		if len(missing) == 0 || hop == maxHops-1 {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, hopDelay/2+rand.N(hopDelay)) != nil { //nolint:gosec // jitter needs no secure randomness
 			return
-		case <-time.After(hopDelay/2 + rand.N(hopDelay)): //nolint:gosec // jitter needs no secure randomness
 		}
 	}
 }

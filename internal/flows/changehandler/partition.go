@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -166,9 +167,7 @@ func (p *partition) handle(c *change) bool {
 			p.w.cfg.Logger.Warn("a change handler failed; retrying", "group", p.w.cfg.Group, "key", c.GetKey(),
 				"partition", p.tp.Partition, "offset", c.offset, "error", err)
 		}
-		select {
-		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter needs no secure randomness
-		case <-p.loopCtx.Done():
+		if supervise.Sleep(p.loopCtx, pause/2+rand.N(pause)) != nil { //nolint:gosec // jitter needs no secure randomness
 			return false
 		}
 	}

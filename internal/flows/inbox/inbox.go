@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
@@ -71,10 +72,7 @@ func Run(ctx context.Context, cfg Config) {
 		if !cfg.Paused() && in.poll(ctx) > 0 {
 			continue
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pollInterval):
-		}
+		_ = supervise.Sleep(ctx, pollInterval)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -194,9 +195,6 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 			return
 		}
 		logger.Warn("cannot record the outcome of a scheduled run; retrying", "error", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		_ = supervise.Sleep(ctx, time.Second)
 	}
 }

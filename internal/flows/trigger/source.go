@@ -434,10 +434,7 @@ func (s *source) call(t *job) {
 			return
 		}
 		s.runner.Logger.Warn("cannot write a dead letter; retrying", "source", s.GetName(), "record", key, "error", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		_ = supervise.Sleep(ctx, time.Second)
 	}
 }
 

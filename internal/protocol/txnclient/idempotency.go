@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -141,9 +142,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 		default:
 			return stop(request, errDiverged(r))
 		}
-		select {
-		case <-time.After(probePause):
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, probePause) != nil {
 			return notSubmitted(ctx.Err())
 		}
 	}

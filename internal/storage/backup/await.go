@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -53,12 +54,10 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 		if missing == 0 {
 			return at, at.Check(log)
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, pollInterval) != nil {
 			return at, txn.Errorf(errcode.Unavailable,
 				"the database has not applied %d acknowledged changes within %v: its storage workers are stopped, "+
 					"paused, lagging or blocked; run \"status\" to find the cause", missing, cfg.Wait)
-		case <-time.After(pollInterval):
 		}
 		switch now, err := cfg.Target.Position(ctx); {
 		case err == nil:

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -49,10 +50,8 @@ func await(ctx context.Context, until time.Time, check func() error) error {
 		if time.Now().After(until) {
 			return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, pollInterval) != nil {
 			return fmt.Errorf("%w: %w", ctx.Err(), err)
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -46,10 +46,7 @@ func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) 
 	var after []lock
 	before, err := read()
 	if len(before) > 0 {
-		select {
-		case <-ctx.Done():
-		case <-time.After(longLockTimeout + lockTimeout):
-		}
+		_ = supervise.Sleep(ctx, longLockTimeout+lockTimeout)
 		after, err = read()
 	}
 	if err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -247,10 +248,8 @@ func withMigrationLock(ctx context.Context, pool *pgxpool.Pool, fn func(ctx cont
 	wg.Go(func() {
 		defer cancel()
 		for lost == nil {
-			select {
-			case <-held.Done():
+			if supervise.Sleep(held, time.Second) != nil {
 				return
-			case <-time.After(time.Second):
 			}
 			if err := tx.Conn().Ping(held); err != nil && held.Err() == nil {
 				lost = err
@@ -283,10 +282,8 @@ func lockMigrations(ctx context.Context, pool *pgxpool.Pool) (pgx.Tx, error) {
 		if err := errors.Join(err, tx.Rollback(ctx)); err != nil {
 			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 50*time.Millisecond) != nil {
 			return nil, fmt.Errorf("another process is running migrations: %w", ctx.Err())
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

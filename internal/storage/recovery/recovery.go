@@ -18,6 +18,7 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -275,10 +276,8 @@ func checkUnused(ctx context.Context, name string, target *pg.Target, log sink.L
 				"the database of storage target %s has %d other sessions, so %v may still be using it; "+
 					"correct its address, or disconnect all clients, including connection poolers", name, n, log)
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, 250*time.Millisecond) != nil {
 			return ctx.Err()
-		case <-time.After(250 * time.Millisecond):
 		}
 	}
 }

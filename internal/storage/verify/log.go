@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -282,13 +283,11 @@ func await(ctx context.Context, problem string, check func(context.Context) (boo
 		if done && err == nil || err != nil && limited.Err() == nil {
 			return err
 		}
-		select {
-		case <-limited.Done():
+		if supervise.Sleep(limited, pollPause) != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
 			return txn.Errorf(errcode.Unavailable, "%s within %v; check \"status\", and run the command again", problem, stallTimeout)
-		case <-time.After(pollPause):
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -109,10 +110,8 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 		if err = checkOffsets(ctx, admin, config, at, f); !errors.Is(err, errShort) || n == shortChecks {
 			break
 		}
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, time.Second) != nil {
 			return ctx.Err()
-		case <-time.After(time.Second):
 		}
 	}
 	if err != nil || f.Next() == 0 {

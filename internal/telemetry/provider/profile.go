@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 )
 
@@ -59,8 +60,5 @@ func serveCPUProfile(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer pprof.StopCPUProfile()
-	select {
-	case <-time.After(duration):
-	case <-r.Context().Done():
-	}
+	_ = supervise.Sleep(r.Context(), duration)
 }
