@@ -204,7 +204,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		return max(out[changes], 0)
 	}
 	position := copyAt()
-	b.until(t, "the stopped target is far behind", func() bool { return ends()[changes] > position+13_000 })
+	// An offset holds the changes of a whole batch. By this point, the process topic exceeds three segments.
+	b.until(t, "the stopped target is far behind", func() bool { return ends()[changes] > position+3_000 })
 	b.until(t, "the state topic has grown", func() bool { return ends()[state] > 3_000 })
 	bounded("while a target is stopped", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic())
 	if low := lows(); low[changes] > copyAt() || low[process] == 0 || low[state] == 0 {
@@ -220,7 +221,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 
 	// Once the target has caught up, the changes that were kept for it are deleted.
 	_, stopCopy = start(node.Roles{Storage: true}, "copy")
-	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 5_000 })
+	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 1_000 })
 	eventually(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
 	kept := map[string]int64{}
 	bounded("after a target was stopped", names.ProcessTopic("character"), names.StateTopic("character"),
@@ -231,7 +232,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		kept = map[string]int64{
 			"process": end[process] - low[process], "state": end[state] - low[state], "changes": end[changes] - low[changes],
 		}
-		return kept["process"] < 3_000 && kept["state"] < 3_000 && kept["changes"] < 5_000
+		return kept["process"] < 3_000 && kept["state"] < 3_000 && kept["changes"] < 1_000
 	})
 	t.Logf("offsets that are kept: %v of %v", kept, ends())
 	if low := lows()[changes]; low > copyAt() {
