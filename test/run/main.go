@@ -159,11 +159,12 @@ func (r *runner) test(ctx context.Context, c call, width int, coarse bool) error
 // commands that rerun its failed tests.
 func (r *runner) read(from io.Reader, c call) error {
 	var failed []string
-	var seed, said string
+	var seed string
+	var said strings.Builder
 	lines := bufio.NewReader(from)
 	for {
 		line, err := lines.ReadString('\n')
-		said += line
+		said.WriteString(line)
 		if s := seedFlag.FindString(line); s != "" {
 			seed = s
 		}
@@ -175,8 +176,8 @@ func (r *runner) read(from io.Reader, c call) error {
 		// The last line of a package is not indented, unlike the output of its tests.
 		ends := len(f) >= 3 && (strings.HasPrefix(line, "ok  \t") || strings.HasPrefix(line, "FAIL\t"))
 		if ends || len(c.targets) > 0 || err != nil {
-			r.say("%s", said)
-			said = ""
+			r.say("%s", said.String())
+			said.Reset()
 		}
 		if ends {
 			r.mu.Lock()
