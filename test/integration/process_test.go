@@ -151,7 +151,7 @@ func (p *process) awaitReady() *process {
 		}
 		return json.Unmarshal(raw, &p.at)
 	})
-	allRoles := p.cmd.Args[1] == "run" // an edge alone reports no database
+	allRoles := p.cmd.Args[1] == "run" && !slices.Contains(p.cmd.Args, "--role") // an edge alone reports no database
 	if p.at.HTTP == "" || p.at.GRPC == "" || p.at.Kafka == "" || allRoles && p.at.Postgres == "" || p.at.PID != p.cmd.Process.Pid {
 		p.t.Fatalf("the ready file lacks something: %+v", p.at)
 	}
