@@ -141,7 +141,7 @@ func TestDrillPartitionsAdded(t *testing.T) {
 	file, err := os.ReadFile(d.file)
 	d.require(err)
 	d.write(strings.ReplaceAll(string(file), fmt.Sprint("partitions: ", partitions), fmt.Sprint("partitions: ", partitions+added)))
-	d.ledger.during(p, func() { d.command("platform", "update").want(t, 0) })
+	d.ledger.during(p, d.repartition)
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	if r := d.command("status"); strings.Contains(r.stdout, "character.process") {

@@ -213,7 +213,7 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 			t.Fatal(err)
 		}
 		d.write(strings.ReplaceAll(string(file), fmt.Sprint("partitions: ", partitions), "partitions: 6"))
-		d.command("platform", "update").want(t, 0)
+		d.repartition()
 		d.ledger.awaitTrades(200)
 		if got := d.wantDifferences().characterCounts(); got[0] != n {
 			t.Errorf("%d characters are checked after the repartitioning, want %d", got[0], n)

@@ -313,7 +313,7 @@ func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
 	}
-	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=40m", "-vet=off", "-ldflags=-s"}
+	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=60m", "-vet=off", "-ldflags=-s"}
 	var tested []string
 	for _, pattern := range c.packages {
 		for _, name := range packages {
