@@ -280,7 +280,8 @@ func (s *shared[T]) do(ctx context.Context, fn func(context.Context) (T, error))
 			// Retry, because the caller that ran the shared call may have had an earlier deadline
 			// than this one.
 		case <-ctx.Done():
-			return c.value, txn.Errorf(errcode.Unavailable, "the platform did not respond in time: %w", ctx.Err())
+			var zero T // the call may still write c.value
+			return zero, txn.Errorf(errcode.Unavailable, "the platform did not respond in time: %w", ctx.Err())
 		}
 	}
 }
