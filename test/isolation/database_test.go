@@ -179,7 +179,7 @@ func (r *registers) query(ctx context.Context, client int, seen storage.Consiste
 func load(t *testing.T, clients int, work func(ctx context.Context, client int, rng *rand.Rand) error) {
 	t.Helper()
 	t.Logf("-seed=%d", *seed)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // for all rounds, which are slow with the race detector
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range clients {

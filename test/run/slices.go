@@ -169,7 +169,10 @@ var all = []slice{
 		flags: []string{"-race"},
 	}}},
 	{"race-suites", "the guides and the other suites in test/, with the race detector", []call{{
-		packages: []string{"test/..."}, but: []string{"test/access", "test/integration", "test/platform"}, flags: []string{"-race"},
+		packages: []string{"test/..."}, but: []string{"test/access", "test/differential", "test/integration", "test/platform"},
+		flags: []string{"-race"},
+	}, {
+		packages: []string{"test/differential"}, // with the race detector, its values of 1 MiB take most of an hour
 	}}},
 	{"race-programs", "the example programs, with the race detector",
 		[]call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
