@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -65,6 +66,28 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Deliv
 		d.closed = cur.done
 	}
 	return d
+}
+
+// pacedBytes is the amount of data after which DeliverPaced waits for the brokers.
+const pacedBytes = 2 << 20
+
+// DeliverPaced is like Deliver followed by Wait, but for any amount of data. Config.SendTimeout starts when a record is
+// queued, so a backlog that is queued at once fails on every attempt if the brokers need longer than that for all of it.
+func (p *Producer) DeliverPaced(ctx context.Context, records []record.Record) (map[record.TopicPartition]int64, error) {
+	last := map[record.TopicPartition]int64{}
+	for len(records) > 0 {
+		n := 0
+		for size := 0; n < len(records) && size < pacedBytes; n++ {
+			size += records[n].Size()
+		}
+		offsets, err := p.Deliver(ctx, records[:n]).Wait(ctx)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(last, offsets)
+		records = records[n:]
+	}
+	return last, nil
 }
 
 // sendOrder flattens groups of records, one group per partition, into the order in which to send them. When

@@ -120,3 +120,26 @@ func TestDeliveryOfAClosedProducer(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 }
+
+// The pieces of a backlog keep their order, and the result covers the partitions of all of them.
+func TestDeliverPaced(t *testing.T) {
+	t.Parallel()
+	b, ctx := newFixture(t, 2), within(t, time.Minute)
+	const count = 20
+	records := []record.Record{{Topic: b.topic, Partition: 1, Value: []byte("only in the first piece")}}
+	for i := range byte(count) {
+		records = append(records, record.Record{Topic: b.topic, Value: bytes.Repeat([]byte{i}, 256<<10)})
+	}
+	last := must[map[record.TopicPartition]int64](t)(b.p.DeliverPaced(ctx, records))
+	if len(last) != 2 || last[b.tp(0)] != count-1 || last[b.tp(1)] != 0 {
+		t.Errorf("last offsets %v", last)
+	}
+	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
+	defer r.Close()
+	must[int64](t)(r.ReadTo(ctx, b.tp(0), 0, func(rec record.Record) error {
+		if int64(rec.Value[0]) != rec.Offset {
+			t.Errorf("record %d is at offset %d", rec.Value[0], rec.Offset)
+		}
+		return nil
+	}))
+}

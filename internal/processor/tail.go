@@ -89,9 +89,9 @@ func replayJournal(
 	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}
-	last, err := p.Deliver(ctx, slices.Concat(t.State, record.AggregateChanges(t.Changes), t.Messages)).Wait(ctx)
+	last, err := p.DeliverPaced(ctx, slices.Concat(t.State, record.AggregateChanges(t.Changes), t.Messages))
 	if err == nil {
-		_, err = p.Deliver(ctx, t.Responses).Wait(ctx)
+		_, err = p.DeliverPaced(ctx, t.Responses)
 	}
 	return last, err
 }
