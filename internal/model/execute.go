@@ -32,7 +32,7 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 		if abort = s.open(w, step.GetKey()); abort != nil {
 			return abort
 		}
-		p = s.permit(v, c, step, w.Current, w.Decoded)
+		p = s.permit(v, c, step, w.Decoded)
 	}
 	if abort = s.checkPrecondition(v, step, w.Committed, &p); abort != nil {
 		return abort

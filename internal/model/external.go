@@ -50,7 +50,7 @@ func (c *Command) Prepare(v *rkcyv1.Visit, instance *rkcyv1.Instance) *ExternalC
 	call := &ExternalCall{command: c, instance: instance, payload: step.GetPayload()}
 	if needsPermit(v, step) {
 		decoded, _ := s.decode(instance, step.GetKey())
-		call.permit = s.permit(v, c, step, instance, decoded)
+		call.permit = s.permit(v, c, step, decoded)
 	}
 	call.Unmet, call.Refusal = s.checkPrecondition(v, step, instance, &call.permit), call.permit.denial
 	if call.Refusal == nil && instance.GetVersion() == 0 {

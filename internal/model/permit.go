@@ -34,9 +34,8 @@ func needsPermit(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 	return s.GetAsCaller() && v.GetTxn().GetEndUser()
 }
 
-// permit applies the rule to a step for which needsPermit is true. instance is the decoded form of stored, or nil
-// if it does not exist.
-func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, stored *rkcyv1.Instance, instance proto.Message) permit {
+// permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist.
+func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instance proto.Message) permit {
 	caller, name := protocol.CallerOf(v.GetTxn()), s.Definition.Name
 	level := s.rule.Level(caller, instance)
 	p := permit{
@@ -62,7 +61,7 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, stored 
 			"the result of %s could reveal private fields of %s %q, which the caller may not see",
 			c.Name, name, step.GetKey())
 	case c.Name == txn.CommandUpdate:
-		p.payload, err = s.prepareUpdate(stored, instance, p.payload, cannotKnow(v, c, instance))
+		p.payload, err = s.prepareUpdate(instance, p.payload, cannotKnow(v, c, instance))
 	}
 	p.denial = txn.AsError(err)
 	return p
@@ -81,14 +80,13 @@ func (s *Concern) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
 }
 
 // prepareUpdate returns the payload of an end user's update, which names only fields that the caller may set.
-func (s *Concern) prepareUpdate(stored *rkcyv1.Instance, instance proto.Message, raw []byte, sameSchema bool) (_ []byte, err error) {
+func (s *Concern) prepareUpdate(instance proto.Message, raw []byte, sameSchema bool) (_ []byte, err error) {
 	change := &rkcyv1.UpdatePayload{}
 	if err = decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, err
 	}
-	md := instance.ProtoReflect().Descriptor()
-	if len(change.GetPaths()) == 0 && !sameSchema && codec.Scan(md, stored.GetValue()).Unknown() && hasUnknown(instance) {
-		return nil, errNewer(s, md) // the paths would omit fields that the sender knows
+	if len(change.GetPaths()) == 0 && !sameSchema && hasUnknown(instance) {
+		return nil, errNewer(s, instance.ProtoReflect().Descriptor()) // the paths would omit fields that the sender knows
 	}
 	change.Paths, err = s.rule.PrepareUpdate(instance, change.GetPaths())
 	if err != nil {
