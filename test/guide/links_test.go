@@ -57,7 +57,7 @@ func brokenLinks(t *testing.T, files fs.FS) (broken []string) {
 			return err
 		}
 		hidden := name != "." && name != ".github" && strings.HasPrefix(d.Name(), ".")
-		if d.IsDir() && (hidden || d.Name() == "node_modules" || d.Name() == "dist") {
+		if d.IsDir() && (hidden || name == "build" || d.Name() == "node_modules" || d.Name() == "dist") {
 			return fs.SkipDir
 		}
 		if d.IsDir() || !textFile.MatchString(name) {
