@@ -3,6 +3,7 @@ package kafka_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -142,4 +143,22 @@ func TestDeliverPaced(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+// While one piece is not acknowledged, DeliverPaced queues no more, so the send timeout of later records does not start.
+func TestDeliverPacedWaitsForBrokers(t *testing.T) {
+	t.Parallel()
+	b, ctx := newPooledFixture(t), within(t, time.Minute)
+	b.write(ctx, t, b.record(0, "first")) // a producer waits for its first record anyway
+	const count, perPiece = 20, 8
+	records := slices.Repeat([]record.Record{{Topic: b.topic, Value: make([]byte, 256<<10)}}, count)
+	b.links.Hold("")
+	if _, err := b.p.DeliverPaced(within(t, 500*time.Millisecond), records); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("without brokers: %v", err)
+	}
+	b.links.Release("")
+	b.write(ctx, t, b.record(0, "last")) // follows whatever was queued
+	if values, _ := b.values(ctx, t, 0); len(values)-2 > perPiece {
+		t.Errorf("%d of %d records were queued, want at most %d", len(values)-2, count, perPiece)
+	}
 }

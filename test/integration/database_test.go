@@ -118,9 +118,16 @@ func TestServersKillWhileDatabaseDown(t *testing.T) {
 		t.Fatal(err)
 	}
 	revise(t, p.client(), "p1", "second")
+	character := &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c1", PlayerId: "p1", Fullname: "Brock"}}
+	if _, err := p.client().CreateCharacter(t.Context(), character); err != nil {
+		t.Fatal(err)
+	}
 	p.kill()
 
 	p = s.start() // the database is still down
+	if got, err := p.client().ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "c1"}); got.GetFullname() != "Brock" {
+		t.Fatalf("after the restart c1 is %v (%v)", got, err)
+	}
 	// ReadPlayer would also list the player's characters, which only the database knows. An update returns the player alone.
 	got, err := p.client().UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
 		Player: &rpgv1.Player{Id: "p1", Active: true}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},
