@@ -76,8 +76,8 @@ func takeOver(ctx context.Context, dataDir string, out io.Writer) (io.Closer, er
 		if txn.CodeOf(err) != errcode.FailedPrecondition {
 			return lock, err
 		}
-		if supervise.Sleep(ctx, 5*time.Millisecond) != nil {
-			return nil, ctx.Err()
+		if err := supervise.Sleep(ctx, 5*time.Millisecond); err != nil {
+			return nil, err
 		}
 	}
 }

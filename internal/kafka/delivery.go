@@ -112,8 +112,8 @@ func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporte
 		if e, ok := errors.AsType[kafka.Error](err); !ok || e.Code() != kafka.ErrQueueFull {
 			return err
 		}
-		if supervise.Sleep(ctx, time.Millisecond) != nil {
-			return ctx.Err()
+		if err := supervise.Sleep(ctx, time.Millisecond); err != nil {
+			return err
 		}
 	}
 }

@@ -41,7 +41,7 @@ func NewFetcher(cfg Config) (*Fetcher, error) {
 func (f *Fetcher) Prepare(ctx context.Context, topics []string) {
 	for _, topic := range topics {
 		if ctx.Err() == nil {
-			lookUpLeaders(f.unsubscribed.c, topic, 200*time.Millisecond)
+			lookUpLeaders(f.unsubscribed.c, topic, briefLookup)
 		}
 	}
 }

@@ -112,7 +112,7 @@ func (p *Pool) follow(ctx context.Context, r *Reader, tp record.TopicPartition, 
 		return from
 	}
 	defer p.releaseFeed()
-	lookUpLeaders(f.c, tp.Topic, 200*time.Millisecond)
+	lookUpLeaders(f.c, tp.Topic, briefLookup)
 	s := f.subscribe(tp, from)
 	defer f.unsubscribe(tp, s)
 	started()

@@ -210,6 +210,9 @@ func assign(c *consumer, tp record.TopicPartition, from int64) error {
 	return nil
 }
 
+// briefLookup limits a lookup of leaders that delays other work, and that only saves time if it succeeds.
+const briefLookup = 200 * time.Millisecond
+
 // lookUpLeaders makes a consumer look up the leaders of a topic now. If the topic is assigned to a client that is
 // already connected, the library does so only when a one-second timer fires. That timer also repeats a failed lookup.
 func lookUpLeaders(c *consumer, topic string, wait time.Duration) {

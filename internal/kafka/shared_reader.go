@@ -168,7 +168,7 @@ func (s *SharedReader) startWaiting() {
 			left = append(left, r)
 		default:
 			if !s.located[r.tp.Topic] {
-				lookUpLeaders(s.c, r.tp.Topic, 200*time.Millisecond)
+				lookUpLeaders(s.c, r.tp.Topic, briefLookup)
 			}
 			s.running[r.tp], s.located[r.tp.Topic] = r, true
 			at = append(at, kafka.TopicPartition{Topic: &r.tp.Topic, Partition: r.tp.Partition, Offset: kafka.Offset(r.from)})

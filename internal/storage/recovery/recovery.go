@@ -276,8 +276,8 @@ func checkUnused(ctx context.Context, name string, target *pg.Target, log sink.L
 				"the database of storage target %s has %d other sessions, so %v may still be using it; "+
 					"correct its address, or disconnect all clients, including connection poolers", name, n, log)
 		}
-		if supervise.Sleep(ctx, 250*time.Millisecond) != nil {
-			return ctx.Err()
+		if err := supervise.Sleep(ctx, 250*time.Millisecond); err != nil {
+			return err
 		}
 	}
 }

@@ -110,8 +110,8 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 		if err = checkOffsets(ctx, admin, config, at, f); !errors.Is(err, errShort) || n == shortChecks {
 			break
 		}
-		if supervise.Sleep(ctx, time.Second) != nil {
-			return ctx.Err()
+		if err := supervise.Sleep(ctx, time.Second); err != nil {
+			return err
 		}
 	}
 	if err != nil || f.Next() == 0 {
