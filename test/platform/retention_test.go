@@ -91,7 +91,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: needs tens of thousands of transactions")
 	}
-	t.Parallel()
+	// Not parallel: its load would starve the tests of repartitioning, which has a time limit.
 	w := newWorldOn(t, kafka.Config{
 		Bootstrap: cleaningBroker(t),
 		Logger:    slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
