@@ -73,6 +73,7 @@ const pacedBytes = 2 << 20
 
 // DeliverPaced is like Deliver followed by Wait, but for any amount of data. Config.SendTimeout starts when a record is
 // queued, so a backlog that is queued at once fails on every attempt if the brokers need longer than that for all of it.
+// It returns no offsets if it fails.
 func (p *Producer) DeliverPaced(ctx context.Context, records []record.Record) (map[record.TopicPartition]int64, error) {
 	last := map[record.TopicPartition]int64{}
 	for len(records) > 0 {

@@ -448,7 +448,7 @@ func (p *Plan) write(ctx context.Context, records []record.Record) error {
 		return err
 	}
 	defer producer.Close()
-	if _, err := producer.Deliver(ctx, records).Wait(ctx); err != nil {
+	if _, err := producer.DeliverPaced(ctx, records); err != nil {
 		return registry.Unavailable(err)
 	}
 	return nil
