@@ -384,7 +384,7 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 	}
 	if c.Writer != 0 {
 		t := cl.sim.brokers.tail(c)
-		records := slices.Concat(t.State, t.Changes, t.Messages, t.Responses)
+		records := slices.Concat(t.Messages, t.Changes, t.State, t.Responses)
 		if !calm && cl.sim.rng.IntN(8) == 0 {
 			cl.sim.say("the takeover of %s[%d] crashes halfway", r.tp.Topic, r.tp.Partition)
 			cl.sim.brokers.append(records[:cl.sim.rng.IntN(len(records)+1)])

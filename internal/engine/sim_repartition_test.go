@@ -188,7 +188,7 @@ func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
 		if c.Writer != 0 {
 			t := s.brokers.tail(c)
 			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
-				s.brokers.append(slices.Concat(t.State, t.Changes, t.Messages, t.Responses)))
+				s.brokers.append(slices.Concat(t.Messages, t.Changes, t.State, t.Responses)))
 		}
 		b := &Bid{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
 		if !s.cluster.placeBid(b, true) {

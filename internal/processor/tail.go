@@ -30,7 +30,7 @@ func (t *tailCache) forget() {
 // once done is closed.
 type recoveredTail struct {
 	tail *engine.Tail
-	// last maps each state and storage partition to the offset of the last record that was resent to it.
+	// last maps each storage partition to the offset of the last record that was resent to it.
 	last map[record.TopicPartition]int64
 	err  error
 	done chan struct{}
@@ -82,14 +82,23 @@ func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[rec
 }
 
 // replayJournal seals the journal that c names, reads the commits after c into t, and sends their
-// effects again. It returns the offset of the last record in each state and storage partition.
+// effects again. It returns the offset of the last record in each storage partition.
 func replayJournal(
 	ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint,
 ) (map[record.TopicPartition]int64, error) {
 	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}
-	last, err := p.DeliverPaced(ctx, slices.Concat(t.State, record.AggregateChanges(t.Changes), t.Messages))
+	return resend(ctx, p, t)
+}
+
+// resend sends the effects of a tail. As in committer.flush, state records wait for the changes, which include the
+// outcome records.
+func resend(ctx context.Context, p *kafka.Producer, t *engine.Tail) (map[record.TopicPartition]int64, error) {
+	last, err := p.DeliverPaced(ctx, slices.Concat(t.Messages, record.AggregateChanges(t.Changes)))
+	if err == nil {
+		_, err = p.DeliverPaced(ctx, t.State)
+	}
 	if err == nil {
 		_, err = p.DeliverPaced(ctx, t.Responses)
 	}
