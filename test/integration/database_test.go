@@ -113,19 +113,23 @@ func TestServersKillWhileDatabaseDown(t *testing.T) {
 	s := newServersOwnDatabase(t)
 	p := s.start()
 	create(t, p.client(), "p1")
+	character := &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c1", PlayerId: "p1", Fullname: "Brock"}}
+	if _, err := p.client().CreateCharacter(t.Context(), character); err != nil {
+		t.Fatal(err)
+	}
 	s.awaitPlayer("p1", "first", 1)
 	if err := s.database.Shutdown(); err != nil {
 		t.Fatal(err)
 	}
 	revise(t, p.client(), "p1", "second")
-	character := &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c1", PlayerId: "p1", Fullname: "Brock"}}
-	if _, err := p.client().CreateCharacter(t.Context(), character); err != nil {
+	funds := &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 7}}
+	if _, err := p.client().FundCharacter(t.Context(), funds); err != nil {
 		t.Fatal(err)
 	}
 	p.kill()
 
 	p = s.start() // the database is still down
-	if got, err := p.client().ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "c1"}); got.GetFullname() != "Brock" {
+	if got, err := p.client().ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "c1"}); got.GetCurrency().GetGold() != 7 {
 		t.Fatalf("after the restart c1 is %v (%v)", got, err)
 	}
 	// ReadPlayer would also list the player's characters, which only the database knows. An update returns the player alone.
