@@ -120,6 +120,9 @@ func (l *ledger) run(ctx context.Context, c rpgv1.RpgServiceClient, n int) error
 				}
 				p.trades, p.pending, p.times = p.trades+1, "", append(p.times, time.Now())
 				l.acknowledged.Add(1)
+				if raceEnabled && n == fortune { // an endless load would starve the broker and the commands
+					time.Sleep(100 * time.Millisecond)
+				}
 			}
 			return nil
 		})
