@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -188,7 +187,7 @@ func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
 		if c.Writer != 0 {
 			t := s.brokers.tail(c)
 			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
-				s.brokers.append(slices.Concat(t.Messages, t.Changes, t.State, t.Responses)))
+				s.brokers.append(replayOrder(t)))
 		}
 		b := &Bid{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
 		if !s.cluster.placeBid(b, true) {
