@@ -2,7 +2,7 @@ package processor
 
 import (
 	"context"
-	"slices"
+	"maps"
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
@@ -92,15 +92,16 @@ func replayJournal(
 	return resend(ctx, p, t)
 }
 
-// resend sends the effects of a tail. As in committer.flush, state records wait for the changes, which include the
-// outcome records.
+// resend sends the effects of a tail, each kind once the previous one is acknowledged. As in the committer, outcome
+// records, which are changes, wait for the commit markers, which are messages, and state records wait for the changes.
 func resend(ctx context.Context, p *kafka.Producer, t *engine.Tail) (map[record.TopicPartition]int64, error) {
-	last, err := p.DeliverPaced(ctx, slices.Concat(t.Messages, record.AggregateChanges(t.Changes)))
-	if err == nil {
-		_, err = p.DeliverPaced(ctx, t.State)
+	last := map[record.TopicPartition]int64{}
+	for _, records := range [][]record.Record{t.Messages, record.AggregateChanges(t.Changes), t.State, t.Responses} {
+		offsets, err := p.DeliverPaced(ctx, records)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(last, offsets)
 	}
-	if err == nil {
-		_, err = p.DeliverPaced(ctx, t.Responses)
-	}
-	return last, err
+	return last, nil
 }

@@ -1,33 +1,49 @@
 package processor
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// If a replay deleted the state record of a transaction and then failed to write its outcome record, a lookup would
-// report the committed transaction as unknown.
-func TestReplayWritesOutcomesBeforeState(t *testing.T) {
+// A replay that fails halfway must not have written effects that depend on the missing ones.
+func TestReplayWritesEffectsInOrder(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1)
-	state, storage := r.partitionsOf("state")[0], r.partitionsOf("storage")[0]
-	producer, err := kafka.NewProducer(r.cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer producer.Close()
-
-	tail := engine.NewTail(0)
-	tail.State = []record.Record{{Topic: state.Topic, Key: []byte("saga")}}
-	tail.Changes = []record.Record{{Topic: storage.Topic, Value: make([]byte, 64<<20)}} // too large to be written
-	if _, err := resend(t.Context(), producer, tail); err == nil {
-		t.Fatal("the change was written")
-	}
-	last, err := producer.Deliver(t.Context(), []record.Record{{Topic: state.Topic, Key: []byte("next")}}).Wait(t.Context())
-	if n := last[state]; err != nil || n != 0 {
-		t.Errorf("%d state records were written without the change (%v)", n, err)
+	// An outcome record without its commit markers would let a list miss a transaction that a lookup reports as
+	// committed. A deleted state record without the outcome record would make a lookup report it as unknown.
+	kinds := []string{"process", "storage", "state"}
+	for failing, kind := range kinds[:len(kinds)-1] {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			r, tail := newRig(t, 1), engine.NewTail(0)
+			producer, err := kafka.NewProducer(r.cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer producer.Close()
+			// The failing record goes to a partition that does not exist.
+			for i, effects := range []*[]record.Record{&tail.Messages, &tail.Changes, &tail.State} {
+				*effects = []record.Record{{Topic: r.partitionsOf(kinds[i])[0].Topic, Key: []byte("saga")}}
+				if i == failing {
+					(*effects)[0].Partition = 1
+				}
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			if _, err := resend(ctx, producer, tail); err == nil {
+				t.Fatal("the replay succeeded")
+			}
+			for _, later := range kinds[failing+1:] {
+				tp := r.partitionsOf(later)[0]
+				last, err := producer.Deliver(t.Context(), []record.Record{{Topic: tp.Topic, Key: []byte("next")}}).Wait(t.Context())
+				if err != nil || last[tp] != 0 {
+					t.Errorf("%d records were written to the %s topic (%v)", last[tp], later, err)
+				}
+			}
+		})
 	}
 }
