@@ -263,10 +263,10 @@ func (r *resolution) readStored(ctx context.Context, historyErr error) error {
 		}
 		r.stored.pending++
 		if v := c.GetPending().GetNext().GetVisit(); protocol.IsSaga(v.GetTxn()) {
-			// The timestamp of a record that was sent again after a takeover says nothing about the saga.
 			r.decision.AddVisit(v)
-			if in.Time.After(running) && !slices.ContainsFunc(in.Headers, func(h record.Header) bool { return h.Key == record.Again }) {
-				running = in.Time
+			// Use the saga's own time. The record's timestamp may be that of a much later takeover.
+			if at := time.UnixMilli(v.GetSaga().GetTimeMs()); at.After(running) {
+				running = at
 			}
 		}
 	})

@@ -22,8 +22,7 @@ type Header struct {
 	Value []byte
 }
 
-// Again is the key of a header that marks a resent record, which may duplicate an earlier record in
-// the log.
+// Again is the key of a header that marks a record that a repartitioning has copied from the previous generation.
 const Again = "again"
 
 // Record is one record of the log.
