@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 
@@ -105,7 +106,13 @@ func (d *decoder) decodeValue(m *message) error {
 		return err
 	case *rkcyv1.ProcessRecord_Barrier:
 	case *rkcyv1.ProcessRecord_Outcome:
-		_, err = protocol.IDFromBytes(k.Outcome.GetResponse().GetTxnId())
+		id := k.Outcome.GetResponse().GetTxnId()
+		for _, c := range k.Outcome.GetMarkers() {
+			if !bytes.Equal(c.GetMarker().GetTxnId(), id) || c.GetTo().GetPartition() < 0 {
+				return errors.New("the outcome has a marker of another transaction, or for a negative partition")
+			}
+		}
+		_, err = protocol.IDFromBytes(id)
 	case *rkcyv1.ProcessRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:

@@ -204,6 +204,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done bool) {
 	switch k := r.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Outcome:
+		d.executor.repeatMarkers(k.Outcome)
 		return d.keys.receive(p, k.Outcome)
 	case *rkcyv1.ProcessRecord_Cancel:
 		d.executor.cancel(p, k.Cancel)

@@ -512,3 +512,40 @@ func TestOneKeyInTwoConcerns(t *testing.T) {
 	wantCode(t, s, errcode.Internal)
 	x.wantPaths(s, 0, "beta/k0")
 }
+
+// The messages of a commit go to their partitions concurrently, so the outcome can reach the coordinator partition
+// before a marker reaches its participant. A retry must not be acknowledged ahead of that marker, or the client's next
+// list would miss the write.
+func TestRetryDoesNotOvertakeAMarker(t *testing.T) {
+	for _, colocated := range []bool{false, true} {
+		x := newTable(t)
+		x.partitions, x.coordinator = 2, 1
+		w := x.engines["beta"]
+		if !colocated {
+			w = &simWorker{out: &simOutbox{}}
+			x.cluster.workers = append(x.cluster.workers, w)
+		}
+		w.owns = append(w.owns, record.TopicPartition{Topic: processTopic("beta"), Partition: 1}) // the coordinator
+		x.cluster.restore(w)
+		settle := func() {
+			for x.cluster.batch(w, true) || x.cluster.batch(x.engines["beta"], true) {
+				continue
+			}
+		}
+		lines := []string{"beta/k0 Append", "alpha/k0 Append <0"}
+		first := x.submitAs(keyed, lines...)
+		settle()
+		participant := record.TopicPartition{Topic: processTopic("beta")}
+		before := x.brokers.log[participant]
+		for x.cluster.batch(x.engines["alpha"], true) {
+			continue
+		}
+		x.brokers.log[participant] = before // the marker is still in transit
+		x.wantPaths(first, 0, "beta/k0")
+
+		retry := x.submitAs(keyed, lines...)
+		settle()
+		wantRepeat(t, retry, first)
+		x.wantPaths(first, 1, "alpha/k0", "beta/k0")
+	}
+}

@@ -65,7 +65,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 }
 
 // Tail is the end of a writer's journal: the batches whose effects may not have been sent. The next
-// owner of any of the writer's partitions resends Messages and Changes, then State, then Responses,
+// owner of any of the writer's partitions resends Messages, Changes, State and Responses, in that order,
 // including those of other partitions. Receivers drop duplicates.
 type Tail struct {
 	from  int64                              // offset in the journal at which the tail begins

@@ -288,8 +288,9 @@ func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Respon
 }
 
 // end writes the outcome record of a transaction that has ended in p, and reports the outcome to the coordinator
-// partition of its idempotency key, if it has a key. It returns true if that takes a message.
-func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (sent bool) {
+// partition of its idempotency key, if it has a key. It returns true if that takes a message. released holds the
+// markers that the last release has sent.
+func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) (sent bool) {
 	key, coordinator := v.GetTxn().GetIdempotency().GetKey(), v.GetTxn().GetIdempotency().GetCoordinator()
 	done, recorded := coordinator == nil, false
 	if own := k.env.partitions[tpOf(coordinator)]; own != nil && !k.env.logRouting {
@@ -299,13 +300,25 @@ func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) 
 		k.out.record(p, v, r)
 	}
 	if !done {
-		k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r))
+		k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r, commitMarkers(v, r, released)))
 	}
 	return !done
 }
 
-func outcomeRecord(key string, r *rkcyv1.Response) *rkcyv1.ProcessRecord {
-	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: key, Response: r}}}
+// commitMarkers returns all commit markers that the transaction of v, which ends with r, has sent as messages.
+func commitMarkers(v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) []*rkcyv1.SentMarker {
+	if !protocol.IsIsolated(v.GetTxn()) || r.GetError() != nil {
+		return protocol.EarlierMarkers(v)
+	}
+	markers := make([]*rkcyv1.SentMarker, len(released))
+	for i, m := range released {
+		markers[i] = &rkcyv1.SentMarker{To: m.To, Marker: m.Marker}
+	}
+	return markers
+}
+
+func outcomeRecord(key string, r *rkcyv1.Response, markers []*rkcyv1.SentMarker) *rkcyv1.ProcessRecord {
+	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: key, Response: r, Markers: markers}}}
 }
 
 // receive is like complete for an outcome that has arrived as a message. It also ends the Pending record that

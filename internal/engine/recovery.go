@@ -62,7 +62,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 			outcome.CutNumber, outcome.Commits = 0, nil // they belong to the old log
 			rec := runningRecord(&rkcyv1.IdempotencyRecord{}, s.GetVisit())
 			p := begin(rec)
-			p.saveDeferred(&rkcyv1.Deferred{Sequence: p.nextSequence(), Value: marshal(outcomeRecord(rec.GetKey(), outcome))})
+			p.saveDeferred(&rkcyv1.Deferred{Sequence: p.nextSequence(), Value: marshal(outcomeRecord(rec.GetKey(), outcome, nil))})
 			continue
 		}
 		v, err := r.resumed(s.GetVisit())

@@ -23,7 +23,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, CutNumber: x.out.cutNumber}
 	}
 	for _, at := range v.GetParticipants() {
-		if own := x.env.partitions[tpOf(at)]; own != nil && !x.env.logRouting && !x.out.isFull() && x.resolveLocks(own, marker()) {
+		if x.resolveLocally(at, marker()) {
 			continue
 		}
 		m := marker()
@@ -31,6 +31,29 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 		x.sent = append(x.sent, driver.SentMarker{To: at, Marker: m})
 	}
 	return x.sent
+}
+
+// resolveLocally applies a marker without a message, if possible, and reports whether it has.
+func (x *executor) resolveLocally(at *rkcyv1.Participant, m *rkcyv1.Marker) bool {
+	own := x.env.partitions[tpOf(at)]
+	return own != nil && !x.env.logRouting && !x.out.isFull() && x.resolveLocks(own, m)
+}
+
+// repeatMarkers applies or sends the markers that an outcome may have overtaken. Responses wait for the messages of their
+// worker, so a retry is acknowledged only after the markers, like the original request.
+func (x *executor) repeatMarkers(o *rkcyv1.Outcome) {
+	for _, c := range o.GetMarkers() {
+		if x.env.isCurrent(c.GetTo()) && !x.resolveLocally(c.GetTo(), c.GetMarker()) {
+			x.out.sendMarker(c.GetTo(), c.GetMarker())
+		}
+	}
+	o.Markers = nil // they may have filled the batch, and must leave room for the outcome in the next one
+}
+
+// isCurrent reports whether a participant has not been retired. A retired one has received all its markers.
+func (env *environment) isCurrent(at *rkcyv1.Participant) bool {
+	c := env.cfg.Concerns[at.GetTopic()]
+	return c != nil && c.Retired == nil
 }
 
 // end ends the transaction of a visit to p, whose locks have been released, with a response.
@@ -54,13 +77,13 @@ func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (s
 	// Another worker may have sent the markers of earlier units, and nothing else would keep the response from
 	// overtaking them.
 	for _, c := range protocol.EarlierMarkers(v) {
-		if to := x.env.cfg.Concerns[c.GetTo().GetTopic()]; to != nil && to.Retired == nil {
+		if x.env.isCurrent(c.GetTo()) {
 			x.out.sendMarker(c.GetTo(), c.GetMarker())
 		}
 	}
 	x.env.stats.countEnd(r)
 	x.out.replyTo(v, r)
-	return x.keys.end(p, v, r)
+	return x.keys.end(p, v, r, x.sent)
 }
 
 // resolveLocks applies a marker: it commits or discards the write intents of one attempt in a partition,

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"fmt"
@@ -335,7 +336,10 @@ func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
 		if loss := ch.sim.brokers.loss; loss != nil && loss.affected[id] { // the change has waited for an operator
 			continue
 		}
-		if x := ch.sim.edge.txns[id]; x != nil && x.responses > 0 && x.responseClock < request.clock {
+		if slices.ContainsFunc(ch.sim.edge.order, func(x *simTxn) bool { // a retry acknowledges the original too
+			return x.responses > 0 && x.responseClock < request.clock &&
+				(x.id == id || x.response.GetError() == nil && bytes.Equal(x.response.GetOriginalTxnId(), id[:]))
+		}) {
 			ch.sim.fail("position %d lacks a change of %v, which was acknowledged before the request", i+1, id)
 		}
 	}

@@ -25,7 +25,7 @@ import (
 //
 //	the batch so far, the run's other changes, and queued local visits   3 R
 //	the change or lock of the call                                       1.25 R
-//	markers                                                              1 R
+//	markers, and their copies in the message to the coordinator          2 R
 //	the reply, the outcome record, and the message to the coordinator    4 R
 //	the Pending record with that outcome                                 1 R
 //	the rest of its aggregated input record, put aside                   1 R

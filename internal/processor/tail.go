@@ -30,7 +30,7 @@ func (t *tailCache) forget() {
 // once done is closed.
 type recoveredTail struct {
 	tail *engine.Tail
-	// last maps each storage partition to the offset of the last record that was resent to it.
+	// last maps each partition to the offset of the last record that was resent to it.
 	last map[record.TopicPartition]int64
 	err  error
 	done chan struct{}
@@ -82,7 +82,7 @@ func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[rec
 }
 
 // replayJournal seals the journal that c names, reads the commits after c into t, and sends their
-// effects again. It returns the offset of the last record in each storage partition.
+// effects again. It returns the offset of the last record in each partition.
 func replayJournal(
 	ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint,
 ) (map[record.TopicPartition]int64, error) {

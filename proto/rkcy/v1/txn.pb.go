@@ -2128,9 +2128,12 @@ func (x *Retry) GetAbandonAttempt() uint32 {
 
 // Outcome reports a transaction's response to the coordinator partition of its idempotency key.
 type Outcome struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Response      *Response              `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Response *Response              `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
+	// The commit markers that the transaction has sent as messages. The outcome can overtake them, so the coordinator
+	// partition repeats them before it answers a retry.
+	Markers       []*SentMarker `protobuf:"bytes,3,rep,name=markers,proto3" json:"markers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2175,6 +2178,13 @@ func (x *Outcome) GetKey() string {
 func (x *Outcome) GetResponse() *Response {
 	if x != nil {
 		return x.Response
+	}
+	return nil
+}
+
+func (x *Outcome) GetMarkers() []*SentMarker {
+	if x != nil {
+		return x.Markers
 	}
 	return nil
 }
@@ -5507,10 +5517,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\"G\n" +
 	"\x05Retry\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12'\n" +
-	"\x0fabandon_attempt\x18\x02 \x01(\rR\x0eabandonAttempt\"J\n" +
+	"\x0fabandon_attempt\x18\x02 \x01(\rR\x0eabandonAttempt\"y\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
-	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\"p\n" +
+	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\x12-\n" +
+	"\amarkers\x18\x03 \x03(\v2\x13.rkcy.v1.SentMarkerR\amarkers\"p\n" +
 	"\x06Marker\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -5905,64 +5916,65 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	19, // 32: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
 	26, // 33: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
 	54, // 34: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	20, // 35: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	26, // 36: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	25, // 37: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	23, // 38: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	24, // 39: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	29, // 40: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	30, // 41: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	28, // 42: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 43: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	32, // 44: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	33, // 45: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	35, // 46: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	36, // 47: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	36, // 48: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	36, // 49: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	36, // 50: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	33, // 51: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	39, // 52: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	40, // 53: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 54: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	41, // 55: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	43, // 56: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 57: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	15, // 58: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	20, // 59: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 60: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	45, // 61: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	54, // 62: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	54, // 63: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	49, // 64: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	48, // 65: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 66: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	42, // 67: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	44, // 68: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	46, // 69: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	23, // 70: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	38, // 71: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	37, // 72: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	53, // 73: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	51, // 74: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	48, // 75: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	52, // 76: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 77: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	19, // 78: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	55, // 79: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	26, // 80: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 81: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 82: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	57, // 83: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 84: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	17, // 85: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	41, // 86: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	41, // 87: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	22, // 35: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	20, // 36: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	26, // 37: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	25, // 38: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	23, // 39: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	24, // 40: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	29, // 41: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	30, // 42: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	28, // 43: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 44: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	32, // 45: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	33, // 46: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	35, // 47: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	36, // 48: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	36, // 49: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	36, // 50: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	36, // 51: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	33, // 52: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	39, // 53: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	40, // 54: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 55: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	41, // 56: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	43, // 57: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 58: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	15, // 59: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	20, // 60: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 61: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	45, // 62: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	54, // 63: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	54, // 64: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	49, // 65: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	48, // 66: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 67: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	42, // 68: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	44, // 69: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	46, // 70: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	23, // 71: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	38, // 72: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	37, // 73: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	53, // 74: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	51, // 75: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	48, // 76: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	52, // 77: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 78: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	19, // 79: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	55, // 80: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	26, // 81: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	4,  // 82: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 83: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	57, // 84: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 85: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	17, // 86: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	41, // 87: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	41, // 88: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	89, // [89:89] is the sub-list for method output_type
+	89, // [89:89] is the sub-list for method input_type
+	89, // [89:89] is the sub-list for extension type_name
+	89, // [89:89] is the sub-list for extension extendee
+	0,  // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
