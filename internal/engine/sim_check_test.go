@@ -452,6 +452,7 @@ func TestSimulationFinds(t *testing.T) {
 		"reads that overtake markers": func(s *sim) {
 			s.edge.plain, s.edge.readers, s.bugs.overtakingOff, s.database.fast = true, true, true, true
 		},
+		"retries that overtake markers":       func(s *sim) { s.retryEagerly(); s.bugs.bareOutcomes = true },
 		"cut numbers are not propagated":      func(s *sim) { s.bugs.cutNumbersOff = true },
 		"sagas whose progress is not saved":   func(s *sim) { s.bugs.progressOff = true },
 		"outcomes in a later cut number":      func(s *sim) { s.bugs.outcomesOff = true },

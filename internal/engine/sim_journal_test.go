@@ -175,7 +175,7 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 			}
 		}
 		item := o.items[i]
-		if n > 0 && cl.sim.relays.isAwaited(item.relay) {
+		if n > 0 && (cl.sim.relays.isAwaited(item.relay) || cl.sim.isSlow(o, item)) {
 			continue
 		}
 		o.items = slices.Delete(o.items, i, i+1)

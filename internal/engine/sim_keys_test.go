@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -51,6 +52,30 @@ func (ed *simEdge) newKey() string {
 	}
 	skews := []time.Duration{0, 0, 0, 0, -2 * time.Second, -5 * time.Minute, 2 * time.Second, 72 * time.Hour}
 	return ed.sim.tag(n) + datedKey(ed.sim.now.Add(skews[ed.sim.rng.IntN(len(skews))]), n)
+}
+
+// retryEagerly selects a workload of retries and position requests, in which outcomes overtake markers.
+func (s *sim) retryEagerly() { s.edge.retries, s.relays.on, s.env.steadiness = true, false, 4 }
+
+// isSlow reports whether to hold back an item of an outbox. In sim.retryEagerly, the first worker's commit markers wait
+// until the end of the run.
+func (s *sim) isSlow(o *simOutbox, item simItem) bool {
+	return s.edge.retries && o == s.cluster.workers[0].out && strings.HasPrefix(item.Topic, "process") &&
+		slices.ContainsFunc(item.Split(), func(r record.Record) bool {
+			m := &rkcyv1.ProcessRecord{}
+			s.unmarshal(r.Value, m)
+			return m.GetMarker().GetCommit()
+		})
+}
+
+// A position that is requested after a retry was acknowledged includes the changes of the original transaction.
+func TestSimulationRetries(t *testing.T) {
+	t.Parallel()
+	for seed := uint64(1); seed <= uint64(max(*simSeeds/10, 10)); seed++ {
+		if _, err := runSeed(t, seed, (*sim).retryEagerly); err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+	}
 }
 
 // storeKeys writes a block of a storage partition to the database.

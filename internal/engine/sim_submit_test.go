@@ -36,7 +36,10 @@ func (ed *simEdge) submit() {
 		ed.send(x, p.invent(x))
 		return
 	}
-	if len(ed.keyed) > 0 && ed.sim.rng.IntN(6) == 0 {
+	if ed.retries {
+		ed.requestPosition()
+	}
+	if len(ed.keyed) > 0 && (ed.sim.rng.IntN(6) == 0 || ed.retries && ed.sim.rng.IntN(2) == 0) {
 		first := ed.keyed[max(0, len(ed.keyed)-1-ed.sim.rng.IntN(6))]
 		if ed.sim.rng.IntN(2) == 0 { // the original's idempotency record may have been evicted
 			first = ed.keyed[ed.sim.rng.IntN(len(ed.keyed))]
@@ -100,7 +103,7 @@ func (ed *simEdge) invent(x *simTxn) {
 	}
 	// Any order of visits must work, so sometimes start with hints in reverse order.
 	x.reversed = len(x.inputs)+len(x.skips) == 0 && ed.sim.rng.IntN(2) == 0
-	if ed.sim.rng.IntN(5) == 0 && !ed.plain {
+	if ed.sim.rng.IntN(5) == 0 && !ed.plain || ed.retries {
 		x.key, x.print = ed.newKey(), "a"
 	}
 	if x.saga && ed.sim.rng.IntN(6) == 0 {

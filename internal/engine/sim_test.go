@@ -149,6 +149,8 @@ type simEdge struct {
 	plain bool
 	// If readers is true, half of all transactions only read one instance. Some of those are sagas.
 	readers bool
+	// If retries is true, most requests are retries, and position requests follow them; see sim.retryEagerly.
+	retries bool
 
 	lanes map[record.TopicPartition]*simLane
 	txns  map[txn.ID]*simTxn
@@ -249,7 +251,7 @@ type simBugs struct {
 	locksOff, runningKeysOff, snapshotMarkOff, stampsOff bool
 	sealOff, orderOff, numbersOff, gapsOff, requestsOff  bool
 	earlyResponses, earlyCalls, forgetful                bool
-	blindCatchUp                                         bool
+	blindCatchUp, bareOutcomes                           bool
 	readsPastLocks, readsPastCommits, overtakingOff      bool
 	cutNumbersOff, progressOff, outcomesOff              bool
 	// These weaken the cut reports; see simCluster.report.
@@ -765,6 +767,9 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		}
 		cl.dropNumbers(e, in)
 		cl.sim.brokers.loss.lose(cl.sim, in)
+		if o := in.other.GetOutcome(); o != nil && cl.sim.bugs.bareOutcomes {
+			o.Markers = nil
+		}
 		if cl.sim.bugs.runningKeysOff {
 			for _, key := range in.part.keys.running.Keys() {
 				in.part.keys.running.End(key)
