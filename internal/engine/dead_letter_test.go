@@ -147,3 +147,19 @@ func TestMisplacedSagaIsRoutedAgain(t *testing.T) {
 		x.wantFree()
 	}
 }
+
+// The engine acts on the markers of an outcome, so a malformed one would stop every owner of the partition.
+func TestOutcomeWithInvalidMarkerIsDeadLettered(t *testing.T) {
+	x, id := newTable(t), make([]byte, 16)
+	for i, c := range []*rkcyv1.SentMarker{
+		{To: &rkcyv1.Participant{Topic: processTopic("alpha")}, Marker: &rkcyv1.Marker{TxnId: id[:3]}},
+		{To: &rkcyv1.Participant{Topic: processTopic("beta"), Partition: -1}, Marker: &rkcyv1.Marker{TxnId: id}},
+	} {
+		outcome := outcomeRecord("key", &rkcyv1.Response{TxnId: id}, []*rkcyv1.SentMarker{c})
+		x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(outcome)}})
+		x.rest()
+		if got := len(x.deadLetters("alpha")); got != i+1 {
+			t.Errorf("%d dead letters after %v, want %d", got, c, i+1)
+		}
+	}
+}
