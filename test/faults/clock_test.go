@@ -45,7 +45,7 @@ func clocksOfProcessors(t *testing.T) {
 	}()
 	h, stats, err := workload.Run(t.Context(), workload.Config{
 		Stream: kafka.Config{Bootstrap: broker(t)}, Prefix: kafkatest.Name(t, "clocks"), Seed: *seed, Duration: *duration + 5*time.Second,
-		Session: session, Disturb: 4 * time.Second,
+		Least: 100, Session: session, Disturb: 4 * time.Second,
 		Now: func() time.Time { return time.Now().Add(time.Duration(offset.Load())) },
 	})
 	if err != nil {
