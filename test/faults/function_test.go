@@ -24,8 +24,6 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -48,6 +46,7 @@ func functionUpgrade(t *testing.T) {
 	b.progress()
 	b.awaitPaused(slices.Concat(held, crossing))
 
+	began := time.Now()
 	b.replace("processor-1", secondRelease, (*process).stop)
 	eventually(t, "a transaction meets both releases", func() error {
 		if b.diverged.Load() == 0 {
@@ -66,6 +65,7 @@ func functionUpgrade(t *testing.T) {
 		return nil
 	})
 	b.replace("processor-2", secondRelease, (*process).kill)
+	mixed := time.Since(began)
 	b.progress()
 	for _, name := range []string{"storage", "edge"} {
 		b.replace(name, secondRelease, (*process).stop)
@@ -73,6 +73,12 @@ func functionUpgrade(t *testing.T) {
 	}
 	stop()
 
+	// On a slow machine, the releases disagree for longer than a saga retries its step. It then waits for an operator.
+	retried, err := b.arena.admin().RetryTransactions(t.Context(), &adminv1.BulkRequest{All: true, Reason: "the upgrade is complete"})
+	if n := len(retried.GetItems()); err != nil || n > 0 && mixed < 30*time.Second {
+		t.Fatalf("%d sagas were stuck after the releases had disagreed for %v (%v)", n, mixed, err)
+	}
+	t.Logf("the releases disagreed for %v, and %d sagas were stuck", mixed, len(retried.GetItems()))
 	b.awaitPaused(held)
 	b.open("end")
 	b.verify()
@@ -110,13 +116,7 @@ func unversionedUpgrade(t *testing.T) {
 	b.replace("processor-2", carelessRelease, (*process).stop)
 	b.open("end")
 
-	version, err := registry.Current(t.Context(), b.arena.stream(), b.arena.site.platform().Names())
-	if err != nil {
-		t.Fatal(err)
-	}
-	transactions := &admin.TransactionService{
-		Platform: admin.New(admin.Config{Log: b.arena.stream(), Router: topology.NewRouter(version.GetConfig())}),
-	}
+	transactions := &admin.TransactionService{Platform: b.arena.admin()}
 	for _, r := range held {
 		var s *adminv1.TransactionStatus
 		eventually(t, "the saga is stuck", func() (err error) {
