@@ -74,11 +74,18 @@ func functionUpgrade(t *testing.T) {
 	stop()
 
 	// On a slow machine, the releases disagree for longer than a saga retries its step. It then waits for an operator.
-	retried, err := b.arena.admin().RetryTransactions(t.Context(), &adminv1.BulkRequest{All: true, Reason: "the upgrade is complete"})
-	if n := len(retried.GetItems()); err != nil || n > 0 && mixed < 30*time.Second {
-		t.Fatalf("%d sagas were stuck after the releases had disagreed for %v (%v)", n, mixed, err)
-	}
-	t.Logf("the releases disagreed for %v, and %d sagas were stuck", mixed, len(retried.GetItems()))
+	operator := b.arena.admin()
+	eventually(t, "no saga is stuck", func() error { // the retry of a single saga can time out
+		stuck, err := operator.RetryTransactions(t.Context(), &adminv1.BulkRequest{All: true, Reason: "the upgrade is complete"})
+		if err != nil || len(stuck.GetItems()) == 0 {
+			return err
+		}
+		if mixed < 30*time.Second {
+			t.Errorf("sagas were stuck although the releases disagreed for only %v", mixed)
+		}
+		t.Logf("the releases disagreed for %v; retried %v", mixed, stuck.GetItems())
+		return fmt.Errorf("%d were", len(stuck.GetItems()))
+	})
 	b.awaitPaused(held)
 	b.open("end")
 	b.verify()
