@@ -339,10 +339,11 @@ func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
 		if loss := ch.sim.brokers.loss; loss != nil && loss.affected[id] { // the change has waited for an operator
 			continue
 		}
-		if slices.ContainsFunc(ch.sim.edge.order, func(x *simTxn) bool { // a retry acknowledges the original too
-			return x.responses > 0 && x.responseClock < request.clock &&
-				(x.id == id || x.response.GetError() == nil && bytes.Equal(x.response.GetOriginalTxnId(), id[:]))
-		}) {
+		answered := func(x *simTxn) bool { return x != nil && x.responses > 0 && x.responseClock < request.clock }
+		retried := func(x *simTxn) bool { // a retry acknowledges the original too
+			return answered(x) && x.response.GetError() == nil && bytes.Equal(x.response.GetOriginalTxnId(), id[:])
+		}
+		if answered(ch.sim.edge.txns[id]) || slices.ContainsFunc(ch.sim.edge.order, retried) {
 			ch.sim.fail("position %d lacks a change of %v, which was acknowledged before the request", i+1, id)
 		}
 	}
