@@ -207,7 +207,7 @@ var all = []slice{
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
 		packages: []string{"internal/engine"},
-		choice:   []string{"-run", "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting)$"},
+		choice:   []string{"-run", "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting|Retries)$"},
 		flags:    []string{"-sim.seeds=2000"},
 	}, {
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation.*Find"},
