@@ -75,7 +75,7 @@ func functionUpgrade(t *testing.T) {
 
 	// On a slow machine, the releases disagree for longer than a saga retries its step. It then waits for an operator.
 	operator := b.arena.admin()
-	for range 5 { // the retry of a single saga can time out; verify fails if one stays stuck
+	for round := range 5 { // the retry of a single saga can time out; verify fails if one stays stuck
 		stuck, err := operator.RetryTransactions(t.Context(), &adminv1.BulkRequest{All: true, Reason: "the upgrade is complete"})
 		if err != nil {
 			t.Fatal(err)
@@ -83,7 +83,7 @@ func functionUpgrade(t *testing.T) {
 		if len(stuck.GetItems()) == 0 {
 			break
 		}
-		if mixed < 30*time.Second {
+		if round == 0 && mixed < 30*time.Second {
 			t.Errorf("sagas were stuck although the releases disagreed for only %v", mixed)
 		}
 		t.Logf("the releases disagreed for %v; retried %v", mixed, stuck.GetItems())
