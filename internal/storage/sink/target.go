@@ -88,6 +88,20 @@ func (p Position) Check(log Log) error {
 			"correct their address, or %s", p.Log.ID, log.ID, RecoverRemedy)
 }
 
+// Unfinished returns the partitions of a Concern's retired generations that have changes which the target lacks.
+func (p Position) Unfinished(c *rkcyv1.ConcernConfig) (partitions []Partition) {
+	for _, r := range c.GetRetired() {
+		for i, end := range r.GetStorageEnds() {
+			//nolint:gosec // the value is below the partition count
+			of := Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)}
+			if p.Applied[of].Next < end {
+				partitions = append(partitions, of)
+			}
+		}
+	}
+	return partitions
+}
+
 // Update takes a target from one consistent state to the next.
 type Update struct {
 	// From is the cut number that the target must have before the update.

@@ -146,15 +146,9 @@ func checkOffsets(
 			tps = append(tps, record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: i})
 			next = append(next, at.Applied[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
 		}
-		for _, r := range c.GetRetired() {
-			for i, end := range r.GetStorageEnds() {
-				//nolint:gosec // the value is below the partition count
-				p := sink.Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)}
-				if applied := at.Applied[p].Next; applied < end {
-					tp := record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
-					retired, from[tp] = append(retired, tp), applied
-				}
-			}
+		for _, p := range at.Unfinished(c) {
+			tp := record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
+			retired, from[tp] = append(retired, tp), at.Applied[p].Next
 		}
 	}
 	if err := checkRange(ctx, admin, tps, next); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -96,4 +97,26 @@ func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 	r.start(target, nil)
 	r.awaitOffsets()
 	r.check(target)
+}
+
+// The end of a retired partition is the primary's applied offset, which can lie beyond duplicates of the last changes.
+func TestRetiredPartitionIsReadPastDuplicates(t *testing.T) {
+	r := newRig(t, 1)
+	r.put(r.thing("key", 1))
+	target := memory(r)
+	_, stop := r.start(target, nil)
+	r.awaitCut(target)
+	stop()
+	r.write(r.numbers(0, 1)...)
+	c := r.published.GetConcerns()[0]
+	c.Generation, c.Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1, StorageEnds: []int64{r.ends[r.tp(0)]}}}
+	current := kafka.TopicSpec{Name: topology.NewNames(r.published).StorageTopic(c.GetName()), Partitions: 1, Replication: 1}
+	if _, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{current}); err != nil {
+		t.Fatal(err)
+	}
+	r.start(target, nil)
+	r.awaitOffsets()
+	if left := r.position(target).Unfinished(c); len(left) > 0 {
+		t.Errorf("the target has not finished %v", left)
+	}
 }

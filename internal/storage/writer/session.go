@@ -272,12 +272,20 @@ func (s *session) unapplied() (n uint64) {
 // follow starts to read the partitions that have become relevant, and stops reading those that are
 // far ahead or unreadable, or whose generation has been applied completely.
 func (s *session) follow(ctx context.Context) error {
-	current, missing := topology.NewNames(s.w.cfg.Published()), s.collector.Missing()
+	published := s.w.cfg.Published()
+	current, missing := topology.NewNames(published), s.collector.Missing()
+	// A retired partition can end in duplicates. Others wait for the applied offset to pass them, except after a replay.
+	var unfinished []sink.Partition
+	if s.unreadable == nil {
+		for _, c := range published.GetConcerns() {
+			unfinished = append(unfinished, s.position.Unfinished(c)...)
+		}
+	}
 	from := map[record.TopicPartition]int64{}
 	var unchecked []record.TopicPartition
 	for p, reported := range s.frontier.Changes() {
 		tp, read := s.topicPartition(p), s.collector.Read(p)
-		done := p.Generation < current.Generation(p.Concern) && read.Number >= reported
+		done := p.Generation < current.Generation(p.Concern) && read.Number >= reported && !slices.Contains(unfinished, p)
 		ahead := s.collector.Bytes() > maxReadAhead && !slices.Contains(missing, p)
 		if done || ahead || s.unreadable[p] != nil {
 			if err := s.follower.Stop(tp); err != nil {
