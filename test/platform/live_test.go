@@ -223,6 +223,9 @@ func TestLiveListsFollowConcurrentWriters(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.subscribe(main)
+		want := w.gold.Load() + 100 // meanwhile, no list may fall back to the rows of the database
+		w.await("writes in the new partitions", func() bool { return w.gold.Load() > want })
+		platform.start(t, node.Roles{Storage: true})
 	})
 }
 

@@ -304,19 +304,27 @@ func TestQuietListHasHeartbeatsWhileTheDatabaseIsDown(t *testing.T) {
 func TestListResumesAfterRepartitioning(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 		w.put("a", of("ann", ""))
+		w.apply()
+		backup, rows := w.position, w.rows
 		w.put("b", of("ann", ""))
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
 		c.expect("[a b]")
 		old := w.config
-		w.do(func() {
-			w.config, w.log, w.numbers = proto.CloneOf(old), [partitions][]record.Record{}, [partitions]uint64{}
-			w.config.Concerns[0].Generation, w.config.Concerns[0].Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, CutNumber: 2}}
-		})
+		w.repartition()
 		wantCode(t, c.failure(), errcode.Unavailable)
+		c.subscribe(h).expect("") // the database lacks b, and no report covers its copy
+		time.Sleep(20 * time.Second)
+		wantCode(t, c.failure(), errcode.Unavailable)
+		c.subscribe(h)
 		w.put("a", nil)
-		wantCode(t, c.subscribe(h).failure(), errcode.Unavailable) // neither the database nor the new topic has b
 		w.apply()
-		c.subscribe(h).expect("[-a]")
+		time.Sleep(time.Second)
+		c.expect("[-a]")
+		w.put("c", of("ann", ""))
+		c.expect("[c]")
+		w.do(func() { w.position, w.rows = backup, rows })
+		wantCode(t, w.client(txn.Caller{}, "").subscribe(h).failure(), errcode.Unavailable) // the database was restored
+		w.apply()
 		w.do(func() { w.config, w.log = old, [partitions][]record.Record{} }) // an edge that has missed the switch
 		wantCode(t, c.subscribe(w.edge(0)).failure(), errcode.Unavailable)
 	})

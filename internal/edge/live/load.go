@@ -66,14 +66,8 @@ func (t *tracker) fill(w *window) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// The topic begins with only those changes of earlier generations that the database lacked at the switch.
-	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool {
-		return s.at.CutNumber < g.GetCutNumber()
-	})
-	if beforeSwitch || at < t.tail.floor || s.floor != t.tail.floor {
-		return txn.Errorf(errcode.Unavailable,
-			"the database is too far behind the log for a live list of %s; try again, and run \"status\" if this persists",
-			t.concern.GetName())
+	if at < t.tail.floor || s.floor != t.tail.floor {
+		return t.errBehind()
 	}
 	if err := w.ctx.Err(); err != nil {
 		return err
@@ -168,6 +162,12 @@ func (t *tracker) settle(w *window) {
 		t.index.truncate(w, max(n, 1))
 		w.publish()
 	}
+}
+
+func (t *tracker) errBehind() error {
+	return txn.Errorf(errcode.Unavailable,
+		"the database is too far behind the log for a live list of %s; try again, and run \"status\" if this persists",
+		t.concern.GetName())
 }
 
 func errQueued() error {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -91,7 +92,7 @@ func newTracker(h *Hub, c *rkcyv1.ConcernConfig, topic string, newInstance func(
 
 // run follows the log from the database's position on, until the tracker ends.
 func (t *tracker) run() error {
-	at, err := t.position()
+	at, err := t.awaitRetired()
 	if err != nil {
 		return err
 	}
@@ -129,6 +130,22 @@ func (t *tracker) run() error {
 			return nil
 		}
 	}
+}
+
+// awaitRetired returns the position of the database once it has all changes of the retired generations. Their copies in
+// the current topic cannot stand in for them: no report covers them at first, and they omit all but the last change of
+// each instance, which may belong to an incomplete cut.
+func (t *tracker) awaitRetired() (sink.Position, error) {
+	for range loadTimeout / trimInterval {
+		at, err := t.position()
+		if err != nil || len(at.Unfinished(t.concern)) == 0 {
+			return at, err
+		}
+		if err := supervise.Sleep(t.ctx, trimInterval); err != nil {
+			return at, err
+		}
+	}
+	return sink.Position{}, t.errBehind()
 }
 
 // close ends the windows of a tracker that has ended, and waits for their loads.

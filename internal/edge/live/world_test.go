@@ -1,6 +1,7 @@
 package live_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -155,7 +156,7 @@ func (w *world) change(key string, c *rpgv1.Character) record.Record {
 	p := record.PartitionFor([]byte(key), partitions)
 	w.numbers[p]++
 	change := &rkcyv1.Change{Key: key, After: after, CutNumber: uint64(max(len(w.reports)-1, 0))} //nolint:gosec // it is not negative
-	r := record.Record{Partition: p, Sequence: w.numbers[p], Value: w.encode(change)}
+	r := record.Record{Partition: p, Sequence: w.numbers[p], Key: []byte(key), Value: w.encode(change)}
 	w.append(r)
 	return r
 }
@@ -178,6 +179,29 @@ func (w *world) append(r record.Record) {
 	w.log[r.Partition] = append(w.log[r.Partition], r)
 }
 
+// repartition starts the next generation, with a copy of the last change of each instance that the database lacks. No
+// report covers the copies yet.
+func (w *world) repartition() {
+	w.do(func() {
+		old := w.log
+		w.config, w.log, w.numbers = proto.CloneOf(w.config), [partitions][]record.Record{}, [partitions]uint64{}
+		c := w.config.GetConcerns()[0]
+		retired := &rkcyv1.RetiredGeneration{Generation: c.GetGeneration(), CutNumber: w.position.CutNumber}
+		c.Generation, c.Retired = c.GetGeneration()+1, append(c.Retired, retired)
+		for p := range int32(partitions) {
+			retired.StorageEnds = append(retired.StorageEnds, int64(len(old[p])))
+			lacking := old[p][w.position.Applied[sink.Partition{Concern: name, Generation: retired.GetGeneration(), Partition: p}].Next:]
+			for i, r := range lacking {
+				if !slices.ContainsFunc(lacking[i+1:], func(later record.Record) bool { return bytes.Equal(later.Key, r.Key) }) {
+					w.numbers[p]++
+					r.Sequence = w.numbers[p]
+					w.append(r)
+				}
+			}
+		}
+	})
+}
+
 // apply brings the database up to date.
 func (w *world) apply() {
 	w.do(func() {
@@ -191,9 +215,15 @@ func (w *world) apply() {
 			w.t.Error(err)
 		}
 		w.position = sink.Position{CutNumber: f.CutNumber(), Frontier: state, Applied: map[sink.Partition]sink.AppliedOffset{}}
+		c := w.config.GetConcerns()[0]
 		for p := range int32(partitions) {
-			of := sink.Partition{Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p}
+			of := sink.Partition{Concern: name, Generation: c.GetGeneration(), Partition: p}
 			w.position.Applied[of] = sink.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}
+			for _, r := range c.GetRetired() {
+				of.Generation = r.GetGeneration()
+				end := r.GetStorageEnds()[p]
+				w.position.Applied[of] = sink.AppliedOffset{Next: end, Number: uint64(end)} //nolint:gosec // it is not negative
+			}
 		}
 	})
 }
