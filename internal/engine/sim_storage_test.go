@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -30,6 +31,8 @@ type simWriter struct {
 	collector *frontier.Collector
 	// collecting is true if a cut has begun, but lacks changes that have not arrived yet.
 	collecting bool
+	// written holds the changes of instances that the database has received.
+	written map[string]bool
 }
 
 // slowSenderPeriod is a number of events; see simCluster.slowSender.
@@ -189,6 +192,7 @@ func (db *simDatabase) applyCut(partitions map[sink.Partition]record.TopicPartit
 	batches, applied := w.collector.Finish()
 	for _, b := range batches {
 		for _, c := range b.Changes {
+			db.checkOnce(b.Partition.Concern, c)
 			db.store(partitions[b.Partition], c)
 		}
 	}
@@ -208,6 +212,23 @@ func (db *simDatabase) applyCut(partitions map[sink.Partition]record.TopicPartit
 	s.checker.checkCut(partitions)
 	s.checker.recordCut()
 	db.notifyWorkers()
+}
+
+// checkOnce fails if the database receives a change of an instance again. An insert-only table would get a second row.
+func (db *simDatabase) checkOnce(concern string, c *rkcyv1.Change) {
+	w := &db.writer
+	if c.GetKey() == "" {
+		return
+	}
+	name := fmt.Sprintf("version %d of %s/%s from visit %d.%d of %x",
+		c.GetAfter().GetVersion(), concern, c.GetKey(), c.GetAttempt(), c.GetVisit(), c.GetTxnId())
+	if w.written[name] {
+		db.sim.fail("the database receives %s twice", name)
+	}
+	if w.written == nil {
+		w.written = map[string]bool{}
+	}
+	w.written[name] = true
 }
 
 // persistEverything applies all changes in the log. It serves the tests that drive engines by hand,

@@ -154,6 +154,8 @@ type entry struct {
 	raw    []byte
 	// change is the decoded record, or nil if decoding has been put off.
 	change *rkcyv1.Change
+	// copied is true if a repartitioning has copied the record from the previous generation.
+	copied bool
 
 	// The remaining fields are taken from the change.
 
@@ -276,7 +278,7 @@ func (c *Collector) Add(p sink.Partition, r *record.Record) (bool, error) {
 		}
 		return false, nil
 	}
-	e := entry{place: place{f, r.Sequence}, before: f.read, raw: r.Value}
+	e := entry{place: place{f, r.Sequence}, before: f.read, raw: r.Value, copied: r.IsCopy()}
 	var err error
 	change := c.peek(r.Value)
 	if change == nil {
@@ -355,6 +357,9 @@ func (c *Collector) classify(e entry) {
 		if last, known := c.pending[id]; isNew && (!known || e.supersedes(&last)) {
 			c.pending[id] = e
 		}
+	case e.copied:
+		// The original is in this cut or an earlier one, and writing a change twice is not harmless in an insert-only or shared
+		// table. The copy has only held back the applied offset, so that processors keep the instance in memory.
 	default:
 		i, known := c.selected[e.instance()]
 		if !known {

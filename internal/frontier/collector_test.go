@@ -342,6 +342,39 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 	}
 }
 
+// A repartitioning copies the changes that the database lacks. A second creation would be a second row of an insert-only table.
+func TestCopiedChangeIsAppliedOnce(t *testing.T) {
+	original := record.Record{Sequence: 1, Value: marshal(t, &rkcyv1.Change{
+		Key: "a", CutNumber: 5, Origin: rkcyv1.Origin_ORIGIN_CREATED, After: &rkcyv1.Instance{Version: 1},
+	})}
+	copied := original
+	copied.Headers = []record.Header{{Key: record.Again}}
+	for name, reported := range map[string]limits{"in one cut": {older: 1, newer: 1}, "in two cuts": {older: 1}} {
+		c := NewCollector(sink.Position{}, 1<<20)
+		for p, r := range map[sink.Partition]*record.Record{older: &original, newer: &copied} {
+			if _, err := c.Add(p, r); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var all []sink.Batch
+		stored := offsets{}
+		for i, at := range []*Frontier{
+			frontierAt(t, 5, reported), frontierAt(t, 6, reported), frontierAt(t, 7, limits{older: 1, newer: 1}),
+		} {
+			c.Begin(at)
+			batches, applied := c.Finish()
+			all = append(all, batches...)
+			maps.Copy(stored, applied)
+			if i == 0 && stored[newer].Number > 0 { // a processor would evict the instance
+				t.Errorf("%s: the copy counts as applied before its original", name)
+			}
+		}
+		if got := describe(all); got != "1:a1" || stored[newer].Number != 1 {
+			t.Errorf("%s: got the changes %q and the offsets %v", name, got, stored)
+		}
+	}
+}
+
 // A change that a later one overwrites costs only the copy of its key.
 func TestOverwrittenChangesAreNotKeptDecoded(t *testing.T) {
 	const n, runs = 1000, 5

@@ -1,6 +1,9 @@
 package record
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // TopicPartition names a partition of a topic.
 type TopicPartition struct {
@@ -24,6 +27,11 @@ type Header struct {
 
 // Again is the key of a header that marks a record that a repartitioning has copied from the previous generation.
 const Again = "again"
+
+// IsCopy reports whether r has the header Again.
+func (r *Record) IsCopy() bool {
+	return slices.ContainsFunc(r.Headers, func(h Header) bool { return h.Key == Again })
+}
 
 // Record is one record of the log.
 type Record struct {

@@ -272,6 +272,5 @@ func (c *cursor) advance(r *record.Record) bool {
 	}
 	// Skip the copies that a repartition made; the originals were handled in the previous
 	// generation.
-	copied := slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == record.Again })
-	return !copied && (r.Offset >= c.until || c.remaining[c.sequence])
+	return !r.IsCopy() && (r.Offset >= c.until || c.remaining[c.sequence])
 }

@@ -216,8 +216,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 			if p := change.GetPending(); p.GetNext() == nil && f.saved[string(p.GetTxnId())] {
 				ended++
 			}
-			copied := slices.ContainsFunc(rec.Headers, func(h record.Header) bool { return h.Key == record.Again })
-			if !copied && len(change.GetTxnId()) > 0 && change.GetCutNumber() >= f.at.CutNumber {
+			if !rec.IsCopy() && len(change.GetTxnId()) > 0 && change.GetCutNumber() >= f.at.CutNumber {
 				changes++
 				f.list(change.GetTxnId())
 			}
