@@ -166,22 +166,24 @@ func (l *logReader) cut(
 	if err != nil {
 		return nil, registry.Unavailable(err)
 	}
-	counts := map[uint32]int32{c.GetGeneration(): c.GetPartitions()}
-	for _, g := range c.GetRetired() {
-		if _, exists := topics[l.names.Of(c.GetName(), topology.KindStorage, g.GetGeneration())]; exists {
-			counts[g.GetGeneration()] = g.GetPartitions()
-		}
-	}
+	// Generation numbers are not consecutive, because a failed repartitioning uses one up.
+	generations := append(slices.Clone(c.GetRetired()),
+		&rkcyv1.RetiredGeneration{Generation: c.GetGeneration(), Partitions: c.GetPartitions()})
 	out := &logCut{partitioner: topology.PartitionerOf(c)}
 	var tps []record.TopicPartition
 	var parts []*partitionCut
 	var applied []sink.AppliedOffset
-	for g := c.GetGeneration(); counts[g] > 0; g-- {
-		partitions := make([]*partitionCut, counts[g])
-		for i := range counts[g] {
-			if of.overlaps(out.partitioner, i, counts[g]) {
+	for _, generation := range slices.Backward(generations) {
+		g, count := generation.GetGeneration(), generation.GetPartitions()
+		topic := l.names.Of(c.GetName(), topology.KindStorage, g)
+		if _, exists := topics[topic]; !exists && g != c.GetGeneration() {
+			break
+		}
+		partitions := make([]*partitionCut, count)
+		for i := range count {
+			if of.overlaps(out.partitioner, i, count) {
 				partitions[i] = &partitionCut{last: map[string]loggedState{}}
-				tps = append(tps, record.TopicPartition{Topic: l.names.Of(c.GetName(), topology.KindStorage, g), Partition: i})
+				tps = append(tps, record.TopicPartition{Topic: topic, Partition: i})
 				parts = append(parts, partitions[i])
 				applied = append(applied, at.Applied[sink.Partition{Concern: c.GetName(), Generation: g, Partition: i}])
 			}

@@ -7,7 +7,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -75,6 +79,27 @@ func TestEveryKeyIsInOnePassThatReadsItsPartition(t *testing.T) {
 			if passes != 1 {
 				t.Fatalf("key %s is in %d of %d passes", key, passes, count)
 			}
+		}
+	}
+}
+
+// A failed repartitioning leaves a generation number unused.
+func TestCutReachesPastUnusedGeneration(t *testing.T) {
+	c := &rkcyv1.ConcernConfig{Name: "c", Generation: 3, Partitions: 2, Retired: []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1}}}
+	published := &rkcyv1.PlatformConfig{Name: kafkatest.Name(t, "verify"), Environment: "test", Concerns: []*rkcyv1.ConcernConfig{c}}
+	v, err := New(Config{Log: kafkatest.Config(t), Published: published})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.Close()
+	for _, generation := range []uint32{3, 1} {
+		topic := kafka.TopicSpec{Name: v.log.names.Of("c", topology.KindStorage, generation), Partitions: 2, Replication: 1}
+		if _, err := v.log.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{topic}); err != nil {
+			t.Fatal(err)
+		}
+		cut, err := v.log.cut(t.Context(), c, sink.Position{}, selection{count: 1}, func(float64) {})
+		if err != nil || cut.complete != (generation == 1) {
+			t.Errorf("with the topics from generation %d on: got %+v and the error %v", generation, cut, err)
 		}
 	}
 }
