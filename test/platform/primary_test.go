@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -72,6 +73,15 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	if err := read(); status.Code(err) != codes.Unavailable {
 		t.Fatalf("a load from the incomplete primary: %v, want UNAVAILABLE", err)
 	}
+	// This edge shares no database client with a processor, and the new partitions of player have no changes to wait for.
+	edge, _ := w.start(t, node.Roles{Edge: true})
+	list := func() (*edgev1.ListResponse, error) {
+		return edgev1.NewReadServiceClient(dialEdge(t, edge)).List(t.Context(),
+			&edgev1.ListRequest{Concern: "player", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE})
+	}
+	if page, err := list(); status.Code(err) != codes.Unavailable {
+		t.Fatalf("a linearizable list from the incomplete primary: %v and %v, want UNAVAILABLE", page, err)
+	}
 	w.start(t, node.Roles{Storage: true})
 	eventually(t, "the new primary has caught up", func() bool {
 		err := read()
@@ -81,6 +91,9 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 		return err == nil
 	})
 	b.check(t, dsn)
+	if page, err := list(); len(page.GetInstances()) == 0 {
+		t.Errorf("a linearizable list from the complete primary: %v and %v", page, err)
+	}
 
 	// A processor can start even while the new primary is unavailable.
 	w.cfg = w.cfg.Clone()
