@@ -204,8 +204,12 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 }
 
 // appliedOffset returns the offset up to which the primary target has applied the key's storage
-// partition, or kafka.OffsetBeginning if that is unknown.
+// partition, or kafka.OffsetBeginning if that is unknown, or if the target lacks changes that only a retired topic has.
 func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int64, error) {
+	c, err := f.catalog.concern(concern)
+	if err != nil {
+		return 0, err
+	}
 	at := slices.IndexFunc(f.cfg.Databases, func(d Database) bool { return d.Primary })
 	if at < 0 {
 		return kafka.OffsetBeginning, nil
@@ -224,7 +228,7 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	if err != nil {
 		return 0, kafkalog.Unavailable(err)
 	}
-	if !positions[tp].IsGenuine() {
+	if !positions[tp].IsGenuine() || positions[tp].CutNumber() < topology.BaseCut(c) {
 		return kafka.OffsetBeginning, nil
 	}
 	return positions[tp].Offset, nil

@@ -192,9 +192,7 @@ func (r *processorRole) followConfigs(ctx context.Context, names topology.Names,
 // run creates a processor for the topics of the published platform version v, and runs it until ctx is done.
 func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.PlatformVersion) error {
 	for _, c := range v.GetConfig().GetConcerns() {
-		for _, retired := range c.GetRetired() {
-			r.targets[r.cfg.Platform.Primary().GetName()].Require(retired.GetCutNumber())
-		}
+		r.targets[r.cfg.Platform.Primary().GetName()].Require(topology.BaseCut(c))
 	}
 	p, err := processor.New(r.config(m, v))
 	if err != nil {

@@ -176,6 +176,15 @@ func ConcernOf(p *rkcyv1.PlatformConfig, name string) (*rkcyv1.ConcernConfig, er
 	return nil, unknownConcern(p, name)
 }
 
+// BaseCut returns the cut number that a database must have reached for the Concern's current storage topic to have all
+// changes that it lacks. It is 0 unless the Concern has been repartitioned.
+func BaseCut(c *rkcyv1.ConcernConfig) (cutNumber uint64) {
+	for _, r := range c.GetRetired() {
+		cutNumber = max(cutNumber, r.GetCutNumber())
+	}
+	return cutNumber
+}
+
 // StorageOf is like ConcernOf, but also returns the Concern's current storage topic.
 func StorageOf(p *rkcyv1.PlatformConfig, name string) (c *rkcyv1.ConcernConfig, topic string, err error) {
 	if c, err = ConcernOf(p, name); err != nil {

@@ -184,9 +184,7 @@ func (f *Database) positions(ctx context.Context, name string) (positions, error
 	for {
 		config, changed := f.Published()
 		if c, err := topology.ConcernOf(config, name); err == nil {
-			for _, r := range c.GetRetired() { // the positions do not count the changes that the primary had at the switch
-				f.Target.Require(r.GetCutNumber())
-			}
+			f.Target.Require(topology.BaseCut(c)) // the positions do not count the changes before it
 		}
 		out, err := ask(ctx, client, topology.NewRouter(config), name)
 		if txn.CodeOf(err) != errcode.Aborted {

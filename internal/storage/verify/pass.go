@@ -126,7 +126,7 @@ func (p *pass) checkLog(ctx context.Context) error {
 	}
 	// readLater searches only the current generation, so the primary must have applied all retired
 	// ones. A primary that was restored from a backup may not have done so yet.
-	if slices.ContainsFunc(p.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return p.at.CutNumber < g.GetCutNumber() }) {
+	if p.at.CutNumber < topology.BaseCut(p.concern) {
 		return txn.Errorf(errcode.Unavailable,
 			"the database has not caught up with the last repartitioning; wait until \"status\" shows no lag")
 	}

@@ -85,7 +85,9 @@ func TestEveryKeyIsInOnePassThatReadsItsPartition(t *testing.T) {
 
 // A failed repartitioning leaves a generation number unused.
 func TestCutReachesPastUnusedGeneration(t *testing.T) {
-	c := &rkcyv1.ConcernConfig{Name: "c", Generation: 3, Partitions: 2, Retired: []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1}}}
+	c := &rkcyv1.ConcernConfig{
+		Name: "c", Generation: 3, Partitions: 2, Retired: []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1}},
+	}
 	published := &rkcyv1.PlatformConfig{Name: kafkatest.Name(t, "verify"), Environment: "test", Concerns: []*rkcyv1.ConcernConfig{c}}
 	v, err := New(Config{Log: kafkatest.Config(t), Published: published})
 	if err != nil {
