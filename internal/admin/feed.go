@@ -12,6 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -204,7 +206,7 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 }
 
 // appliedOffset returns the offset up to which the primary target has applied the key's storage
-// partition, or kafka.OffsetBeginning if that is unknown, or if the target lacks changes that only a retired topic has.
+// partition, or kafka.OffsetBeginning if that is unknown. It fails if the target lacks changes that only a retired topic has.
 func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int64, error) {
 	c, err := f.catalog.concern(concern)
 	if err != nil {
@@ -228,8 +230,12 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	if err != nil {
 		return 0, kafkalog.Unavailable(err)
 	}
-	if !positions[tp].IsGenuine() || positions[tp].CutNumber() < topology.BaseCut(c) {
+	if !positions[tp].IsGenuine() {
 		return kafka.OffsetBeginning, nil
+	}
+	if positions[tp].CutNumber() < topology.BaseCut(c) {
+		return 0, txn.Errorf(errcode.Unavailable,
+			"the primary database has not caught up with the last repartitioning of %s; try again once its storage worker has", concern)
 	}
 	return positions[tp].Offset, nil
 }

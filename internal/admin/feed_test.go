@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -8,11 +10,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A primary that was restored to a state before a repartitioning lacks changes that only the retired topic has.
-func TestAppliedOffsetDoesNotHideRetiredChanges(t *testing.T) {
+func TestShowRefusesPrimaryBehindRepartitioning(t *testing.T) {
 	log := kafkatest.Config(t)
 	router := topology.NewRouter(&rkcyv1.PlatformConfig{
 		Name: kafkatest.Name(t, "feed"), Environment: "test", Concerns: []*rkcyv1.ConcernConfig{{
@@ -33,15 +38,24 @@ func TestAppliedOffsetDoesNotHideRetiredChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = group.Close() }()
-	s := New(Config{Log: log, Router: router, Databases: []Database{{Target: "main", Primary: true}}})
-	for cutNumber, want := range map[uint64]int64{6: kafka.OffsetBeginning, 7: 0} {
+	stale := func(context.Context, string, string) (*rkcyv1.Instance, error) {
+		return &rkcyv1.Instance{Version: 1}, nil
+	}
+	s := New(Config{Log: log, Router: router, Databases: []Database{{Target: "main", Primary: true, Load: stale}}})
+	commit := func(cutNumber uint64) {
 		at := map[record.TopicPartition]kafka.Position{tp: kafka.AppliedPosition(record.AppliedOffset{}, cutNumber)}
 		for deadline := time.Now().Add(time.Minute); group.Commit(at) != nil && time.Now().Before(deadline); {
 			_, _ = group.Poll(t.Context(), 1, 10*time.Millisecond) // it has yet to join
 		}
-		if got, err := s.feed.appliedOffset(t.Context(), "c", "key"); got != want || err != nil {
-			t.Errorf("at cut number %d: got offset %d and the error %v, want %d", cutNumber, got, err, want)
-		}
+	}
+	commit(6)
+	view, err := s.ShowInstance(t.Context(), &adminv1.ShowInstanceRequest{Concern: "c", Key: "key"})
+	if txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "repartitioning") {
+		t.Errorf("before the switch: got %v and the error %v", view, err)
+	}
+	commit(7)
+	if from, err := s.feed.appliedOffset(t.Context(), "c", "key"); from != 0 || err != nil {
+		t.Errorf("at the switch: got offset %d and the error %v", from, err)
 	}
 }
 
