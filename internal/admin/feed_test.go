@@ -33,7 +33,8 @@ func TestShowRefusesPrimaryBehindRepartitioning(t *testing.T) {
 	if _, err := brokers.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: tp.Topic, Partitions: 1, Replication: 1}}); err != nil {
 		t.Fatal(err)
 	}
-	group, err := kafka.NewGroup(log, kafka.GroupConfig{Group: router.Names().TargetGroup("main"), Topics: []string{tp.Topic}}, deaf{})
+	group, err := kafka.NewGroup(log, kafka.GroupConfig{Group: router.Names().TargetGroup("main"), Topics: []string{tp.Topic}},
+		kafkatest.NopListener{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,9 +59,3 @@ func TestShowRefusesPrimaryBehindRepartitioning(t *testing.T) {
 		t.Errorf("at the switch: got offset %d and the error %v", from, err)
 	}
 }
-
-// deaf is a kafka.Listener that ignores all events.
-type deaf struct{}
-
-func (deaf) Assigned([]record.TopicPartition)      {}
-func (deaf) Revoked([]record.TopicPartition, bool) {}

@@ -17,16 +17,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// noListener ignores assignments.
-type noListener struct{}
-
-func (noListener) Assigned([]record.TopicPartition)      {}
-func (noListener) Revoked([]record.TopicPartition, bool) {}
 
 // newCommittingWorker returns a worker that has a journal, and no partitions.
 func newCommittingWorker(t *testing.T) (*worker, *committer) {
@@ -39,7 +34,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	w := newWorker(p)
 	w.member.base = t.Context()
 	w.member.group, err = kafka.NewGroup(r.cfg,
-		kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, noListener{})
+		kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, kafkatest.NopListener{})
 	if err != nil {
 		t.Fatal(err)
 	}

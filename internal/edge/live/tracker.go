@@ -132,9 +132,8 @@ func (t *tracker) run() error {
 	}
 }
 
-// awaitRetired returns the position of the database once it has all changes of the retired generations. Their copies in
-// the current topic cannot stand in for them: no report covers them at first, and they omit all but the last change of
-// each instance, which may belong to an incomplete cut.
+// awaitRetired returns the position of the database once it has all changes of the retired generations. The tracker
+// cannot get them from the current topic, because it ignores the copies there.
 func (t *tracker) awaitRetired() (sink.Position, error) {
 	for range loadTimeout / trimInterval {
 		at, err := t.position()

@@ -194,7 +194,7 @@ func (w *world) repartition() {
 			for i, r := range lacking {
 				if !slices.ContainsFunc(lacking[i+1:], func(later record.Record) bool { return bytes.Equal(later.Key, r.Key) }) {
 					w.numbers[p]++
-					r.Sequence = w.numbers[p]
+					r.Sequence, r.Headers = w.numbers[p], append(slices.Clone(r.Headers), record.Header{Key: record.Again})
 					w.append(r)
 				}
 			}

@@ -242,11 +242,6 @@ func TestNewHandlerFindsItsStart(t *testing.T) {
 	stop()
 }
 
-type assigned struct{}
-
-func (assigned) Assigned([]record.TopicPartition)      {}
-func (assigned) Revoked([]record.TopicPartition, bool) {}
-
 // The Pending record of a scheduled call has the id of a transaction, like the change of an instance.
 func TestScheduledCallIsNoChange(t *testing.T) {
 	f, id := newFeed(t), txn.NewID()
@@ -310,7 +305,7 @@ func TestMetadataFitsBrokerLimit(t *testing.T) {
 // written commits the primary target's position.
 func (f *feed) written(at record.AppliedOffset) {
 	f.Helper()
-	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, assigned{})
+	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, kafkatest.NopListener{})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -37,3 +37,12 @@ type member struct{ assigned bool }
 
 func (m *member) Assigned([]record.TopicPartition)      { m.assigned = true }
 func (m *member) Revoked([]record.TopicPartition, bool) { m.assigned = false }
+
+// NopListener is a kafka.Listener that ignores all events.
+type NopListener struct{}
+
+// Assigned implements kafka.Listener.
+func (NopListener) Assigned([]record.TopicPartition) {}
+
+// Revoked implements kafka.Listener.
+func (NopListener) Revoked([]record.TopicPartition, bool) {}

@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -193,12 +192,8 @@ func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
 func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 	r := newRig(t, 1)
 	r.random(50)
-	end, c := r.ends[r.tp(0)], r.published.GetConcerns()[0]
-	c.Generation, c.Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1, StorageEnds: []int64{end}}}
-	current := kafka.TopicSpec{Name: topology.NewNames(r.published).StorageTopic(c.GetName()), Partitions: 1, Replication: 1}
-	if _, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{current}); err != nil {
-		t.Fatal(err)
-	}
+	end := r.ends[r.tp(0)]
+	r.retire()
 	check := func(next int64, want error) {
 		t.Helper()
 		at := sink.Position{Log: r.log(), Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: next}}}

@@ -108,15 +108,22 @@ func TestRetiredPartitionIsReadPastDuplicates(t *testing.T) {
 	r.awaitCut(target)
 	stop()
 	r.write(r.numbers(0, 1)...)
-	c := r.published.GetConcerns()[0]
-	c.Generation, c.Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1, StorageEnds: []int64{r.ends[r.tp(0)]}}}
-	current := kafka.TopicSpec{Name: topology.NewNames(r.published).StorageTopic(c.GetName()), Partitions: 1, Replication: 1}
-	if _, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{current}); err != nil {
-		t.Fatal(err)
-	}
+	c := r.retire()
 	r.start(target, nil)
 	r.awaitOffsets()
 	if left := r.position(target).Unfinished(c); len(left) > 0 {
 		t.Errorf("the target has not finished %v", left)
 	}
+}
+
+// retire retires the only partition of the Concern at its end, and returns the Concern.
+func (r *rig) retire() *rkcyv1.ConcernConfig {
+	r.Helper()
+	c := r.published.GetConcerns()[0]
+	c.Generation, c.Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1, StorageEnds: []int64{r.ends[r.tp(0)]}}}
+	current := kafka.TopicSpec{Name: topology.NewNames(r.published).StorageTopic(c.GetName()), Partitions: 1, Replication: 1}
+	if _, err := r.admin.EnsureTopics(r.Context(), []kafka.TopicSpec{current}); err != nil {
+		r.Fatal(err)
+	}
+	return c
 }
