@@ -131,6 +131,7 @@ func (w *Worker) Round(ctx context.Context, round int) {
 	w.try(ctx, "delete the topics of retired generations", func(ctx context.Context) error {
 		return w.DeleteRetired(ctx, w.cfg.Router.Config(), w.targets(), time.Now())
 	})
+	w.try(ctx, "delete the data of failed repartitionings", func(ctx context.Context) error { return w.DeleteAbandoned(ctx, time.Now()) })
 	w.try(ctx, "fence late members", w.fenceLateMembers)
 	w.try(ctx, "resolve overdue locks", w.resolveLocks)
 	if round > 1 { // skip the first round: a process often starts while "platform update" is changing the settings

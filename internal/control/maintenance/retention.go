@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -23,6 +25,8 @@ const (
 	// retiredGrace is the minimum time for which the topics of a retired generation are kept. Edges
 	// that have not yet seen the new version may still write to them.
 	retiredGrace = time.Hour
+	// abandonedGrace is how long a repartitioning may leave its copies unpublished before it is aborted.
+	abandonedGrace = time.Hour
 )
 
 // Checkpoints follows the checkpoints in state partitions; see processor.Checkpoints.
@@ -199,4 +203,61 @@ func (w *Worker) deleteGeneration(
 	}
 	w.cfg.Logger.Info("deleted the topics of a retired generation", "concern", c.GetName(), "generation", r.GetGeneration())
 	return trimErr
+}
+
+// DeleteAbandoned deletes the data that failed repartitionings have copied. It trims their storage topics instead of
+// deleting them: that keeps a later attempt from reusing the generation, to which a frozen command could still write.
+func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
+	topics, err := w.admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	var tps []record.TopicPartition
+	for topic, n := range topics {
+		if isUnpublished(w.cfg.Router.Config(), topic) {
+			tps = append(tps, record.Partitions(topic, int32(n))...) //nolint:gosec // a partition count
+		}
+	}
+	if len(tps) == 0 || w.denied != nil || w.deniedAsLeader {
+		return nil
+	}
+	ends, err := w.admin.OffsetsSince(ctx, tps, now.Add(-abandonedGrace))
+	if err != nil {
+		return err
+	}
+	lows, err := w.admin.LowWatermarks(ctx, tps)
+	maps.DeleteFunc(ends, func(tp record.TopicPartition, end int64) bool { return end <= lows[tp] })
+	if err != nil || len(ends) == 0 {
+		return err
+	}
+	// An attempt is announced before it writes, so after this abort, the writers of these records cannot publish any more.
+	state, err := registry.AbortStaleRepartitions(ctx, w.cfg.Log, w.cfg.Router.Names(), now)
+	if err != nil || state == nil {
+		return err
+	}
+	trimmed, deleted := map[record.TopicPartition]int64{}, map[string]bool{}
+	for tp, end := range ends {
+		switch _, _, _, kind, _, _ := topology.ParseTopic(tp.Topic); {
+		case !isUnpublished(state.Current.GetConfig(), tp.Topic): // this process had not seen the version yet
+		case kind == topology.KindStorage:
+			trimmed[tp] = end
+		default:
+			deleted[tp.Topic] = true
+		}
+	}
+	if len(trimmed) > 0 {
+		err = w.admin.DeleteRecordsBefore(ctx, trimmed)
+	}
+	return errors.Join(err, w.admin.DeleteTopics(ctx, slices.Collect(maps.Keys(deleted))))
+}
+
+// isUnpublished reports whether topic is a process, state or storage topic of one of config's Concerns, in a generation
+// that is neither current nor retired.
+func isUnpublished(config *rkcyv1.PlatformConfig, topic string) bool {
+	platform, environment, concern, kind, number, _ := topology.ParseTopic(topic)
+	c, err := topology.ConcernOf(config, concern)
+	return err == nil && platform == config.GetName() && environment == config.GetEnvironment() &&
+		slices.Contains([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage}, kind) &&
+		number != c.GetGeneration() &&
+		!slices.ContainsFunc(c.GetRetired(), func(r *rkcyv1.RetiredGeneration) bool { return r.GetGeneration() == number })
 }

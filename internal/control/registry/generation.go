@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -55,6 +56,19 @@ func AbortRepartition(ctx context.Context, log kafka.Config, names topology.Name
 		return nil, err
 	}
 	return readState(ctx, log, names, offset+1)
+}
+
+// AbortStaleRepartitions is like AbortRepartition for all repartitionings that were announced before the call. If one
+// of them may still be running at the time now, it aborts none, and returns nil.
+func AbortStaleRepartitions(ctx context.Context, log kafka.Config, names topology.Names, now time.Time) (*State, error) {
+	s, err := AbortRepartition(ctx, log, names, 0) // this aborts nothing, but unlike a read, it cannot return an outdated state
+	if err != nil || slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool {
+		age := now.Sub(time.UnixMilli(op.GetTimeMs()))
+		return op.GetAction() == ActionRepartition && op.GetOutcome() == "" && age.Abs() < RepartitionLease
+	}) {
+		return nil, err
+	}
+	return AbortRepartition(ctx, log, names, s.Next-1)
 }
 
 // RepartitionFence keeps a repartitioning from publishing its version after a processor has resumed
