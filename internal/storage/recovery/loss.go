@@ -111,8 +111,9 @@ func findLosses(
 	}
 	for _, c := range config.GetConcerns() {
 		for _, g := range c.GetRetired() {
-			// Maintenance deletes a retired generation once all its readers have finished it.
-			if _, exists := topics[names.Of(c.GetName(), topology.KindStorage, g.GetGeneration())]; exists {
+			// Maintenance deletes a retired generation once all its readers have finished it, but a backup can be older.
+			needed := slices.ContainsFunc(f.at.Unfinished(c), func(p sink.Partition) bool { return p.Generation == g.GetGeneration() })
+			if _, exists := topics[names.Of(c.GetName(), topology.KindStorage, g.GetGeneration())]; exists || needed {
 				f.storageTopic(ctx, c, g.GetGeneration(), g.GetPartitions())
 			}
 		}
