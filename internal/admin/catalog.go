@@ -136,8 +136,8 @@ func (c catalog) topic(name string) (string, error) {
 }
 
 // watched returns the partitions to read for a watch request, based on the topic kinds that it
-// selects.
-func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartition {
+// selects. It includes a retired generation's topic if existing has its partition count.
+func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]int) []record.TopicPartition {
 	var tps []record.TopicPartition
 	add := func(kind topology.Kind, topic string, partitions int32) {
 		if len(in.GetKinds()) > 0 && !slices.Contains(in.GetKinds(), string(kind)) {
@@ -147,9 +147,14 @@ func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartitio
 	}
 	p, names := c.router.Config(), c.router.Names()
 	for _, k := range p.GetConcerns() {
-		add(topology.KindProcess, names.ProcessTopic(k.GetName()), k.GetPartitions())
-		add(topology.KindState, names.StateTopic(k.GetName()), k.GetPartitions())
-		add(topology.KindStorage, names.StorageTopic(k.GetName()), k.GetPartitions())
+		for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage} {
+			add(kind, names.Of(k.GetName(), kind, k.GetGeneration()), k.GetPartitions())
+			for _, r := range k.GetRetired() {
+				if topic := names.Of(k.GetName(), kind, r.GetGeneration()); existing[topic] > 0 {
+					add(kind, topic, r.GetPartitions())
+				}
+			}
+		}
 		add(topology.KindDeadLetter, names.DeadLetterTopic(k.GetName()), 1)
 	}
 	add(topology.KindResponse, names.ResponseTopic(), p.GetResponsePartitions())

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
@@ -114,6 +115,9 @@ func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv
 	for _, op := range state.Pauses {
 		own := registry.ScopeText(op.GetScope())
 		if own == text {
+			if err := s.checkRewind(ctx, state, op.GetScope().GetTarget()); err != nil {
+				return nil, err
+			}
 			return s.pause(ctx, in.GetReason(), registry.ActionResume, op.GetScope())
 		}
 		paused = append(paused, own)
@@ -122,6 +126,26 @@ func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv
 		paused = []string{"nothing"}
 	}
 	return nil, txn.Errorf(errcode.FailedPrecondition, "%s is not paused; currently paused: %s", text, strings.Join(paused, ", "))
+}
+
+// checkRewind returns an error if a change handler's offsets were reset into a retired generation that it has left
+// behind. It would not go back, and so would repeat fewer changes than the operator expects.
+func (s *Service) checkRewind(ctx context.Context, state *registry.State, handler string) error {
+	config := s.Router.Config()
+	for _, c := range config.GetConcerns() {
+		if len(c.GetRetired()) == 0 || topology.ChangeHandlerOf(c, handler) == nil {
+			continue
+		}
+		topic, err := generation.IgnoredReset(ctx, s.Log, config, state, c, handler)
+		if err != nil {
+			return kafkalog.Unavailable(err)
+		}
+		if topic != "" {
+			return txn.Errorf(errcode.FailedPrecondition, "change handler %s cannot go back to the retired topic %s; "+
+				"reset its offsets in that topic with --to-latest, and resume it again", handler, topic)
+		}
+	}
+	return nil
 }
 
 func (s *Service) pause(ctx context.Context, reason, action string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
@@ -188,13 +212,20 @@ func (s *Service) failingChanges(ctx context.Context, name string) (out []*admin
 		return nil, err
 	}
 	defer brokers.Close()
-	names := s.Router.Names()
-	for _, c := range s.Router.Config().GetConcerns() {
+	config := s.Router.Config()
+	progress, err := generation.NewProgress(ctx, brokers, config, nil)
+	if err != nil {
+		return nil, kafkalog.Unavailable(err)
+	}
+	for _, c := range config.GetConcerns() {
 		if topology.ChangeHandlerOf(c, name) == nil {
 			continue
 		}
-		at, err := brokers.GroupPositions(ctx, names.HandlerGroup(c.GetName(), name),
-			record.Partitions(names.StorageTopic(c.GetName()), c.GetPartitions()))
+		tps, err := progress.Unfinished(ctx, c, name)
+		if err != nil {
+			return nil, kafkalog.Unavailable(err)
+		}
+		at, err := brokers.GroupPositions(ctx, s.Router.Names().HandlerGroup(c.GetName(), name), tps)
 		if err != nil {
 			return nil, kafkalog.Unavailable(err)
 		}

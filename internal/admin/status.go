@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
@@ -242,55 +243,55 @@ type positions struct {
 // measure fills in l.positions, using as few broker requests as possible. The positions of the
 // reachable databases take precedence over their group offsets, which do not reflect a restore.
 func (l *statusCollector) measure(ctx context.Context, databases []databaseState) error {
-	names := l.service.Router.Names()
+	config := l.service.Router.Config()
+	progress, err := generation.NewProgress(ctx, l.admin, config, nil)
+	if err != nil {
+		return kafkalog.Unavailable(err)
+	}
+	names := topology.NewNames(config)
 	groups := []string{names.ProcessGroup()}
 	handlers := map[string]bool{}
 	of := map[string][]record.TopicPartition{}
-	var all, state []record.TopicPartition
-	for _, c := range l.service.Router.Config().GetConcerns() {
+	var state []record.TopicPartition
+	for _, c := range config.GetConcerns() {
 		if topic := names.ProcessTopic(c.GetName()); l.usable(topic, c.GetPartitions()) {
 			of[names.ProcessGroup()] = append(of[names.ProcessGroup()], record.Partitions(topic, c.GetPartitions())...)
 		}
 		if topic := names.StateTopic(c.GetName()); l.usable(topic, c.GetPartitions()) {
 			state = append(state, record.Partitions(topic, c.GetPartitions())...)
 		}
-		storage := record.Partitions(names.StorageTopic(c.GetName()), c.GetPartitions())
-		usable := l.usable(names.StorageTopic(c.GetName()), c.GetPartitions())
-		readers := topology.Readers(l.service.Router.Config(), c)
-		for _, t := range readers {
+		for _, t := range topology.Readers(config, c) {
 			group := names.ReaderGroup(c, t)
 			if _, known := handlers[group]; !known {
 				groups = append(groups, group)
 			}
 			handlers[group] = topology.ChangeHandlerOf(c, t) != nil
-			if usable {
-				of[group] = append(of[group], storage...)
+			tps, err := l.unfinished(ctx, progress, c, t, databases)
+			if err != nil {
+				return kafkalog.Unavailable(err)
 			}
-		}
-		if usable && len(readers) > 0 {
-			all = append(all, storage...)
+			of[group] = append(of[group], tps...)
 		}
 	}
-	for _, c := range l.service.Router.Config().GetSources() {
+	for _, c := range config.GetSources() {
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := l.topics[c.GetTopic()]; n > 0 {
 			of[group] = record.Partitions(c.GetTopic(), int32(n)) //nolint:gosec // the count is too small to overflow
-			// Another source may read the same topic.
-			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() })
-			all = append(all, of[group]...)
 		}
 	}
-	all = append(all, of[names.ProcessGroup()]...)
 	l.positions.committed, l.positions.handlerErrors = map[string]map[record.TopicPartition]int64{}, map[string][]string{}
 	l.positions.appliedSequence, l.positions.lastSequence = map[string]map[record.TopicPartition]uint64{},
 		map[record.TopicPartition]uint64{}
-	var err error
 	l.positions.groups, err = l.admin.DescribeGroups(ctx, groups)
 	if err != nil {
 		return kafkalog.Unavailable(err)
 	}
+	measured := map[record.TopicPartition]bool{}
 	for group, tps := range of {
+		for _, tp := range tps {
+			measured[tp] = true
+		}
 		if isHandler, readsChanges := handlers[group]; readsChanges {
 			err = l.readPositions(ctx, group, tps, isHandler)
 		} else {
@@ -307,6 +308,7 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 		}
 	}
 	l.useDatabases(databases)
+	all := slices.Collect(maps.Keys(measured))
 	if len(all) == 0 {
 		return nil
 	}
@@ -320,6 +322,22 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 		return kafkalog.Unavailable(err)
 	}
 	return l.count(ctx)
+}
+
+// unfinished returns the usable storage partitions of c that a reader has yet to finish, in all generations.
+func (l *statusCollector) unfinished(
+	ctx context.Context, progress *generation.Progress, c *rkcyv1.ConcernConfig, reader string, databases []databaseState,
+) ([]record.TopicPartition, error) {
+	tps, err := progress.Unfinished(ctx, c, reader)
+	if position := l.positionOf(databases, reader); position != nil {
+		names := l.service.Router.Names()
+		tps = record.Partitions(names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), c.GetPartitions())
+		for _, p := range position.Unfinished(c) {
+			tps = append(tps, record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition})
+		}
+	}
+	unusable := func(tp record.TopicPartition) bool { return !l.usable(tp.Topic, topology.PartitionsOf(c, tp.Topic)) }
+	return slices.DeleteFunc(tps, unusable), err
 }
 
 // readPositions fetches the positions of a storage target's or change handler's group, and a change
@@ -427,7 +445,8 @@ func (l *statusCollector) count(ctx context.Context) error {
 			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			l.positions.lastSequence[tp] = max(l.positions.lastSequence[tp], r.Sequence)
 			for _, group := range readers[tp] {
-				if r.Offset >= l.position(group, tp) && r.Offset < until[tp] {
+				ignored := r.IsCopy() && l.positions.appliedSequence[group] != nil // readers of changes apply only the original
+				if r.Offset >= l.position(group, tp) && r.Offset < until[tp] && !ignored {
 					l.positions.backlog[group][tp]++
 				}
 			}
@@ -478,7 +497,6 @@ func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners
 func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernConfig, target string) {
 	router, concern := l.service.Router, c.GetName()
 	names := router.Names()
-	topic, n := names.StorageTopic(concern), router.Partitions(concern)
 	out := &adminv1.StorageStatus{Concern: concern, Target: target, Exact: true, Paused: l.state.TargetPaused(target) != nil}
 	s.Storage = append(s.Storage, out)
 	group := names.ReaderGroup(c, target)
@@ -500,8 +518,8 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
 			"fix the error; "+l.service.command("platform skip "+target+" ID")+" skips a change that can never succeed"))
 	}
-	if l.usable(topic, n) {
-		for _, tp := range record.Partitions(topic, n) {
+	for tp := range l.positions.committed[group] { // a target's group reads the topics of all Concerns
+		if _, _, own, _, _, _ := topology.ParseTopic(tp.Topic); own == concern {
 			lag, exact := l.lag(group, tp)
 			out.Lag += lag
 			out.Exact = out.GetExact() && exact

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -51,21 +52,31 @@ func (s *Service) checkDatabases(ctx context.Context) []databaseState {
 	return states
 }
 
+// positionOf returns the position of a target's database, or nil if it was not reached. If the position has a different
+// log ID than this platform, its offsets refer to other topics, so the database counts as having applied no changes.
+func (l *statusCollector) positionOf(databases []databaseState, target string) *sink.Position {
+	i := slices.IndexFunc(databases, func(d databaseState) bool { return d.status.GetTarget() == target })
+	switch {
+	case i < 0 || databases[i].position == nil:
+		return nil
+	case databases[i].position.Log != topology.LogOf(l.service.Router.Config()):
+		return &sink.Position{}
+	}
+	return databases[i].position
+}
+
 // useDatabases replaces the consumer group offsets of storage targets with the applied offsets stored in
-// their databases. If a database's position has a different log ID than this platform, its offsets refer to
-// other topics, so the database counts as having applied no changes.
+// their databases.
 func (l *statusCollector) useDatabases(databases []databaseState) {
-	config, names := l.service.Router.Config(), l.service.Router.Names()
 	for _, d := range databases {
-		if d.position == nil {
+		position := l.positionOf(databases, d.status.GetTarget())
+		if position == nil {
 			continue
 		}
-		group := names.TargetGroup(d.status.GetTarget())
+		group := l.service.Router.Names().TargetGroup(d.status.GetTarget())
 		for tp := range l.positions.committed[group] {
-			var at sink.AppliedOffset
-			if _, _, concern, _, generation, _ := topology.ParseTopic(tp.Topic); d.position.Log == topology.LogOf(config) {
-				at = d.position.Applied[sink.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
-			}
+			_, _, concern, _, generation, _ := topology.ParseTopic(tp.Topic)
+			at := position.Applied[sink.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
 			l.positions.committed[group][tp], l.positions.appliedSequence[group][tp] = at.Next, at.Number
 		}
 	}

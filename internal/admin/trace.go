@@ -107,8 +107,10 @@ const (
 // ranges returns the parts of the log in which to look for the transaction's records: the beginning of its life and,
 // if it has ended, the end. A transaction can live for months, so the cost must not depend on its age.
 func (t *tracer) ranges(ctx context.Context, reader txnlog.Reader) (head, tail txnlog.Range, err error) {
-	tps := reader.Log.Layout().Partitions()
-	life, err := reader.Since(ctx, tps, t.id.Time().Add(-traceMargin))
+	layout, start := reader.Log.Layout(), t.id.Time().Add(-traceMargin)
+	t.truncated = slices.ContainsFunc(layout.Retired, func(r txnlog.Retired) bool { return r.Until.After(start) }) // they are not read
+	tps := layout.Partitions()
+	life, err := reader.Since(ctx, tps, start)
 	ending := life.Until
 	if err == nil && t.outcome.Rank().Final() {
 		if ending, err = reader.Log.Since(ctx, tps, t.outcome.Time.Add(-traceMargin)); err == nil {

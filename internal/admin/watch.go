@@ -150,8 +150,14 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 		return err
 	}
 	defer log.Close()
-	ctx, layout := out.Context(), log.Layout()
-	start, err := watchRange(ctx, log, s.catalog.watched(in), in)
+	ctx := out.Context()
+	var existing map[string]int
+	if len(log.Layout().Retired) > 0 {
+		if existing, err = log.Topics(ctx); err != nil {
+			return err
+		}
+	}
+	start, err := watchRange(ctx, log, s.catalog.watched(in, existing), in)
 	if err != nil {
 		return err
 	}
@@ -189,12 +195,11 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 		return flush()
 	}
 	for {
-		err := log.Follow(ctx, layout, maps.Clone(next), take)
-		if err != nil || ctx.Err() != nil {
+		layout := log.Layout()
+		if err := switchPartitions(ctx, log, s.catalog.watched(in, nil), next, take); err != nil {
 			return err
 		}
-		layout = log.Layout()
-		if err := switchPartitions(ctx, log, s.catalog.watched(in), next, take); err != nil {
+		if err := log.Follow(ctx, layout, maps.Clone(next), take); err != nil || ctx.Err() != nil {
 			return err
 		}
 	}

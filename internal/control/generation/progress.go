@@ -16,19 +16,20 @@ type Progress struct {
 	admin *kafka.Admin
 	names topology.Names
 	state *registry.State
-	// topics holds the partition count of each topic that existed when the Progress was created.
+	// topics holds the partition count of each topic that existed when the Progress was created. It is nil if no
+	// generation is retired.
 	topics map[string]int
 }
 
 // NewProgress returns the Progress of the platform that config describes. state is the state of the
 // platform topic, which records the partitions that each change handler has started to read. It may be
 // outdated or nil; the only effect is that Passed may return true later than it otherwise would.
-func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, state *registry.State) (*Progress, error) {
-	topics, err := admin.Topics(ctx)
-	if err != nil {
-		return nil, err
+func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, state *registry.State) (p *Progress, err error) {
+	p = &Progress{admin: admin, names: topology.NewNames(config), state: state}
+	if slices.ContainsFunc(config.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return len(c.GetRetired()) > 0 }) {
+		p.topics, err = admin.Topics(ctx)
 	}
-	return &Progress{admin: admin, names: topology.NewNames(config), state: state, topics: topics}, nil
+	return p, err
 }
 
 // withProgress calls fn with a Progress on a temporary connection.
@@ -47,7 +48,7 @@ func withProgress(
 	return fn(p)
 }
 
-// Exists reports whether a topic existed when p was created.
+// Exists reports whether a topic of a retired generation existed when p was created.
 func (p *Progress) Exists(topic string) bool {
 	_, ok := p.topics[topic]
 	return ok
@@ -58,30 +59,51 @@ func (p *Progress) Exists(topic string) bool {
 // because the topic is deleted only after that point. If the topic exists and no readers are named,
 // it returns false.
 func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, readers ...string) (bool, error) {
-	topic := p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
-	if !p.Exists(topic) {
-		return true, nil
-	}
-	tps := record.Partitions(topic, r.GetPartitions())
 	for _, reader := range readers {
-		if handler := topology.ChangeHandlerOf(c, reader); handler != nil {
-			if beyond, err := p.startedAfter(ctx, c, r, handler); err != nil {
-				return false, err
-			} else if beyond {
-				continue
-			}
-		}
-		positions, err := p.admin.GroupPositions(ctx, p.names.ReaderGroup(c, reader), tps)
-		if err != nil {
+		if tps, err := p.unfinishedIn(ctx, c, r, reader); err != nil || len(tps) > 0 {
 			return false, err
 		}
-		for i, end := range r.GetStorageEnds() {
-			if positions[tps[i]].Done() < end {
-				return false, nil
-			}
+	}
+	return len(readers) > 0 || !p.Exists(p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())), nil
+}
+
+// Unfinished returns the storage partitions of c that a reader has yet to finish, oldest generation first: those of
+// retired generations that have changes which it has not applied, and all of the current generation.
+func (p *Progress) Unfinished(ctx context.Context, c *rkcyv1.ConcernConfig, reader string) (tps []record.TopicPartition, err error) {
+	for _, r := range c.GetRetired() {
+		own, err := p.unfinishedIn(ctx, c, r, reader)
+		if err != nil {
+			return nil, err
+		}
+		tps = append(tps, own...)
+	}
+	return append(tps, record.Partitions(p.names.StorageTopic(c.GetName()), c.GetPartitions())...), nil
+}
+
+// unfinishedIn returns the storage partitions of a retired generation that have changes which a reader has not applied.
+func (p *Progress) unfinishedIn(
+	ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, reader string,
+) (unfinished []record.TopicPartition, err error) {
+	topic := p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
+	if !p.Exists(topic) {
+		return nil, nil
+	}
+	if handler := topology.ChangeHandlerOf(c, reader); handler != nil {
+		if beyond, err := p.startedAfter(ctx, c, r, handler); err != nil || beyond {
+			return nil, err
 		}
 	}
-	return len(readers) > 0, nil
+	tps := record.Partitions(topic, r.GetPartitions())
+	positions, err := p.admin.GroupPositions(ctx, p.names.ReaderGroup(c, reader), tps)
+	if err != nil {
+		return nil, err
+	}
+	for i, end := range r.GetStorageEnds() {
+		if positions[tps[i]].Done() < end {
+			unfinished = append(unfinished, tps[i])
+		}
+	}
+	return unfinished, nil
 }
 
 // startedAfter reports whether a change handler is already beyond the retired generation r: either it was
@@ -108,6 +130,36 @@ func (p *Progress) startedAfter(
 	}
 	return slices.ContainsFunc(later,
 		func(tp record.TopicPartition) bool { return positions[tp].IsGenuine() || p.state.HasStarted(group, tp) }), nil
+}
+
+// IgnoredReset returns a retired storage topic of c that a change handler has passed, although its offsets there have
+// been reset to an earlier change. It returns "" if there is none.
+func IgnoredReset(
+	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, state *registry.State, c *rkcyv1.ConcernConfig, handler string,
+) (topic string, err error) {
+	err = withProgress(ctx, log, config, state, func(p *Progress) error {
+		for _, r := range c.GetRetired() {
+			tps := record.Partitions(p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration()), r.GetPartitions())
+			passed, err := p.Passed(ctx, c, r, handler)
+			if err != nil || !passed {
+				return err
+			}
+			if !p.Exists(tps[0].Topic) {
+				continue
+			}
+			positions, err := p.admin.GroupPositions(ctx, p.names.HandlerGroup(c.GetName(), handler), tps)
+			if err != nil {
+				return err
+			}
+			for i, end := range r.GetStorageEnds() {
+				if at := positions[tps[i]]; !at.IsGenuine() && at.Offset >= 0 && at.Offset < end {
+					topic = tps[i].Topic
+				}
+			}
+		}
+		return nil
+	})
+	return topic, err
 }
 
 // Forwarded reports whether the processors have forwarded every request in a retired process topic

@@ -70,16 +70,9 @@ func (w *Worker) renew(ctx context.Context, config *rkcyv1.PlatformConfig, c *rk
 	if err != nil {
 		return err
 	}
-	oldest := c.GetGeneration()
-	for _, r := range c.GetRetired() {
-		passed, err := progress.Passed(ctx, c, r, handler)
-		if err != nil {
-			return err
-		}
-		if !passed {
-			oldest = r.GetGeneration()
-			break
-		}
+	unfinished, err := progress.Unfinished(ctx, c, handler)
+	if err != nil {
+		return err
 	}
-	return w.cfg.RenewOffsets(ctx, c, handler, topology.NewNames(config).Of(c.GetName(), topology.KindStorage, oldest))
+	return w.cfg.RenewOffsets(ctx, c, handler, unfinished[0].Topic)
 }

@@ -63,7 +63,7 @@ func (m *Monitor) measureLag(ctx context.Context, admin *kafka.Admin) error {
 	ctx, cancel := context.WithTimeout(ctx, lagInterval)
 	defer cancel()
 	names := m.cfg.Router.Names()
-	if err := errors.Join(m.measureReaders(ctx, admin, names), m.measureSources(ctx, admin, names)); err != nil {
+	if err := errors.Join(m.measureReaders(ctx, admin), m.measureSources(ctx, admin, names)); err != nil {
 		return err
 	}
 	return m.measurePartitions(ctx, admin, names)
@@ -92,14 +92,16 @@ func (m *Monitor) measurePartitions(ctx context.Context, admin *kafka.Admin, nam
 	return nil
 }
 
-func (m *Monitor) measureReaders(ctx context.Context, admin *kafka.Admin, names topology.Names) error {
+func (m *Monitor) measureReaders(ctx context.Context, admin *kafka.Admin) error {
+	readers := m.cfg.Readers()
+	unfinished, err := m.cfg.unfinished(ctx, admin, readers)
+	if err != nil {
+		return err
+	}
 	out := map[readerID]int64{}
-	for _, r := range m.cfg.Readers() {
-		c, err := topology.ConcernOf(m.cfg.Router.Config(), r.Concern)
-		if err != nil {
-			return err
-		}
-		out[readerID{r.Concern, r.Target}], err = topicLag(ctx, admin, r.Group, names.StorageTopic(r.Concern), c.GetPartitions())
+	for _, r := range readers {
+		id := readerID{r.Concern, r.Target}
+		out[id], err = totalLag(ctx, admin, r.Group, unfinished[id])
 		if err != nil {
 			return err
 		}
@@ -119,7 +121,8 @@ func (m *Monitor) measureSources(ctx context.Context, admin *kafka.Admin, names 
 	}
 	out := map[string]int64{}
 	for _, s := range sources {
-		out[s.GetName()], err = topicLag(ctx, admin, names.SourceGroup(s.GetName()), s.GetTopic(), int32(topics[s.GetTopic()]))
+		tps := record.Partitions(s.GetTopic(), int32(topics[s.GetTopic()]))
+		out[s.GetName()], err = totalLag(ctx, admin, names.SourceGroup(s.GetName()), tps)
 		if err != nil {
 			return err
 		}
@@ -128,12 +131,8 @@ func (m *Monitor) measureSources(ctx context.Context, admin *kafka.Admin, names 
 	return nil
 }
 
-// topicLag returns the sum of a group's lag over the partitions of a topic.
-func topicLag(ctx context.Context, admin *kafka.Admin, group, topic string, partitions int32) (sum int64, err error) {
-	var tps []record.TopicPartition
-	for p := range partitions {
-		tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
-	}
+// totalLag returns the sum of a group's lag over the given partitions.
+func totalLag(ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition) (sum int64, err error) {
 	lag, err := groupLag(ctx, admin, group, tps)
 	for _, n := range lag {
 		sum += n

@@ -6,15 +6,18 @@ package monitor
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -79,6 +82,29 @@ func New(cfg Config) *Monitor { return &Monitor{cfg: cfg, progress: NewProgress(
 func (c Config) targetPaused(target string) bool {
 	s := c.State()
 	return s != nil && s.TargetPaused(target) != nil
+}
+
+// unfinished returns the storage partitions that each reader has yet to finish, oldest generation first. It omits
+// the readers for which that cannot be determined, and returns their errors.
+func (c Config) unfinished(ctx context.Context, admin *kafka.Admin, readers []ReaderStatus) (map[readerID][]record.TopicPartition, error) {
+	if len(readers) == 0 {
+		return nil, nil
+	}
+	config := c.Router.Config()
+	progress, err := generation.NewProgress(ctx, admin, config, c.State())
+	if err != nil {
+		return nil, err
+	}
+	out := map[readerID][]record.TopicPartition{}
+	var errs []error
+	for _, r := range readers {
+		concern, err := topology.ConcernOf(config, r.Concern)
+		if err == nil {
+			out[readerID{r.Concern, r.Target}], err = progress.Unfinished(ctx, concern, r.Target)
+		}
+		errs = append(errs, err)
+	}
+	return out, errors.Join(errs...)
 }
 
 // processorStatus returns the zero Status while there is no processor.

@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -47,7 +48,8 @@ type waitingPosition struct {
 // watchedGroup is a consumer group whose progress on one topic is monitored. Its target field names the storage
 // target or change handler that the group belongs to, and is empty for the processors' group.
 type watchedGroup struct {
-	concern, target, group, topic string
+	concern, target, group string
+	partitions             []record.TopicPartition
 }
 
 // WatchProgress samples offsets until ctx is done. WatchStalls publishes the stalls that it finds.
@@ -72,14 +74,25 @@ func (m *Monitor) WatchProgress(ctx context.Context) error {
 
 // groups returns the consumer groups to watch. It includes only the groups that the node's roles
 // belong to, because the node may lack permission to describe the others.
-func (w *Progress) groups() (out []watchedGroup) {
-	names := w.cfg.Router.Names()
+func (w *Progress) groups(ctx context.Context, admin *kafka.Admin) (out []watchedGroup) {
+	names, state := w.cfg.Router.Names(), w.cfg.State()
 	for _, name := range w.cfg.Concerns {
-		out = append(out, watchedGroup{name, "", names.ProcessGroup(), names.ProcessTopic(name)})
+		tps := slices.DeleteFunc(record.Partitions(names.ProcessTopic(name), w.cfg.Router.Partitions(name)),
+			func(tp record.TopicPartition) bool { return state != nil && state.Paused(name, tp.Partition) != nil })
+		out = append(out, watchedGroup{name, "", names.ProcessGroup(), tps})
 	}
-	for _, s := range w.cfg.Readers() {
-		if !w.cfg.targetPaused(s.Target) {
-			out = append(out, watchedGroup{s.Concern, s.Target, s.Group, names.StorageTopic(s.Concern)})
+	ctx, cancel := context.WithTimeout(ctx, progressInterval)
+	defer cancel()
+	readers := w.cfg.Readers()
+	unfinished, err := w.cfg.unfinished(ctx, admin, readers)
+	if err != nil {
+		w.cfg.Logger.Debug("cannot read offsets to check the progress of all readers", "error", err)
+	}
+	for _, s := range readers {
+		if tps := unfinished[readerID{s.Concern, s.Target}]; len(tps) > 0 && !w.cfg.targetPaused(s.Target) {
+			oldest := tps[0].Topic // the offsets of later generations stand still until this one is finished
+			tps = slices.DeleteFunc(tps, func(tp record.TopicPartition) bool { return tp.Topic != oldest })
+			out = append(out, watchedGroup{s.Concern, s.Target, s.Group, tps})
 		}
 	}
 	return out
@@ -88,15 +101,14 @@ func (w *Progress) groups() (out []watchedGroup) {
 // Sample reads all offsets once, and returns the partitions that have made no progress.
 func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rkcyv1.Stall) {
 	waiting := map[groupPartition]waitingPosition{}
-	for _, g := range w.groups() {
-		tps := w.unpaused(g)
-		offsets, err := backlogged(ctx, admin, g.group, tps)
+	for _, g := range w.groups(ctx, admin) {
+		offsets, err := backlogged(ctx, admin, g.group, g.partitions)
 		if err != nil { // forget this group's earlier samples; the status command reports broker and topic errors
 			w.cfg.Logger.Debug("cannot read offsets to check progress", "group", g.group, "error", err)
 			continue
 		}
 		stall := noProgress(g)
-		for _, tp := range tps {
+		for _, tp := range g.partitions {
 			offset, ok := offsets[tp]
 			if !ok {
 				continue
@@ -118,16 +130,6 @@ func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rk
 	}
 	w.waiting = waiting
 	return stalls
-}
-
-func (w *Progress) unpaused(g watchedGroup) (tps []record.TopicPartition) {
-	state := w.cfg.State()
-	for p := range w.cfg.Router.Partitions(g.concern) {
-		if g.target != "" || state == nil || state.Paused(g.concern, p) == nil {
-			tps = append(tps, record.TopicPartition{Topic: g.topic, Partition: p})
-		}
-	}
-	return tps
 }
 
 func noProgress(g watchedGroup) *rkcyv1.Stall {

@@ -127,6 +127,12 @@ func (l *Log) Changes(concern, key string) (record.TopicPartition, error) {
 	}, nil
 }
 
+// Topics returns the partition count of each topic that exists.
+func (l *Log) Topics(ctx context.Context) (map[string]int, error) {
+	topics, err := l.admin.Topics(ctx)
+	return topics, Unavailable(err)
+}
+
 // Start implements txnlog.Log.
 func (l *Log) Start(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
 	offsets, err := l.admin.LowWatermarks(ctx, tps)
