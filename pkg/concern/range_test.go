@@ -1,9 +1,11 @@
 package concern_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -32,7 +34,9 @@ func evaluate(t *testing.T, d concern.Definition, caller txn.Caller, setup func(
 	})
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{d}, Functions: []txn.Function{f}})
 	setup(r)
-	result, err := txn.Do(txn.WithCaller(t.Context(), caller), r, txn.Invoke[*wrapperspb.StringValue](f, &rkcyv1.Empty{}))
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // with the race detector, a sweep can exceed the default
+	defer cancel()
+	result, err := txn.Do(txn.WithCaller(ctx, caller), r, txn.Invoke[*wrapperspb.StringValue](f, &rkcyv1.Empty{}))
 	if err != nil {
 		t.Log(err)
 		return errcode.Name(txn.CodeOf(err))
