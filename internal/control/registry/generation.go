@@ -23,6 +23,9 @@ const ActionRepartition = "repartition"
 // RepartitionLease is the longest that processors pause for an announced repartitioning.
 const RepartitionLease = 20 * time.Second
 
+// staleAfter is the age at which a repartitioning without an outcome is assumed to have died. It allows for clock skew.
+const staleAfter = 5 * time.Minute
+
 // Announce appends an operation to the platform topic and returns its offset.
 func Announce(ctx context.Context, log kafka.Config, names topology.Names, op *rkcyv1.Operation) (int64, error) {
 	return appendRecord(ctx, log, names, "operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
@@ -64,7 +67,7 @@ func AbortStaleRepartitions(ctx context.Context, log kafka.Config, names topolog
 	s, err := AbortRepartition(ctx, log, names, 0) // this aborts nothing, but unlike a read, it cannot return an outdated state
 	if err != nil || slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool {
 		age := now.Sub(time.UnixMilli(op.GetTimeMs()))
-		return op.GetAction() == ActionRepartition && op.GetOutcome() == "" && age.Abs() < RepartitionLease
+		return op.GetAction() == ActionRepartition && op.GetOutcome() == "" && age.Abs() < staleAfter
 	}) {
 		return nil, err
 	}
