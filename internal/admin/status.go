@@ -238,6 +238,8 @@ type positions struct {
 	appliedSequence map[string]map[record.TopicPartition]uint64
 	// lastSequence holds the highest sequence number read from each partition.
 	lastSequence map[record.TopicPartition]uint64
+	// unavailable holds a retired topic that a reader needs but cannot read, by Concern and reader.
+	unavailable map[[2]string]string
 }
 
 // measure fills in l.positions, using as few broker requests as possible. The positions of the
@@ -252,6 +254,7 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 	groups := []string{names.ProcessGroup()}
 	handlers := map[string]bool{}
 	of := map[string][]record.TopicPartition{}
+	l.positions.unavailable = map[[2]string]string{}
 	var state []record.TopicPartition
 	for _, c := range config.GetConcerns() {
 		if topic := names.ProcessTopic(c.GetName()); l.usable(topic, c.GetPartitions()) {
@@ -328,16 +331,21 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 func (l *statusCollector) unfinished(
 	ctx context.Context, progress *generation.Progress, c *rkcyv1.ConcernConfig, reader string, databases []databaseState,
 ) ([]record.TopicPartition, error) {
+	names := l.service.Router.Names()
 	tps, err := progress.Unfinished(ctx, c, reader)
 	if position := l.positionOf(databases, reader); position != nil {
-		names := l.service.Router.Names()
 		tps = record.Partitions(names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), c.GetPartitions())
 		for _, p := range position.Unfinished(c) {
 			tps = append(tps, record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition})
 		}
 	}
-	unusable := func(tp record.TopicPartition) bool { return !l.usable(tp.Topic, topology.PartitionsOf(c, tp.Topic)) }
-	return slices.DeleteFunc(tps, unusable), err
+	return slices.DeleteFunc(tps, func(tp record.TopicPartition) bool {
+		unusable := !l.usable(tp.Topic, topology.PartitionsOf(c, tp.Topic))
+		if unusable && tp.Topic != names.StorageTopic(c.GetName()) { // checkPartitions reports the current topic
+			l.positions.unavailable[[2]string{c.GetName(), reader}] = tp.Topic
+		}
+		return unusable
+	}), err
 }
 
 // readPositions fetches the positions of a storage target's or change handler's group, and a change
@@ -517,6 +525,12 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 	for _, fault := range l.positions.handlerErrors[group] {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
 			"fix the error; "+l.service.command("platform skip "+target+" ID")+" skips a change that can never succeed"))
+	}
+	if topic := l.positions.unavailable[[2]string{concern, target}]; topic != "" {
+		out.Exact = false
+		s.Problems = append(s.Problems, Problem(
+			fmt.Sprintf("%s needs the retired topic %s, which does not exist or has a partition without a leader", target, topic),
+			"start the brokers that have its replicas; if it was deleted, follow the recovery guide"))
 	}
 	for tp := range l.positions.committed[group] { // a target's group reads the topics of all Concerns
 		if _, _, own, _, _, _ := topology.ParseTopic(tp.Topic); own == concern {

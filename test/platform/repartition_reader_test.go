@@ -11,6 +11,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -128,5 +129,20 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	kafkatest.ResetOffset(t, w.stream, group, tp, c.GetRetired()[0].GetStorageEnds()[tp.Partition])
 	if _, err := operators.Resume(t.Context(), pause); err != nil {
 		t.Error(err)
+	}
+
+	brokers, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer brokers.Close()
+	if err := brokers.DeleteTopics(t.Context(), []string{retired}); err != nil {
+		t.Fatal(err)
+	}
+	if _, problems := characterLag(t, restored, "main"); !strings.Contains(problems, "main needs the retired topic "+retired) {
+		t.Errorf("a database that needs a deleted topic has the problems %q", problems)
+	}
+	if _, problems := characterLag(t, operators, "main"); strings.Contains(problems, retired) {
+		t.Errorf("a deleted topic that all readers have finished causes the problems %q", problems)
 	}
 }
