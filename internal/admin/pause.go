@@ -115,7 +115,7 @@ func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv
 	for _, op := range state.Pauses {
 		own := registry.ScopeText(op.GetScope())
 		if own == text {
-			if err := s.checkRewind(ctx, state, op.GetScope().GetTarget()); err != nil {
+			if err := checkRewind(ctx, s.Log, s.Router.Config(), state, op.GetScope().GetTarget()); err != nil {
 				return nil, err
 			}
 			return s.pause(ctx, in.GetReason(), registry.ActionResume, op.GetScope())
@@ -130,13 +130,12 @@ func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv
 
 // checkRewind returns an error if a change handler's offsets were reset into a retired generation that it has left
 // behind. It would not go back, and so would repeat fewer changes than the operator expects.
-func (s *Service) checkRewind(ctx context.Context, state *registry.State, handler string) error {
-	config := s.Router.Config()
+func checkRewind(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, state *registry.State, handler string) error {
 	for _, c := range config.GetConcerns() {
 		if len(c.GetRetired()) == 0 || topology.ChangeHandlerOf(c, handler) == nil {
 			continue
 		}
-		topic, err := generation.IgnoredReset(ctx, s.Log, config, state, c, handler)
+		topic, err := generation.IgnoredReset(ctx, log, config, state, c, handler)
 		if err != nil {
 			return kafkalog.Unavailable(err)
 		}
