@@ -394,7 +394,7 @@ func TestDrillDamagedLogSalvaged(t *testing.T) {
 	create(t, p.client(), "last")
 	d.ledger.trade(p)
 	d.backup()
-	until := time.Now().Format(time.RFC3339Nano)
+	until := recoveryPoint()
 	d.ledger.trade(p)
 	p.stop()
 	if err := d.admin().DeleteTopics(t.Context(), []string{d.names().StorageTopic("player_username")}); err != nil {
@@ -432,7 +432,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 		}
 		return err
 	})
-	during, until := d.backup(), time.Now().Format(time.RFC3339Nano)
+	during, until := d.backup(), recoveryPoint()
 	d.command("platform", "resume", "character", paused, "--reason", "drill").want(t, 0)
 	<-done // the saga finishes even if its request has timed out
 	own.trades--

@@ -414,7 +414,7 @@ func TestDrillRecoverAfterErase(t *testing.T) {
 		return d.erase("player", personal).ID
 	}
 	kept := d.erase("player", "nobody").ID
-	dir, until := d.backup(), time.Now().Format(time.RFC3339Nano)
+	dir, until := d.backup(), recoveryPoint()
 	undone := erasePerson(c)
 	p.stop()
 	d.loseDatabase()

@@ -425,3 +425,10 @@ func TestDrillPlainSumsAreExact(t *testing.T) {
 	d.ledger.trade(edge)
 	d.ledger.check(d.system, replacement.awaitReady())
 }
+
+// recoveryPoint returns a value for --until that excludes all transactions that start after the call. Cut reports are
+// dated in milliseconds, and a transaction can be reported within the millisecond in which it was sent.
+func recoveryPoint() string {
+	defer time.Sleep(time.Millisecond)
+	return time.Now().Format(time.RFC3339Nano)
+}
