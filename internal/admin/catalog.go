@@ -147,7 +147,7 @@ func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]in
 	}
 	p, names := c.router.Config(), c.router.Names()
 	for _, k := range p.GetConcerns() {
-		for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage} {
+		for _, kind := range topology.GenerationKinds() {
 			add(kind, names.Of(k.GetName(), kind, k.GetGeneration()), k.GetPartitions())
 			for _, r := range k.GetRetired() {
 				if topic := names.Of(k.GetName(), kind, r.GetGeneration()); existing[topic] > 0 {

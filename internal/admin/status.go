@@ -244,12 +244,9 @@ type positions struct {
 
 // measure fills in l.positions, using as few broker requests as possible. The positions of the
 // reachable databases take precedence over their group offsets, which do not reflect a restore.
-func (l *statusCollector) measure(ctx context.Context, databases []databaseState) error {
+func (l *statusCollector) measure(ctx context.Context, databases []databaseState) (err error) {
 	config := l.service.Router.Config()
-	progress, err := generation.NewProgress(ctx, l.admin, config, nil)
-	if err != nil {
-		return kafkalog.Unavailable(err)
-	}
+	progress := generation.NewProgressWithTopics(l.admin, config, nil, l.topics)
 	names := topology.NewNames(config)
 	groups := []string{names.ProcessGroup()}
 	handlers := map[string]bool{}
@@ -330,10 +327,11 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 // unfinished returns the usable storage partitions of c that a reader has yet to finish, in all generations.
 func (l *statusCollector) unfinished(
 	ctx context.Context, progress *generation.Progress, c *rkcyv1.ConcernConfig, reader string, databases []databaseState,
-) ([]record.TopicPartition, error) {
+) (tps []record.TopicPartition, err error) {
 	names := l.service.Router.Names()
-	tps, err := progress.Unfinished(ctx, c, reader)
-	if position := l.positionOf(databases, reader); position != nil {
+	if position := positionOf(databases, reader); position == nil {
+		tps, err = progress.Unfinished(ctx, c, reader)
+	} else {
 		tps = record.Partitions(names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), c.GetPartitions())
 		for _, p := range position.Unfinished(c) {
 			tps = append(tps, record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition})

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -32,6 +31,9 @@ func (s *Service) checkDatabases(ctx context.Context) []databaseState {
 		group.Go(func() {
 			position, problems, err := d.Check(ctx, s.Router.Config())
 			if err == nil {
+				if position.Log != topology.LogOf(s.Router.Config()) { // its offsets refer to other topics, so it has applied no changes
+					position = sink.Position{}
+				}
 				own.status.State, own.position, own.problems = "reachable", &position, problems
 				return
 			}
@@ -52,31 +54,27 @@ func (s *Service) checkDatabases(ctx context.Context) []databaseState {
 	return states
 }
 
-// positionOf returns the position of a target's database, or nil if it was not reached. If the position has a different
-// log ID than this platform, its offsets refer to other topics, so the database counts as having applied no changes.
-func (l *statusCollector) positionOf(databases []databaseState, target string) *sink.Position {
-	i := slices.IndexFunc(databases, func(d databaseState) bool { return d.status.GetTarget() == target })
-	switch {
-	case i < 0 || databases[i].position == nil:
-		return nil
-	case databases[i].position.Log != topology.LogOf(l.service.Router.Config()):
-		return &sink.Position{}
+// positionOf returns the position of a target's database, or nil if it was not reached.
+func positionOf(databases []databaseState, target string) *sink.Position {
+	for _, d := range databases {
+		if d.status.GetTarget() == target {
+			return d.position
+		}
 	}
-	return databases[i].position
+	return nil
 }
 
 // useDatabases replaces the consumer group offsets of storage targets with the applied offsets stored in
 // their databases.
 func (l *statusCollector) useDatabases(databases []databaseState) {
 	for _, d := range databases {
-		position := l.positionOf(databases, d.status.GetTarget())
-		if position == nil {
+		if d.position == nil {
 			continue
 		}
 		group := l.service.Router.Names().TargetGroup(d.status.GetTarget())
 		for tp := range l.positions.committed[group] {
 			_, _, concern, _, generation, _ := topology.ParseTopic(tp.Topic)
-			at := position.Applied[sink.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
+			at := d.position.Applied[sink.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
 			l.positions.committed[group][tp], l.positions.appliedSequence[group][tp] = at.Next, at.Number
 		}
 	}

@@ -152,7 +152,7 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	defer log.Close()
 	ctx := out.Context()
 	var existing map[string]int
-	if len(log.Layout().Retired) > 0 {
+	if readsHistory := in.GetSinceMs() > 0 || in.GetTxnId() != ""; readsHistory && len(log.Layout().Retired) > 0 {
 		if existing, err = log.Topics(ctx); err != nil {
 			return err
 		}

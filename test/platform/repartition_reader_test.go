@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -40,9 +41,13 @@ func characterLag(t *testing.T, operators *admin.Service, reader string) (lag in
 func TestOperatorSeesRetiredTopics(t *testing.T) {
 	t.Parallel()
 	w, app := newWorld(t), application()
+	var mailedLate atomic.Bool
 	mail := func(_ context.Context, c platform.Change[*rpgv1.Character]) error {
 		if c.Key == "c0" {
 			return errors.New("no such address")
+		}
+		if c.Key == "late" {
+			mailedLate.Store(true)
 		}
 		return nil
 	}
@@ -108,7 +113,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	}
 	eventually(t, "the handler catches up in the new generation", func() bool {
 		lag, problems := characterLag(t, operators, "mails")
-		return lag == 0 && !strings.Contains(problems, "mails")
+		return mailedLate.Load() && lag == 0 && !strings.Contains(problems, "mails")
 	})
 
 	pause := &adminv1.PauseRequest{Scope: &adminv1.Scope{Target: "mails"}, Reason: "test"}

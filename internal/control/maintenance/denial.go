@@ -40,6 +40,9 @@ func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 	}
 }
 
+// isDenied reports whether checkDeletion has found that the brokers deny this process's DeleteRecords requests.
+func (w *Worker) isDenied() bool { return w.denied != nil || w.deniedAsLeader }
+
 // checkDeletion reports a stall while the brokers deny this process's DeleteRecords requests, and clears the
 // stall once they allow them. The leader argument is true if this process is the maintenance leader, and the
 // known argument is false if the leader could not be determined. The stall is left unchanged if a request

@@ -144,8 +144,7 @@ func (w *Worker) Round(ctx context.Context, round int) {
 func (w *Worker) try(ctx context.Context, action string, task func(context.Context) error) {
 	limited, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	if err := task(limited); err != nil && ctx.Err() == nil &&
-		(w.denied == nil && !w.deniedAsLeader || !errors.Is(err, kafka.ErrDeleteDenied)) {
+	if err := task(limited); err != nil && ctx.Err() == nil && (!w.isDenied() || !errors.Is(err, kafka.ErrDeleteDenied)) {
 		w.cfg.Logger.Warn("cannot "+action+"; retrying in a later round", "error", err)
 	}
 }

@@ -208,6 +208,9 @@ func (w *Worker) deleteGeneration(
 // DeleteAbandoned deletes the data that failed repartitionings have copied. It trims their storage topics instead of
 // deleting them: that keeps a later attempt from reusing the generation, to which a frozen command could still write.
 func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
+	if w.isDenied() {
+		return nil
+	}
 	topics, err := w.admin.Topics(ctx)
 	if err != nil {
 		return err
@@ -218,7 +221,7 @@ func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
 			tps = append(tps, record.Partitions(topic, int32(n))...) //nolint:gosec // a partition count
 		}
 	}
-	if len(tps) == 0 || w.denied != nil || w.deniedAsLeader {
+	if len(tps) == 0 {
 		return nil
 	}
 	ends, err := w.admin.OffsetsSince(ctx, tps, now.Add(-abandonedGrace))
@@ -257,7 +260,7 @@ func isUnpublished(config *rkcyv1.PlatformConfig, topic string) bool {
 	platform, environment, concern, kind, number, _ := topology.ParseTopic(topic)
 	c, err := topology.ConcernOf(config, concern)
 	return err == nil && platform == config.GetName() && environment == config.GetEnvironment() &&
-		slices.Contains([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage}, kind) &&
+		slices.Contains(topology.GenerationKinds(), kind) &&
 		number != c.GetGeneration() &&
 		!slices.ContainsFunc(c.GetRetired(), func(r *rkcyv1.RetiredGeneration) bool { return r.GetGeneration() == number })
 }

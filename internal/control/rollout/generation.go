@@ -72,7 +72,7 @@ func setGeneration(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topi
 	for {
 		c.Generation++
 		free := true
-		for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage} {
+		for _, kind := range topology.GenerationKinds() {
 			if _, exists := topics[n.Of(c.GetName(), kind, c.Generation)]; exists {
 				free = false
 			}

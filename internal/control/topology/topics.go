@@ -49,6 +49,9 @@ const (
 	KindProbe Kind = "probe-"
 )
 
+// GenerationKinds returns the kinds of a Concern's topics that a repartition replaces with a new generation.
+func GenerationKinds() []Kind { return []Kind{KindProcess, KindState, KindStorage} }
+
 // Names derives the names of topics and consumer groups. It is immutable.
 type Names struct {
 	Platform, Environment string
