@@ -244,9 +244,13 @@ type positions struct {
 
 // measure fills in l.positions, using as few broker requests as possible. The positions of the
 // reachable databases take precedence over their group offsets, which do not reflect a restore.
-func (l *statusCollector) measure(ctx context.Context, databases []databaseState) (err error) {
+func (l *statusCollector) measure(ctx context.Context, databases []databaseState) error {
 	config := l.service.Router.Config()
-	progress := generation.NewProgressWithTopics(l.admin, config, nil, l.topics)
+	// List the topics again: maintenance may have deleted a retired one during the check of the databases, which can be slow.
+	progress, err := generation.NewProgress(ctx, l.admin, config, nil)
+	if err != nil {
+		return kafkalog.Unavailable(err)
+	}
 	names := topology.NewNames(config)
 	groups := []string{names.ProcessGroup()}
 	handlers := map[string]bool{}

@@ -16,7 +16,7 @@ type Progress struct {
 	admin *kafka.Admin
 	names topology.Names
 	state *registry.State
-	// topics holds the partition count of each topic that existed when the Progress was created. It may be nil if no
+	// topics holds the partition count of each topic that existed when the Progress was created. It is nil if no
 	// generation is retired.
 	topics map[string]int
 }
@@ -25,16 +25,11 @@ type Progress struct {
 // platform topic, which records the partitions that each change handler has started to read. It may be
 // outdated or nil; the only effect is that Passed may return true later than it otherwise would.
 func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, state *registry.State) (p *Progress, err error) {
-	p = NewProgressWithTopics(admin, config, state, nil)
+	p = &Progress{admin: admin, names: topology.NewNames(config), state: state}
 	if slices.ContainsFunc(config.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return len(c.GetRetired()) > 0 }) {
 		p.topics, err = admin.Topics(ctx)
 	}
 	return p, err
-}
-
-// NewProgressWithTopics is like NewProgress, for a caller that already has the result of admin.Topics.
-func NewProgressWithTopics(admin *kafka.Admin, config *rkcyv1.PlatformConfig, state *registry.State, topics map[string]int) *Progress {
-	return &Progress{admin: admin, names: topology.NewNames(config), state: state, topics: topics}
 }
 
 // withProgress calls fn with a Progress on a temporary connection.
