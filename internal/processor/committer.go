@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -180,7 +181,7 @@ func (c *committer) commit(b *engine.Batch) error {
 		}
 		failpoint.Hit(failpoint.CommitBefore)
 		if _, err := c.journal.Append(c.ctx, value); err != nil {
-			return err
+			return cmp.Or(c.failure(), err) // a failed send cancels the append, and is the error to report
 		}
 		failpoint.Hit(failpoint.CommitAfter)
 		if cap(value) <= txnlimit.MaxRecordBytes {

@@ -2,7 +2,6 @@ package processor
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"slices"
 	"strconv"
@@ -79,38 +78,47 @@ func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 	}
 }
 
-// cancelOnCheck is a context that is cancelled right after its error is first read.
-type cancelOnCheck struct {
-	context.Context //nolint:containedctx // this type wraps a context
-	cancel          context.CancelCauseFunc
+// stepCancel puts a record in the open batch of a worker that has no partitions yet.
+func stepCancel(t *testing.T, w *worker) {
+	t.Helper()
+	tp, id := adoptEmpty(w), txn.NewID()
+	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:]}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.engine.Step(engine.Input{Now: time.Now, Records: []record.Record{{Topic: tp.Topic, Value: cancel}}})
 }
 
-func (c cancelOnCheck) Err() error {
-	defer c.cancel(errors.New("a send failed"))
-	return c.Context.Err()
+// A restart replaces the engine, so it must dispose of the commit in flight. The new engine would panic on the result of
+// a successful commit, and a cancelled one would cause a second restart.
+func TestRestartWhileCommitIsInFlight(t *testing.T) {
+	for _, committed := range []bool{false, true} {
+		t.Run("committed="+strconv.FormatBool(committed), func(t *testing.T) {
+			w, _ := newCommittingWorker(t)
+			stepCancel(t, w)
+			w.startCommit(true)
+			if committed {
+				await(t, "the commit has ended", func() bool { return len(w.pipeline.inFlight) > 0 })
+			}
+			gap := errors.New("offsets were deleted before they were processed")
+			w.restartAfterFailure(gap)
+			w.drain()
+			if w.status.counts.Lost != 1 || !errors.Is(w.failures.last, gap) {
+				t.Errorf("the worker restarted %d times, last because of %q", w.status.counts.Lost, w.failures.last)
+			}
+		})
+	}
 }
 
-// A worker must not restart while a commit is in flight. The restart replaces the engine, and the
-// new engine would panic on the result of the old engine's commit.
-func TestNoRestartWhileCommitIsInFlight(t *testing.T) {
-	w, running := newCommittingWorker(t)
-	running.close()
-	ctx, cancel := context.WithCancelCause(t.Context())
-	c := &committer{ctx: cancelOnCheck{ctx, cancel}, stop: cancel, journal: running.journal}
-	w.pipeline.committer.Store(c)
-	w.pipeline.inFlight = make(chan commitResult)
-	w.takeDelivered()
-	if ctx.Err() == nil {
-		t.Fatal("the committer did not fail during takeDelivered")
-	}
-	w.takeDelivered()
-	if w.pipeline.committer.Load() != c {
-		t.Fatal("the worker restarted while a commit was in flight")
-	}
-	w.pipeline.inFlight = nil
-	w.takeDelivered()
-	if w.pipeline.committer.Load() != nil {
-		t.Error("the worker did not restart after the commit had ended")
+// A failed send cancels the append in flight. The log and the status must name the send's error, not the cancellation.
+func TestCancelledAppendReportsFailedSend(t *testing.T) {
+	w, c := newCommittingWorker(t)
+	failed := errors.New("a send failed")
+	failpoint.Set(failpoint.CommitBefore, 1, func() { c.fail(failed) })
+	defer failpoint.Reset()
+	stepCancel(t, w)
+	if w.drain() || !errors.Is(w.failures.last, failed) {
+		t.Errorf("the worker reports %v, want the error of the send", w.failures.last)
 	}
 }
 

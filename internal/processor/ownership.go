@@ -43,8 +43,12 @@ func (w *worker) stopPartition(err error) {
 }
 
 // restart discards the engine, releases the journal, and restores all owned partitions from the
-// log.
+// log. It first waits for any commit in flight, whose result must not reach the new engine.
 func (w *worker) restart() {
+	if w.pipeline.inFlight != nil {
+		<-w.pipeline.inFlight // discard the result; the restore learns it from the journal
+		w.pipeline.inFlight = nil
+	}
 	decline(w.engine.Discard())
 	w.saveSuspects()
 	w.releaseJournal()

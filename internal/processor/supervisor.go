@@ -75,17 +75,13 @@ func (w *worker) loop(ctx context.Context) error {
 	return nil
 }
 
-// abandon handles a handler that will not return. It has the engine record the failed attempt, waits for any
-// commit in flight, and restarts the worker, which restores its partitions from the log.
+// abandon handles a handler that will not return. It has the engine record the failed attempt, and
+// restarts the worker, which restores its partitions from the log.
 func (w *worker) abandon(h runningHandler, reason error) {
 	w.cfg.Logger.Error("abandoning a handler or function; restoring the worker's partitions", append(h.describe(), "reason", reason)...)
 	w.engine.AbandonAttempt()
 	w.saveSuspects()
 	w.endRecording()
-	if w.pipeline.inFlight != nil {
-		<-w.pipeline.inFlight // discard the result; the restore learns it from the journal
-		w.pipeline.inFlight = nil
-	}
 	w.restart()
 }
 

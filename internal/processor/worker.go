@@ -465,11 +465,7 @@ func (w *worker) takeDelivered() (undelivered int) {
 		return 0
 	}
 	if err := c.failure(); err != nil {
-		// If a commit is in flight, postpone the restart: its result must be reported to the
-		// current engine first.
-		if w.pipeline.inFlight == nil {
-			w.restartAfterFailure(err)
-		}
+		w.restartAfterFailure(err)
 		return 0
 	}
 	delivered, undelivered := c.take()
