@@ -263,7 +263,8 @@ func implicitAck(t *testing.T) {
 
 // rejectFirstRequests makes the proxy reject each producer's first request for each partition of
 // the matching topics. The proxy delays the rejection until it has forwarded the producer's second
-// request, or for at most one second.
+// request, or until two seconds after the first. Responses on a connection are in order, so delays that began with the
+// responses would add up, and the producer would time out.
 func rejectFirstRequests(proxy *kafkaProxy, match func(topic string) bool) (rejected *atomic.Int64) {
 	type stream struct {
 		producer  int64
@@ -277,7 +278,13 @@ func rejectFirstRequests(proxy *kafkaProxy, match func(topic string) bool) (reje
 		return stream{batch.ProducerID, r.topics[0], partition.Partition}
 	}
 	var mu sync.Mutex
-	second := map[stream]chan struct{}{}
+	release := map[stream]chan struct{}{}
+	allow := func(c chan struct{}) {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
 	rejected = new(atomic.Int64)
 	proxy.judge(func(r *request) verdict {
 		if r.key != kmsg.Produce || !match(r.topics[0]) {
@@ -286,27 +293,23 @@ func rejectFirstRequests(proxy *kafkaProxy, match func(topic string) bool) (reje
 		mu.Lock()
 		defer mu.Unlock()
 		s := streamOf(r)
-		if second[s] == nil {
-			second[s] = make(chan struct{}, 1)
-			rejected.Add(1)
-			return notLeader
+		if c := release[s]; c != nil {
+			allow(c)
+			return forward
 		}
-		select {
-		case second[s] <- struct{}{}:
-		default:
-		}
-		return forward
+		c := make(chan struct{}, 1)
+		release[s] = c
+		time.AfterFunc(2*time.Second, func() { allow(c) })
+		rejected.Add(1)
+		return notLeader
 	}, func(r *request) {
 		if r.verdict != notLeader {
 			return
 		}
 		mu.Lock()
-		passed := second[streamOf(r)]
+		c := release[streamOf(r)]
 		mu.Unlock()
-		select {
-		case <-passed:
-		case <-time.After(time.Second):
-		}
+		<-c
 	})
 	return rejected
 }
