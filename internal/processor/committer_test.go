@@ -78,35 +78,54 @@ func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 	}
 }
 
-// stepCancel puts a record in the open batch of a worker that has no partitions yet.
-func stepCancel(t *testing.T, w *worker) {
+// cancelRecords returns one record for tp, which cancels the transaction id until expires.
+func cancelRecords(t *testing.T, tp record.TopicPartition, id txn.ID, expires time.Time) []record.Record {
 	t.Helper()
-	tp, id := adoptEmpty(w), txn.NewID()
-	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:]}}})
+	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: expires.UnixMilli()}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.engine.Step(engine.Input{Now: time.Now, Records: []record.Record{{Topic: tp.Topic, Value: cancel}}})
+	return []record.Record{{Topic: tp.Topic, Value: cancel}}
+}
+
+// stepCancel puts a record in the open batch of a worker that has no partitions yet.
+func stepCancel(t *testing.T, w *worker) {
+	t.Helper()
+	w.engine.Step(engine.Input{Now: time.Now, Records: cancelRecords(t, adoptEmpty(w), txn.NewID(), time.Now())})
 }
 
 // A restart replaces the engine, so it must dispose of the commit in flight. The new engine would panic on the result of
 // a successful commit, and a cancelled one would cause a second restart.
 func TestRestartWhileCommitIsInFlight(t *testing.T) {
-	for _, committed := range []bool{false, true} {
-		t.Run("committed="+strconv.FormatBool(committed), func(t *testing.T) {
-			w, _ := newCommittingWorker(t)
-			stepCancel(t, w)
-			w.startCommit(true)
-			if committed {
-				await(t, "the commit has ended", func() bool { return len(w.pipeline.inFlight) > 0 })
-			}
-			gap := errors.New("offsets were deleted before they were processed")
-			w.restartAfterFailure(gap)
-			w.drain()
-			if w.status.counts.Lost != 1 || !errors.Is(w.failures.last, gap) {
-				t.Errorf("the worker restarted %d times, last because of %q", w.status.counts.Lost, w.failures.last)
-			}
-		})
+	cause := errors.New("the cause of the restart")
+	restarts := map[string]func(*worker, *committer){
+		"deleted offsets": func(w *worker, _ *committer) { w.restartAfterFailure(cause) },
+		"failed send": func(w *worker, c *committer) {
+			c.fail(cause)
+			w.takeDelivered()
+		},
+	}
+	for name, restart := range restarts {
+		for _, committed := range []bool{false, true} {
+			t.Run(name+"/committed="+strconv.FormatBool(committed), func(t *testing.T) {
+				w, c := newCommittingWorker(t)
+				stepCancel(t, w)
+				w.startCommit(true)
+				if committed {
+					await(t, "the commit has ended", func() bool { return len(w.pipeline.inFlight) > 0 })
+				}
+				restart(w, c)
+				if w.pipeline.committer.Load() != nil || w.pipeline.inFlight != nil {
+					t.Error("the worker still has its committer or the commit")
+				}
+				w.drain()
+				if w.status.counts.Lost != 1 || !errors.Is(w.failures.last, cause) {
+					t.Errorf("the worker restarted %d times, last because of %q", w.status.counts.Lost, w.failures.last)
+				}
+			})
+		}
 	}
 }
 
@@ -127,13 +146,7 @@ func TestCancelledAppendReportsFailedSend(t *testing.T) {
 func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	tp, id, now := adoptEmpty(w), txn.NewID(), time.Now()
-	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{
-		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: now.UnixMilli()}},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, records := range [][]record.Record{{{Topic: tp.Topic, Value: cancel}}, nil} {
+	for _, records := range [][]record.Record{cancelRecords(t, tp, id, now), nil} {
 		w.engine.Step(engine.Input{Now: func() time.Time { return now }, Records: records})
 		w.engine.Tick()
 		w.checkpointer.dirty = false // the last batch was a checkpoint
