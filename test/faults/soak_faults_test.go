@@ -88,7 +88,16 @@ func (s *soakRun) processFaults() []soakFault {
 			},
 			soakFault{
 				name: "worker frozen at " + string(point), victims: s.workers, begin: freeze,
-				spring: func(victims []*resident) *resident { return s.spring(victims, trap{FreezeAt: at}) },
+				spring: func(victims []*resident) *resident {
+					r := s.spring(victims, trap{FreezeAt: at})
+					// The worker stops itself after it has claimed the trap. If it were stopped and resumed
+					// in between, it would then stop for good.
+					var status syscall.WaitStatus
+					if _, err := syscall.Wait4(r.cmd.Process.Pid, &status, syscall.WUNTRACED, nil); err != nil || !status.Stopped() {
+						s.t.Fatalf("%s has not stopped in its trap: status %#x, error %v", r.name, status, err)
+					}
+					return r
+				},
 			},
 		)
 	}
