@@ -164,7 +164,8 @@ func (f *commitFailures) conditions(owned []record.TopicPartition, restoring boo
 	for _, tp := range owned {
 		out = append(out, engine.Condition{
 			Partition: tp, Reason: stallCommitsFailing, Cause: "the worker's commits keep failing: " + f.last.Error(),
-			Remedy: "check that the journal topic has enough in-sync replicas and accepts messages of kafka.max_message_bytes",
+			Remedy: "check that the journal topic, and any topic that the cause names, " +
+				"has enough in-sync replicas and accepts messages of kafka.max_message_bytes",
 		})
 	}
 	return out
