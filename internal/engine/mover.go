@@ -89,7 +89,12 @@ func (m *Mover) partition(key string) int32 {
 }
 
 // State adds the next state record of an old partition.
-func (m *Mover) State(r record.Record) error { return m.parts[r.Partition].state.AddState(r) }
+func (m *Mover) State(r record.Record) error {
+	if err := m.parts[r.Partition].state.AddState(r); err != nil {
+		return txn.Errorf(errcode.DataLoss, "%w", err)
+	}
+	return nil
+}
 
 // Change adds the next storage record of an old partition, starting at the applied offset.
 func (m *Mover) Change(r record.Record) error {
@@ -100,7 +105,7 @@ func (m *Mover) Change(r record.Record) error {
 	p.end, p.number = r.Offset+1, r.Sequence
 	c, err := record.DecodeChange(r.Value)
 	if err != nil {
-		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+		return txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
 	if block := c.GetOutcomes(); block != nil {
 		return m.moveBlock(block, c.GetCutNumber())
@@ -256,7 +261,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, rec) // the transaction may arrive at any partition
 			default:
-				err = fmt.Errorf("unknown kind of state record: %T", k)
+				err = txn.Errorf(errcode.DataLoss, "unknown kind of state record: %T", k)
 			}
 			if err != nil {
 				return nil, n, err
@@ -352,7 +357,7 @@ func (m *Mover) errGap(partition int, g *gap) error {
 func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, cutNumber uint64) error {
 	records, err := idempotency.Records(block)
 	if err != nil {
-		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
+		return txn.Errorf(errcode.DataLoss, "storage topic %s: %w", m.move.From.Storage, err)
 	}
 	builders := make([]idempotency.Builder, m.move.Partitions)
 	for _, rec := range records {

@@ -156,6 +156,33 @@ func TestRepartitionRejectsLargeBacklog(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
+// A repartition that cannot read the old partitions must say that it has changed nothing.
+func TestRepartitionReportsFailedRead(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	before, u := w.version(t), w.prepare(t, t.Context(), 5)
+	admin, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	first, second := u.Repartitions()[0], u.Repartitions()[1]
+	_, err = repartition.Run(t.Context(), w.stream, w.cfg, u, "test", func(line string) {
+		if strings.HasPrefix(line, first.Concern+":") { // it has been copied
+			topic := w.cfg.Names().Of(second.Concern, topology.KindState, second.FromGeneration)
+			if err := admin.DeleteTopics(t.Context(), []string{topic}); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	if txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "nothing was changed, try again") {
+		t.Errorf("got %v, want UNAVAILABLE and the remedy", err)
+	}
+	if now := w.version(t); now != before {
+		t.Errorf("version %d after %d", now, before)
+	}
+}
+
 // A version record that arrives after processors have resumed on the old partitions must be
 // ignored, because the new partitions do not include the transactions that have run since then.
 func TestRepartitionIgnoresLateVersion(t *testing.T) {

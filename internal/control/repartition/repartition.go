@@ -164,7 +164,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if done == nil {
-		return nil, r.explainFailure(ctx, err)
+		return nil, r.explainFailure(ctx, errUnchanged(err))
 	}
 	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
 	r.alter(ctx)
@@ -198,6 +198,19 @@ func (r *Change) explainFailure(ctx context.Context, failure error) error {
 	return txn.Errorf(errcode.Aborted,
 		"%s published version %d at the same time; this update changed nothing, so review the changes and try again",
 		current.GetAuthor(), current.GetVersion())
+}
+
+// errUnchanged tells the operator that a failure came before the commit point. A refusal, which names its own
+// remedy, is returned as it is.
+func errUnchanged(failure error) error {
+	switch code := txn.CodeOf(failure); code {
+	case errcode.Aborted, errcode.FailedPrecondition:
+		return failure
+	case errcode.Internal, errcode.Unavailable: // Internal is also the code of a timeout or a Kafka error
+		return txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", failure)
+	default:
+		return txn.Errorf(code, "nothing was changed: %w", failure)
+	}
 }
 
 func errSuperseded(author string) error {
@@ -291,7 +304,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 	r.owned, r.topics = map[record.TopicPartition]bool{}, map[string]engine.Topics{}
 	exist, err := r.admin.Topics(ctx)
 	if err != nil {
-		return txn.Errorf(errcode.Unavailable, "%w", err)
+		return err
 	}
 	add := func(name string, generation uint32, partitions int32) {
 		topics := r.topicsOf(name, generation)
@@ -355,10 +368,8 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	r.progress(fmt.Sprintf("processors stopped after %v", r.since()))
 	failpoint.Hit(failpoint.RepartitionOwned)
 	settled, err := processor.Recover(ctx, r.log, r.admin, r.group, r.topics, r.all, r.announcement)
-	if txn.CodeOf(err) == errcode.DataLoss {
-		return nil, txn.Errorf(errcode.DataLoss, "nothing was changed: %w", err)
-	} else if err != nil {
-		return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+	if err != nil {
+		return nil, err
 	}
 	r.offsets = map[record.TopicPartition]int64{}
 	for tp, at := range settled {
@@ -383,7 +394,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 			_, err = processor.WriteReport(ctx, r.producer, r.old.CutTopic(), mover.report)
 		}
 		if err != nil {
-			return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+			return nil, err
 		}
 		for i := range m.Partitions {
 			offsets[record.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
@@ -452,7 +463,7 @@ func (r *Change) moveConcern(
 	}
 	applied, err := r.admin.GroupPositions(ctx, r.old.TargetGroup(r.cfg.Primary().GetName()), storage)
 	if err != nil {
-		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
+		return nil, engine.Moved{}, err
 	}
 	appliedOffsets := make([]record.AppliedOffset, m.FromPartitions)
 	var cutNumber uint64
@@ -464,7 +475,7 @@ func (r *Change) moveConcern(
 	// could report a stale one.
 	ends, err := r.probe(ctx, process)
 	if err != nil {
-		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+		return nil, engine.Moved{}, err
 	}
 	mover := engine.NewMover(engine.Move{
 		Concern: m.Concern, Generation: m.FromGeneration, From: from, To: to, Partitions: m.Partitions,
