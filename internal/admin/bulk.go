@@ -11,8 +11,8 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// itemTimeout bounds the work on one item of a bulk request or a redrive.
-const itemTimeout = 10 * time.Second
+// itemWait is how long a bulk request or a redrive waits for the response of one transaction, once that is due.
+const itemWait = 5 * time.Second
 
 // CancelTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
@@ -64,6 +64,7 @@ func (s *Service) bulk(
 		return nil, err
 	}
 	defer log.close()
+	log.maxWait = itemWait
 	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d transactions: %s",
 		len(out.GetItems()), filterText(in.GetFilter())), nil)
 	if err != nil {
@@ -86,15 +87,13 @@ func (s *Service) bulk(
 }
 
 // bulkItem calls the function do for one transaction of a bulk request. If the transaction does not
-// end within itemTimeout, for example because its partition is paused, bulkItem returns its current
+// end within maxWait, for example because its partition is paused, bulkItem returns its current
 // state so that the remaining transactions are not delayed.
 func (l *platformLog) bulkItem(ctx context.Context, id string, do transactionFunc) (adminv1.TransactionStatus_State, error) {
 	parsed, err := txn.ParseID(id)
 	if err != nil {
 		return 0, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, itemTimeout)
-	defer cancel()
 	t, err := do(l, ctx, parsed)
 	if err != nil {
 		return 0, err

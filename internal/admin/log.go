@@ -26,6 +26,9 @@ type platformLog struct {
 	cfg    *Config
 	topics *kafkalog.Log
 	reader txnlog.Reader
+	// maxWait, unless it is 0, limits each wait for a transaction's response. It never interrupts a read of the
+	// state topics, whose duration depends on their size.
+	maxWait time.Duration
 }
 
 // openLog returns a platformLog. The caller must close it.

@@ -89,6 +89,9 @@ func (s *Service) Discard(ctx context.Context, in *adminv1.RedriveRequest) (*adm
 // responseReserve is the part of a caller's timeout that is reserved for sending the response.
 const responseReserve = time.Second
 
+// sendTimeout bounds the writes for one dead letter.
+const sendTimeout = 10 * time.Second
+
 func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
@@ -208,7 +211,7 @@ func (d *redriver) run(ctx context.Context, selected []*deadLetter) error {
 	}
 	for i, item := range d.out.GetItems() {
 		if id, ok := sent[i]; ok && ctx.Err() == nil {
-			state, failure, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
+			state, failure, err := d.awaitOutcome(ctx, id)
 			if err != nil {
 				return err
 			}
@@ -279,7 +282,7 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 	}
 	d.lastSend = time.Now()
 	// Once the redrive has started, finish it even if the caller has stopped waiting.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), itemTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sendTimeout)
 	defer cancel()
 	failpoint.Hit(failpoint.RedriveBefore)
 	if r.decision == nil {
@@ -359,8 +362,8 @@ func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postpo
 // awaitPredecessor waits for transaction id to end. That transaction is the redrive of earlier, a dead
 // letter older than r. If r must be postponed, awaitPredecessor returns the reason.
 func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
-	state, _, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
-	switch old := d.cfg.Now().Sub(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {
+	state, _, err := d.awaitOutcome(ctx, id)
+	switch old := d.cfg.Now().Sub(time.UnixMilli(earlier.updateMs)) > maxDeadline+sendTimeout; {
 	case err != nil:
 		return nil, err
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
@@ -373,16 +376,15 @@ func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter,
 	return nil, nil
 }
 
-// awaitOutcome waits up to limit for a transaction to end. It returns the transaction's state, the
-// transaction's error, and any error in reading the log.
-func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID, limit time.Duration) (adminv1.TransactionStatus_State, error, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
+// awaitOutcome waits for a redriven transaction to end, until its deadline has passed. It returns the
+// transaction's state, the transaction's error, and any error in reading the log.
+func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID) (adminv1.TransactionStatus_State, error, error) {
 	log, err := d.cfg.openLog()
 	if err != nil {
 		return 0, nil, err
 	}
 	defer log.close()
+	log.maxWait = d.deadline() + itemWait
 	t, err := log.await(ctx, id)
 	if err != nil {
 		return 0, nil, err

@@ -37,7 +37,7 @@ func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction,
 	if err != nil || t.State() != txnlog.StateUnknown || time.Since(id.Time()).Abs() > txnlog.ClockSkew {
 		return t, err
 	}
-	wait, cancel := waitContext(ctx)
+	wait, cancel := l.waitContext(ctx)
 	defer cancel()
 	soon, cancelSoon := context.WithTimeout(wait, flushTimeout)
 	defer cancelSoon()
@@ -59,7 +59,7 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 			return t, err
 		}
 	}
-	wait, cancel := waitContext(ctx)
+	wait, cancel := l.waitContext(ctx)
 	defer cancel()
 	return awaitEnd(ctx, wait, lookup)
 }
@@ -68,10 +68,15 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 func mayHaveExpired(id txn.ID) bool { return time.Since(id.Time()) > txnlog.OutcomeRetention }
 
 // waitContext returns a context that expires before ctx, leaving enough time to read the state
-// topics afterward.
-func waitContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	if at, ok := ctx.Deadline(); ok {
-		return context.WithDeadline(ctx, at.Add(-min(stateReadReserve, time.Until(at)/2)))
+// topics afterward, and after maxWait at the latest.
+func (l *platformLog) waitContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	at, limited := ctx.Deadline()
+	at = at.Add(-min(stateReadReserve, time.Until(at)/2))
+	switch {
+	case l.maxWait > 0 && (!limited || time.Until(at) > l.maxWait):
+		return context.WithTimeout(ctx, l.maxWait)
+	case limited:
+		return context.WithDeadline(ctx, at)
 	}
 	return context.WithCancel(ctx)
 }
@@ -113,7 +118,7 @@ func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transactio
 	if err := l.broadcastCancel(ctx, id, time.Now()); err != nil {
 		return nil, err
 	}
-	wait, cancel := waitContext(ctx)
+	wait, cancel := l.waitContext(ctx)
 	defer cancel()
 	soon, cancelSoon := context.WithTimeout(wait, cancelResponseTimeout)
 	defer cancelSoon()
@@ -195,7 +200,7 @@ func (l *platformLog) unstick(ctx context.Context, id txn.ID, abandon bool) (*tx
 	if err := l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: retry}}); err != nil {
 		return nil, err
 	}
-	wait, cancel := waitContext(ctx)
+	wait, cancel := l.waitContext(ctx)
 	defer cancel()
 	if err := lookup.Await(wait); err != nil {
 		return nil, err

@@ -1,0 +1,57 @@
+package admin
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// longLog behaves like a log that takes a minute to read, without taking that time.
+type longLog struct{ txnlog.Log }
+
+func (l longLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	if at, ok := ctx.Deadline(); ok && time.Until(at) < time.Minute {
+		return context.DeadlineExceeded
+	}
+	return l.Log.Read(ctx, from, until, fn)
+}
+
+// The limit on the wait for one transaction must not interrupt the reads of the state topics. Otherwise no saga can be
+// retried while those are long. No processor runs in this test, so no response arrives.
+func TestBulkItemOutlastsSlowRead(t *testing.T) {
+	l, id := newFixture(t), txn.NewID()
+	l.write(l.names.Of("thing", topology.KindState, 1), 1, func(int) (string, proto.Message) {
+		return "v", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
+			Stuck: true, Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}},
+		}}}
+	})
+	log, err := l.openLog()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.close()
+	log.reader.Log, log.maxWait = longLog{log.topics}, 100*time.Millisecond
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	for name, do := range map[string]transactionFunc{"retry": (*platformLog).retry, "cancel": (*platformLog).cancel} {
+		if state, err := log.bulkItem(ctx, id.String(), do); err != nil || state != adminv1.TransactionStatus_STATE_STUCK {
+			t.Errorf("%s: got %v, %v; want the current state", name, state, err)
+		}
+	}
+	if at, _ := ctx.Deadline(); time.Until(at) < time.Minute {
+		t.Error("the wait for a response was not limited")
+	}
+	ends, err := log.topics.End(ctx, log.topics.Layout().Partitions(txnlog.KindProcess))
+	if end := ends[record.TopicPartition{Topic: l.names.Of("thing", topology.KindProcess, 1)}]; err != nil || end != 2 {
+		t.Errorf("the process partition has %d records, want the retry and the cancel (%v)", end, err)
+	}
+}
