@@ -348,7 +348,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 // errGap reports that an old partition lacks messages. Only a processor can dead-letter them.
 func (m *Mover) errGap(partition int, g *gap) error {
 	return txn.Errorf(errcode.FailedPrecondition,
-		"nothing was changed: %s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
+		"%s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
 		m.move.From.Process, partition, g)
 }
 

@@ -166,8 +166,7 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 		return fmt.Errorf("publish version %d: %w", version.GetVersion(), sendErr)
 	}
 	if won == nil && version.GetAnnouncement() != 0 {
-		return txn.Errorf(errcode.Aborted,
-			"processors resumed before version %d was published, so nothing was changed; try again", version.GetVersion())
+		return txn.Errorf(errcode.Aborted, "processors resumed before version %d was published", version.GetVersion())
 	}
 	if !proto.Equal(won, version) {
 		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; review the changes and try again",

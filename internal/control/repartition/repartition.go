@@ -45,8 +45,8 @@ type Result struct {
 // all process partitions, writes the initial contents of the new partitions, and publishes the new
 // version. Publishing the version is the commit point.
 //
-// Run passes status messages to progress. An error with code Aborted or FailedPrecondition means
-// that nothing was changed, and that the processors continue as before.
+// Run passes status messages to progress. An error from before the commit point says that nothing
+// was changed. The processors then continue as before.
 func Run(
 	ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string),
 ) (*Result, error) {
@@ -113,12 +113,13 @@ func (r *Change) Run(ctx context.Context) (*Result, error) {
 func (r *Change) Open(ctx context.Context) (err error) {
 	r.admin, err = kafka.NewAdmin(r.log)
 	if err != nil {
-		return err
+		return errUnchanged(err)
 	}
 	if err = r.prepare(ctx); err != nil {
 		r.admin.Close()
+		return errUnchanged(err)
 	}
-	return err
+	return nil
 }
 
 // Close closes the connections that Open made.
@@ -150,7 +151,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		}
 	}()
 	if announceErr != nil { // the announcement may have been written anyway
-		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", announceErr)
+		return nil, errUnchanged(txn.Errorf(errcode.Aborted, "%w", announceErr))
 	}
 	failpoint.Hit(failpoint.RepartitionAnnounced)
 	work, cancel := context.WithTimeout(ctx, registry.RepartitionLease-5*time.Second)
@@ -164,7 +165,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if done == nil {
-		return nil, r.explainFailure(ctx, errUnchanged(err))
+		return nil, errUnchanged(r.explainFailure(ctx, err))
 	}
 	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
 	r.alter(ctx)
@@ -192,30 +193,36 @@ func (r *Change) checkSuperseded(ctx context.Context) error {
 // meantime, since that is then the likely cause.
 func (r *Change) explainFailure(ctx context.Context, failure error) error {
 	current, err := registry.Current(ctx, r.log, r.old)
-	if err != nil || failure == nil || current.GetVersion() == r.update.Current.GetVersion() {
+	if err != nil || current.GetVersion() == r.update.Current.GetVersion() {
 		return failure
 	}
-	return txn.Errorf(errcode.Aborted,
-		"%s published version %d at the same time; this update changed nothing, so review the changes and try again",
-		current.GetAuthor(), current.GetVersion())
+	return errOutdated(current)
 }
 
-// errUnchanged tells the operator that a failure came before the commit point. A refusal, which names its own
-// remedy, is returned as it is.
+// errUnchanged tells the operator that a failure came before the commit point, and whether another attempt may succeed.
+// A refusal names its own remedy.
 func errUnchanged(failure error) error {
-	switch code := txn.CodeOf(failure); code {
-	case errcode.Aborted, errcode.FailedPrecondition:
-		return failure
-	case errcode.Internal, errcode.Unavailable: // Internal is also the code of a timeout or a Kafka error
-		return txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", failure)
+	e := txn.Errorf(txn.CodeOf(failure), "%w", failure)
+	cause := strings.Replace(e.Message, errcode.Name(e.Code)+": ", "", 1)
+	switch e.Code {
+	case errcode.Internal: // also the code of a timeout or a Kafka error
+		e.Code = errcode.Unavailable
+		fallthrough
+	case errcode.Unavailable, errcode.DeadlineExceeded, errcode.Aborted:
+		e.Message = "nothing was changed, try again: " + cause
 	default:
-		return txn.Errorf(code, "nothing was changed: %w", failure)
+		e.Message = "nothing was changed: " + cause
 	}
+	return e
 }
 
 func errSuperseded(author string) error {
-	return txn.Errorf(errcode.Aborted,
-		"%s is changing the platform at the same time; nothing was changed, so review the changes and try again", author)
+	return txn.Errorf(errcode.Aborted, "%s is changing the platform at the same time; review those changes first", author)
+}
+
+func errOutdated(current *rkcyv1.PlatformVersion) error {
+	return txn.Errorf(errcode.Aborted, "%s published version %d in the meantime; review those changes first",
+		current.GetAuthor(), current.GetVersion())
 }
 
 // alter applies the new settings of existing topics. If it fails, maintenance applies them later.
@@ -243,7 +250,7 @@ func (r *Change) prepare(ctx context.Context) error {
 			specs = append(specs, a.Topic)
 		case rollout.ActionAddPartitions:
 			if err := r.admin.AddPartitions(ctx, a.Topic.Name, a.Topic.Partitions); err != nil {
-				return txn.Errorf(errcode.Unavailable, "%w", err)
+				return err
 			}
 		case rollout.ActionAlterTopic: // applied later, after the version is published
 		case rollout.ActionPublish:
@@ -251,7 +258,7 @@ func (r *Change) prepare(ctx context.Context) error {
 	}
 	made, err := r.admin.EnsureTopics(ctx, specs)
 	if err != nil {
-		return txn.Errorf(errcode.Unavailable, "%w", err)
+		return err
 	}
 	if len(made) < len(specs) { // a topic already exists, so someone else created it after the change was planned
 		return errSuperseded("another operator")
@@ -266,8 +273,7 @@ func (r *Change) prepare(ctx context.Context) error {
 	r.state, err = registry.Read(ctx, r.log, r.old)
 	if err == nil {
 		if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
-			err = txn.Errorf(errcode.Aborted, "%s published version %d in the meantime; review the changes and try again",
-				current.GetAuthor(), current.GetVersion())
+			err = errOutdated(current)
 		}
 	}
 	if err == nil {
@@ -291,7 +297,7 @@ func (r *Change) checkPauses() error {
 			if s := op.GetScope(); s.GetTarget() == "" && s.GetConcern() == m.Concern && s.GetPartition() >= 0 {
 				return txn.Errorf(errcode.FailedPrecondition,
 					"%s is paused by %s (%s), and repartitioning would change which keys it contains; "+
-						"resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
+						"resume it first, or pause the whole Concern and then resume the partition",
 					registry.ScopeText(s), op.GetAuthor(), op.GetReason()).With(errdetail.Concern, m.Concern)
 			}
 		}
@@ -343,8 +349,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 		}
 		if ctx.Err() != nil {
 			return txn.Errorf(errcode.FailedPrecondition,
-				"not all processors stopped in time: %v. Nothing was changed; "+
-					"look for processes of an older version with the command \"status\"", holder)
+				"not all processors stopped in time: %v; look for processes of an older version with the command \"status\"", holder)
 		}
 	}
 }
@@ -405,7 +410,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 			m.Concern, moved.State, moved.Changes, moved.Process, r.since()))
 	}
 	if err := r.group.CommitOffsets(offsets); err != nil { // fails if the Change has been removed from the group
-		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", err)
+		return nil, txn.Errorf(errcode.Aborted, "%w", err)
 	}
 	failpoint.Hit(failpoint.RepartitionRead)
 	if err := r.publish(ctx, version); err != nil {
@@ -439,7 +444,7 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 	case proto.Equal(state.Version(version.GetVersion()), version):
 		return nil
 	}
-	return txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", publishErr)
+	return txn.Errorf(errcode.Aborted, "%w", publishErr)
 }
 
 // concernMove holds the initial records of a Concern's new partitions.
