@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 )
 
 // span is a range of rounds, without end.
@@ -31,6 +33,21 @@ func outages(rounds []round) (all []span) {
 		}
 	}
 	return all
+}
+
+// describe lists the rounds of the outages that are long enough to be judged.
+func describe(rounds []round) string {
+	var text strings.Builder
+	for _, o := range outages(rounds) {
+		for i := o.begin; i < o.end && o.end-o.begin >= noticeRounds; i++ {
+			r := rounds[i]
+			fmt.Fprintf(&text, "\nround %d: %d served, %d waiting, %d failed (%v)", i, r.served, r.waiting, r.failed, r.failure)
+			if r.checked > 0 {
+				fmt.Fprintf(&text, "; status took %v, red: %t", r.checked.Round(time.Millisecond), r.red)
+			}
+		}
+	}
+	return text.String()
 }
 
 // judge returns an error if status or the alerts have missed an outage.

@@ -47,6 +47,9 @@ type round struct {
 	served, failed, waiting int
 	// red is set if a run of status that began in the round has failed.
 	red bool
+	// failure is the last error among the failed requests. checked is how long that run of status took.
+	failure error
+	checked time.Duration
 	// samples maps each series that the rules use to its value.
 	samples map[string]string
 }
@@ -81,7 +84,7 @@ func Start(t testing.TB) *Watch {
 		if err := judge(w.rounds, w.rules); errors.Is(err, exec.ErrNotFound) {
 			t.Logf("the alerts were not checked: %v", err)
 		} else if err != nil {
-			t.Error(err)
+			t.Errorf("%v%s", err, describe(w.rounds))
 		}
 	})
 	return w
@@ -150,6 +153,7 @@ func (w *Watch) count(ctx context.Context, call func() error) error {
 	w.current.waiting--
 	if failed {
 		w.current.failed++
+		w.current.failure = err
 	} else {
 		w.current.served++
 	}
@@ -205,10 +209,11 @@ func (w *Watch) runStatus(ctx context.Context, failing <-chan struct{}) {
 		run, at := w.status, len(w.rounds)-1
 		w.mu.Unlock()
 		limited, cancel := context.WithTimeout(ctx, statusTimeout)
+		began := time.Now()
 		red := run(limited) != nil && ctx.Err() == nil
 		cancel()
 		w.mu.Lock()
-		w.rounds[at].red = red
+		w.rounds[at].red, w.rounds[at].checked = red, time.Since(began)
 		w.mu.Unlock()
 	}
 }
