@@ -25,15 +25,37 @@ func (l longLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([
 	return l.Log.Read(ctx, from, until, fn)
 }
 
-// The limit on the wait for one transaction must not interrupt the reads of the state topics. Otherwise no saga can be
-// retried while those are long. No processor runs in this test, so no response arrives.
-func TestBulkItemOutlastsSlowRead(t *testing.T) {
+// newStuckFixture returns a platform with one stuck transaction. No processor runs, so no response arrives.
+func newStuckFixture(t *testing.T) (*fixture, txn.ID) {
+	t.Helper()
 	l, id := newFixture(t), txn.NewID()
 	l.write(l.names.Of("thing", topology.KindState, 1), 1, func(int) (string, proto.Message) {
 		return "v", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
 			Stuck: true, Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}},
 		}}}
 	})
+	return l, id
+}
+
+// A transaction that does not respond must not use up the deadline of the whole request.
+func TestBulkRequestLimitsWaitPerItem(t *testing.T) {
+	l, id := newStuckFixture(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	out, err := l.RetryTransactions(ctx, &adminv1.BulkRequest{All: true, Reason: "test"})
+	want := &adminv1.BulkItem{TxnId: id.String(), State: adminv1.TransactionStatus_STATE_STUCK}
+	if err != nil || len(out.GetItems()) != 1 || !proto.Equal(out.GetItems()[0], want) {
+		t.Errorf("got %v, %v; want %v", out, err, want)
+	}
+	if at, _ := ctx.Deadline(); time.Until(at) < time.Minute {
+		t.Error("the wait for a response was not limited")
+	}
+}
+
+// The limit on the wait for one transaction must not interrupt the reads of the state topics. Otherwise no saga can be
+// retried while those are long.
+func TestBulkItemOutlastsSlowRead(t *testing.T) {
+	l, id := newStuckFixture(t)
 	log, err := l.openLog()
 	if err != nil {
 		t.Fatal(err)
