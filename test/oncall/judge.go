@@ -39,7 +39,10 @@ func outages(rounds []round) (all []span) {
 func describe(rounds []round) string {
 	var text strings.Builder
 	for _, o := range outages(rounds) {
-		for i := o.begin; i < o.end && o.end-o.begin >= noticeRounds; i++ {
+		if o.end-o.begin < noticeRounds {
+			continue
+		}
+		for i := o.begin; i < o.end; i++ {
 			r := rounds[i]
 			fmt.Fprintf(&text, "\nround %d: %d served, %d waiting, %d failed (%v)", i, r.served, r.waiting, r.failed, r.failure)
 			if r.checked > 0 {
