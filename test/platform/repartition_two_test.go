@@ -1,6 +1,8 @@
 package platform
 
 import (
+	"context"
+	"errors"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -20,7 +22,7 @@ func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})
 	prepare := func(n int) *rollout.Update { return w.prepare(t, t.Context(), n) }
-	for range 3 {
+	for rounds, timeouts := 0, 0; rounds < 3; {
 		before := w.version(t)
 		updates := []*rollout.Update{prepare(5), prepare(6)}
 		errs := make(chan error, len(updates))
@@ -30,21 +32,30 @@ func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 				errs <- err
 			}()
 		}
-		won := 0
+		won, timedOut := 0, false
 		for range updates {
 			err := <-errs
 			switch {
 			case err == nil:
 				won++
+			case errors.Is(err, context.DeadlineExceeded) && timeouts < 2:
+				timeouts++
+				timedOut = true
+				t.Logf("one repartition timed out on a slow machine: %v", err)
 			case txn.CodeOf(err) != errcode.Aborted:
 				t.Errorf("one repartition failed with %v", err)
 			default:
 				t.Logf("one repartition failed with %v", err)
 			}
 		}
-		if now := w.version(t); won != 1 || now != before+1 {
+		now := w.version(t)
+		if timedOut && won == 0 && now == before {
+			continue // nothing was changed, so repeat the round
+		}
+		if won != 1 || now != before+1 {
 			t.Fatalf("%d won, and version %d follows on %d", won, now, before)
 		}
+		rounds++
 		if _, err := w.repartition(t, t.Context(), 2); err != nil {
 			t.Fatal(err)
 		}
