@@ -52,8 +52,8 @@ func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 		if timedOut && won == 0 && now == before {
 			continue // nothing was changed, so repeat the round
 		}
-		if won != 1 || now != before+1 {
-			t.Fatalf("%d won, and version %d follows on %d", won, now, before)
+		if timedOut || won != 1 || now != before+1 {
+			t.Fatalf("%d won (timeout: %t), and version %d follows on %d", won, timedOut, now, before)
 		}
 		rounds++
 		if _, err := w.repartition(t, t.Context(), 2); err != nil {
