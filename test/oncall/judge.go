@@ -35,13 +35,15 @@ func outages(rounds []round) (all []span) {
 	return all
 }
 
-// describe lists the rounds of the outages that are long enough to be judged.
+// lastingOutages returns the outages that are long enough to be judged.
+func lastingOutages(rounds []round) []span {
+	return slices.DeleteFunc(outages(rounds), func(o span) bool { return o.end-o.begin < noticeRounds })
+}
+
+// describe lists the rounds of the lasting outages.
 func describe(rounds []round) string {
 	var text strings.Builder
-	for _, o := range outages(rounds) {
-		if o.end-o.begin < noticeRounds {
-			continue
-		}
+	for _, o := range lastingOutages(rounds) {
 		for i := o.begin; i < o.end; i++ {
 			r := rounds[i]
 			fmt.Fprintf(&text, "\nround %d: %d served, %d waiting, %d failed (%v)", i, r.served, r.waiting, r.failed, r.failure)
@@ -56,11 +58,8 @@ func describe(rounds []round) string {
 // judge returns an error if status or the alerts have missed an outage.
 func judge(rounds []round, r rules) error {
 	var missed []error
-	for _, o := range outages(rounds) {
+	for _, o := range lastingOutages(rounds) {
 		n := o.end - o.begin
-		if n < noticeRounds {
-			continue
-		}
 		what := fmt.Sprintf("requests failed for %d rounds of %v, from round %d", n, interval, o.begin)
 		if !slices.ContainsFunc(rounds[o.begin:o.end], func(r round) bool { return r.red }) {
 			missed = append(missed, fmt.Errorf("%s, but status was never red", what))
