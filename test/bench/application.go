@@ -13,15 +13,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
+	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	"github.com/rocketcycle/rocketcycle/test/sale"
 )
 
 const (
@@ -36,6 +39,9 @@ const (
 	appBank     = "bank"
 	appTPCC     = "tpcc"
 	appExchange = "exchange"
+	appSale     = "sale"
+	// appSaleByEvent is appSale with the event as its partition key.
+	appSaleByEvent = "sale by event"
 )
 
 // application returns the rpg example.
@@ -65,8 +71,10 @@ type nodeConfig struct {
 	Roles       node.Roles `json:"roles"`
 	// Active is the number of active processors; 0 is the default.
 	Active int `json:"active,omitempty"`
-	// Preload makes the processors preload all Concerns.
-	Preload bool `json:"preload,omitempty"`
+	// Routing is the platform file's setting; empty is the default.
+	Routing string `json:"routing,omitempty"`
+	// Preload is the setting of all Concerns; nil is the default.
+	Preload *bool `json:"preload,omitempty"`
 	// Session is the session timeout; 0 is the default.
 	Session time.Duration `json:"session_ns,omitempty"`
 
@@ -81,6 +89,10 @@ type nodeConfig struct {
 
 	// JWKS, if set, is the file with the key set of the tokens that the edge requires.
 	JWKS string `json:"jwks,omitempty"`
+	// TokenKey, if set, is the file with the key of the development tokens that identify end users.
+	TokenKey string `json:"token_key,omitempty"`
+	// SkipLocked applies to the handwritten service; see pgxStadium.
+	SkipLocked bool `json:"skip_locked,omitempty"`
 
 	Settings map[string]string `json:"settings,omitempty"`
 	// Tunnel is the address at which the node accepts a transaction's first visit directly from a
@@ -96,6 +108,10 @@ func (c nodeConfig) application() node.Application {
 		return tpccApplication()
 	case appExchange:
 		return exchangeApplication()
+	case appSale: // the bursts take no payments
+		return node.Application(sale.Application(partner.Client{}))
+	case appSaleByEvent:
+		return node.Application(sale.PartitionByEvent(sale.Application(partner.Client{})))
 	default:
 		return application()
 	}
@@ -106,7 +122,7 @@ func (c nodeConfig) platform() platformfile.Config {
 	var concerns []*platformv1.Concern
 	for _, d := range app.Concerns {
 		concerns = append(concerns, &platformv1.Concern{
-			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)), Preload: new(c.Preload),
+			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)), Preload: c.Preload,
 		})
 	}
 	edge := &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")}
@@ -120,6 +136,7 @@ func (c nodeConfig) platform() platformfile.Config {
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{
 		ActiveProcessors: new(strconv.Itoa(max(c.Active, 1))),
+		Routing:          new(cmp.Or(c.Routing, platformv1.Default_File_Routing)),
 		Name:             new(platformName), Environment: new(cmp.Or(c.Environment, platformv1.Default_File_Environment)),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(c.Bootstrap), Extra: c.Settings},
 		Concerns: concerns,
@@ -133,6 +150,19 @@ func (c nodeConfig) platform() platformfile.Config {
 			CacheBytes: new(strconv.FormatInt(cmp.Or(c.CacheBytes, defaults.CacheBytes), 10)),
 		},
 	}})
+}
+
+// tokens returns the issuer of the end users' tokens, or nil. Callers without a token have the admin role.
+func (c nodeConfig) tokens() (*devtoken.Issuer, error) {
+	if c.TokenKey == "" {
+		return nil, nil
+	}
+	issuer, err := devtoken.Load(c.TokenKey)
+	if err != nil {
+		return nil, err
+	}
+	issuer.Open = true
+	return issuer, nil
 }
 
 // prepare creates the topics and tables of a platform.

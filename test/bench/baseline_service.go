@@ -29,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	bankv1 "github.com/rocketcycle/rocketcycle/test/bench/proto/bank/v1"
+	stadiumv1 "github.com/rocketcycle/rocketcycle/test/sale/proto/stadium/v1"
 )
 
 // requestTable holds the idempotency keys of the handwritten service.
@@ -102,7 +103,7 @@ func (r deployer) deployService(ctx context.Context, name string, data dataset) 
 	return d, nil
 }
 
-// runService serves Trade, Transfer and PlaceOrder with pgx, in a child process.
+// runService serves the benchmarked methods with pgx, in a child process.
 func runService(ctx context.Context, cfg nodeConfig) error {
 	heap.Tune(0)
 	pool, err := pgxpool.New(ctx, cfg.DSN)
@@ -110,6 +111,10 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 		return err
 	}
 	defer pool.Close()
+	tokens, err := cfg.tokens()
+	if err != nil {
+		return err
+	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -121,6 +126,7 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 	rpgv1.RegisterRpgServiceServer(streamed, s)
 	bankv1.RegisterBankServer(streamed, s)
 	exchangev1.RegisterExchangeServer(streamed, s)
+	stadiumv1.RegisterStadiumServiceServer(streamed, &pgxStadium{pool: pool, tokens: tokens, skipLocked: cfg.SkipLocked})
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
 	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: l.Addr().String()}, childHooks{})

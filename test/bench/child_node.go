@@ -42,9 +42,13 @@ type restored struct {
 func runNode(ctx context.Context, cfg nodeConfig) error {
 	heap.Tune(choose(cfg.Roles.Processor, cfg.CacheBytes, 0))
 	watch := &restoreWatch{Handler: slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})}
+	tokens, err := cfg.tokens()
+	if err != nil {
+		return err
+	}
 	about := node.Config{
 		Application: cfg.application(), Platform: cfg.platform(), Roles: cfg.Roles, SessionTimeout: cfg.Session,
-		Logger: slog.New(watch),
+		DevTokens: tokens, Logger: slog.New(watch),
 	}
 	about.Cluster.Tunnel.Listen = cfg.Tunnel
 	var database postgres.Reader

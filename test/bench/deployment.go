@@ -36,7 +36,10 @@ type dataset struct {
 }
 
 // deployer runs the workloads that measure deployments.
-type deployer struct{ *runner }
+type deployer struct {
+	*runner
+	network network
+}
 
 // run runs the selected workloads.
 func (r deployer) run(ctx context.Context) (err error) {
@@ -47,6 +50,7 @@ func (r deployer) run(ctx context.Context) (err error) {
 		{wlService, r.service}, {wlCeiling, r.ceiling}, {wlPublished, r.published}, {wlLatency, r.latency},
 		{wlOverload, r.overload}, {wlIdle, r.idle}, {wlScale, r.scale}, {wlScaleOut, r.scaleOut}, {wlColocation, r.colocation},
 		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlExchange, r.exchange}, {wlReplicated, r.replicated},
+		{wlSale, r.sale}, {wlDelayedSale, r.delayedSale}, {wlDelayedTrades, r.delayedTrades},
 		{wlRules, r.rules}, {wlBytes, r.bytes}, {wlMemory, r.memory},
 		{wlHold, r.hold}, // last, because PostgreSQL's work on its large tables would slow down the baselines
 	} {
@@ -135,7 +139,7 @@ func (r deployer) newDeployment(ctx context.Context, system, dsn string, cfg nod
 	if err != nil {
 		return nil, err
 	}
-	d := &deployment{deployer: r, system: system, cfg: cfg, data: data, db: db}
+	d := &deployment{deployer: r, system: system, cfg: r.network.route(cfg), data: data, db: db}
 	if data.insert != "" {
 		_, err = db.Exec(ctx, data.insert, data.rows)
 	}
@@ -390,4 +394,4 @@ func (r deployer) record(one ratio, values ...float64) {
 }
 
 // preload configures a deployment to preload its instances.
-func preload(c *nodeConfig) { c.Preload = true }
+func preload(c *nodeConfig) { c.Preload = new(true) }

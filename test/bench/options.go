@@ -34,6 +34,9 @@ type options struct {
 	OpaqueKeys    bool          `json:"opaque_keys,omitempty"`
 	Quick         bool          `json:"quick"`
 	scalingSizes
+	// Bursts names the bursts of the "sale" workload, and Buyers is the size of each.
+	Bursts []string `json:"bursts,omitempty"`
+	Buyers int      `json:"buyers,omitempty"`
 	// Phase is the duration of each phase of the "database" workload, in which PostgreSQL is healthy, then slow,
 	// then down, and then healthy again.
 	Phase time.Duration `json:"phase_ns"`
@@ -78,6 +81,10 @@ const (
 	wlBytes      = "bytes"
 	wlMemory     = "memory"
 	wlRules      = "rules"
+	wlSale       = "sale"
+	// These two add the delay of a network to each round trip to the database and the broker.
+	wlDelayedSale   = "delayed-sale"
+	wlDelayedTrades = "delayed-trades"
 )
 
 // The workloads that measure one component.
@@ -119,7 +126,8 @@ const (
 func defaultWorkloads() []string {
 	return []string{
 		wlHold, wlService, wlCeiling, wlPublished, wlLatency, wlOverload, wlIdle, wlScale, wlScaleOut, wlColocation,
-		wlFailover, wlMisses, wlTPCC, wlExchange, wlReplicated, wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
+		wlFailover, wlMisses, wlTPCC, wlExchange, wlReplicated, wlSale, wlDelayedSale, wlDelayedTrades,
+		wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
 	}
 }
 
@@ -138,7 +146,7 @@ const (
 
 func parseOptions(args []string) (options, error) {
 	var o options
-	var workloads, brokers, inFlight, settings, instances, partitionCounts, steps string
+	var workloads, brokers, inFlight, settings, instances, partitionCounts, steps, burstList string
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.BoolVar(&o.Quick, "quick", false, "run a smoke test, with shorter measurements and less data")
 	f.StringVar(&workloads, "workloads", strings.Join(defaultWorkloads(), ","),
@@ -175,6 +183,9 @@ func parseOptions(args []string) (options, error) {
 	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, "+
 		"which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
 	f.DurationVar(&o.Hold, "hold", 0, "duration of the \"hold\" workload (default 5m, or 5s with -quick)")
+	f.StringVar(&burstList, "bursts", strings.Join(burstNames(), ","), "comma-separated bursts of the \"sale\" and \"delayed-sale\" workloads")
+	f.IntVar(&o.Buyers, "buyers", 0,
+		"number of buyers in a burst, of whom every 20th sends three requests (default 2000, or 200 with -quick)")
 	f.StringVar(&o.paths.plot, "plot", "",
 		"SVG file in which to plot the response times during a database failure (default: database.svg next to the result file)")
 	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform "+
@@ -213,6 +224,9 @@ func parseOptions(args []string) (options, error) {
 	if o.KeyedRequests <= 0 {
 		o.KeyedRequests = choose(o.Quick, 50_000, 2_000_000)
 	}
+	if o.Buyers <= 0 {
+		o.Buyers = choose(o.Quick, 200, 2000)
+	}
 	var faults []error
 	if f.NArg() > 0 {
 		faults = append(faults, fmt.Errorf("unknown argument %q; bench --help lists the flags", f.Arg(0)))
@@ -222,6 +236,12 @@ func parseOptions(args []string) (options, error) {
 			faults = append(faults, fmt.Errorf("unknown workload %q; choose from %s", w, strings.Join(knownWorkloads(), ", ")))
 		}
 		o.Workloads = append(o.Workloads, w)
+	}
+	for b := range strings.SplitSeq(burstList, ",") {
+		if !slices.Contains(burstNames(), b) {
+			faults = append(faults, fmt.Errorf("unknown burst %q; choose from %s", b, strings.Join(burstNames(), ", ")))
+		}
+		o.Bursts = append(o.Bursts, b)
 	}
 	switch brokers {
 	case "both":

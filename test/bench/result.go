@@ -32,6 +32,7 @@ type result struct {
 	Live      []liveCell     `json:"live,omitempty"`
 	Database  []phaseCell    `json:"database,omitempty"`
 	Latencies []latencyCell  `json:"latencies,omitempty"`
+	Bursts    []burstCell    `json:"bursts,omitempty"`
 	Deployed  []ratio        `json:"deployed,omitempty"`
 	// Sync is the median time to write and fsync one page.
 	Sync time.Duration `json:"sync_ns"`
@@ -212,8 +213,10 @@ func (c cell) cpu() float64 {
 func (r *result) print(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	row := func(format string, args ...any) { _, _ = fmt.Fprintf(w, format+"\t\n", args...) }
-	row("workload\tbroker\tsystem\tin flight\tper second\tp50 ms\tp99 ms\trecords/commit\tKiB/op\tobjects/op\tCPU µs/op: " +
-		"load\tPostgreSQL\tbroker\tnode\tRSS MiB\tattempts\tmisses %%\tlag\tdrain s\tload average\tworker µs/op\tlog B/op\tWAL B/op")
+	if len(r.Cells) > 0 {
+		row("workload\tbroker\tsystem\tin flight\tper second\tp50 ms\tp99 ms\trecords/commit\tKiB/op\tobjects/op\tCPU µs/op: " +
+			"load\tPostgreSQL\tbroker\tnode\tRSS MiB\tattempts\tmisses %%\tlag\tdrain s\tload average\tworker µs/op\tlog B/op\tWAL B/op")
+	}
 	for _, c := range r.Cells {
 		text := fmt.Sprintf("%s\t%s\t%s\t%d\t%.0f\t%.2f\t%.2f", c.name(), c.Broker, c.System, c.InFlight, c.Rate, ms(c.P50), ms(c.P99))
 		switch n := c.Node; {
@@ -229,6 +232,9 @@ func (r *result) print(out io.Writer) error {
 		}
 	}
 	if err := w.Flush(); err != nil {
+		return err
+	}
+	if err := printBursts(out, r.Bursts); err != nil {
 		return err
 	}
 	for _, s := range r.Storage {
@@ -286,7 +292,7 @@ func readResult(file string) (*result, error) {
 	if err := json.Unmarshal(raw, &r); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
-	if len(r.Cells) == 0 {
+	if len(r.Cells)+len(r.Bursts) == 0 {
 		return nil, errors.New(file + " contains no measurements")
 	}
 	return &r, nil

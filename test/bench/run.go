@@ -273,7 +273,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	bootstrap := r.at.bootstrap
 	defer func() { err = errors.Join(err, r.at.stop()) }()
 	if kind == r.o.Brokers[0] {
-		err = deployer{r}.run(ctx)
+		err = deployer{runner: r}.run(ctx)
 	}
 	parts := []struct {
 		name      string

@@ -114,7 +114,7 @@ func wallets() dataset {
 // scaleOut simulates processors on separate machines: a handler blocks its worker for 1 ms, which takes no CPU time from
 // the others. Each active processor gets hotInFlight callers.
 func (r deployer) scaleOut(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlScaleOut, wallets(), func(c *nodeConfig) { c.Preload, c.Partitions, c.Block = true, 8, time.Millisecond })
+	d, err := r.deploy(ctx, wlScaleOut, wallets(), func(c *nodeConfig) { c.Preload, c.Partitions, c.Block = new(true), 8, time.Millisecond })
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ const (
 func (r deployer) failover(ctx context.Context) (err error) {
 	n := r.o.Takeover
 	d, err := r.deploy(ctx, wlFailover, accounts(n), func(c *nodeConfig) {
-		c.Session, c.Preload, c.CacheBytes = failoverSession, true, failoverCache
+		c.Session, c.Preload, c.CacheBytes = failoverSession, new(true), failoverCache
 	})
 	if err != nil {
 		return err
@@ -126,7 +126,7 @@ const (
 // misses measures transfers between cached accounts while the database is slow, with and without other callers whose
 // accounts are not cached.
 func (r deployer) misses(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlMisses, accounts(publishedAccounts), nil)
+	d, err := r.deploy(ctx, wlMisses, accounts(publishedAccounts), func(c *nodeConfig) { c.Preload = new(false) })
 	if err != nil {
 		return err
 	}

@@ -141,7 +141,7 @@ func (r deployer) replicated(ctx context.Context) (err error) {
 	if r.at.kind != brokerKafka {
 		return nil
 	}
-	own := deployer{new(*r.runner)}
+	own := deployer{runner: new(*r.runner)}
 	own.dir = filepath.Join(r.dir, wlReplicated)
 	if err := os.Mkdir(own.dir, 0o755); err != nil { //nolint:gosec // the database's user must be able to traverse the directory
 		return err

@@ -59,7 +59,7 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 	if err := execute(ctx, r.pg.DSN(), "CREATE DATABASE tpcc_"+r.at.kind+" TEMPLATE gotpc", "CHECKPOINT"); err != nil {
 		return err
 	}
-	d, err := r.deploy(ctx, wlTPCC, dataset{app: appTPCC}, func(c *nodeConfig) { c.Preload, c.CacheBytes = true, tpccCache })
+	d, err := r.deploy(ctx, wlTPCC, dataset{app: appTPCC}, func(c *nodeConfig) { c.Preload, c.CacheBytes = new(true), tpccCache })
 	if err != nil {
 		return err
 	}

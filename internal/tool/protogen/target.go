@@ -44,6 +44,7 @@ func targets() []target {
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"test/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 	}
 }
