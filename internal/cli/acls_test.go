@@ -24,15 +24,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
-	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -41,7 +41,7 @@ import (
 type guardedKafka struct {
 	servers
 	t      *testing.T
-	kafka  *devbroker.Kafka
+	kafka  *apachekafka.Cluster
 	ca     *devtls.Authority
 	secret map[string]string // password files, by user
 }
@@ -75,9 +75,9 @@ func newGuardedKafka(t *testing.T) *guardedKafka {
 			t.Fatal(err)
 		}
 	}
-	g.kafka, err = devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{
+	g.kafka, err = apachekafka.Start(t.Context(), apachekafka.Config{
 		DataDir: filepath.Join(dir, "kafka"), HeapMB: 384,
-		Secure: &devbroker.Secure{Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Users: users},
+		Secure: &apachekafka.Secure{Cert: files.Cert, Key: files.Key, CA: ca.CertFile, Users: users},
 	})
 	if err != nil {
 		t.Fatal(err)

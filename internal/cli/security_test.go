@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 )
 
 // A non-loopback address is rejected unless it has TLS and authentication, or --insecure is set.

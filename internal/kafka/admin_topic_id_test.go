@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
 func TestTopicID(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
 // An unknown group has no members, and a topic reports its replicas and configuration.

@@ -13,11 +13,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
 // unsafeAcks returns producer settings with which the leader acknowledges a record before it is
@@ -64,7 +64,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	if os.Getenv(kafkatest.EnvKafka) == "" || testing.Short() {
 		t.Skip("the embedded broker has no replicas; \"make test-all SLICE=kafka-core\" runs this test on Apache Kafka")
 	}
-	k := must[*devbroker.Kafka](t)(devbroker.StartKafka(within(t, 2*time.Minute), devbroker.KafkaConfig{Brokers: 2, HeapMB: 256}))
+	k := must[*apachekafka.Cluster](t)(apachekafka.Start(within(t, 2*time.Minute), apachekafka.Config{Brokers: 2, HeapMB: 256}))
 	defer func() { noError(t, k.Close()) }()
 	cfg := kafka.Config{Bootstrap: k.Bootstrap()}
 	const topic, partitions = "t", 4

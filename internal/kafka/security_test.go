@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 )
 
 // Validate rejects insecure or unusable settings without revealing secrets.

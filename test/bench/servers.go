@@ -12,8 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // startPostgres starts PostgreSQL with its default durability settings.
@@ -49,7 +49,7 @@ type broker struct {
 }
 
 func startKafka(ctx context.Context, brokers int, dir string, logger *slog.Logger) (*broker, error) {
-	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{
+	k, err := apachekafka.Start(ctx, apachekafka.Config{
 		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
 	})
 	if err != nil {

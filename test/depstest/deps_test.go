@@ -14,7 +14,7 @@ type component []string
 // layers lists the components from top to bottom. A package may import from its own component and
 // from lower layers. Components in the same layer are independent, except as listed in peers.
 var layers = [][]component{
-	{{"cmd"}, {"examples"}},
+	{{"cmd"}, {"examples"}, {"internal/testkit"}},
 	{{"pkg/platform"}},
 	{{"internal/tool"}},
 	{{"internal/cli"}},
@@ -64,11 +64,13 @@ func place(name string) (layer int, componentName string, ok bool) {
 	return layer, componentName, longest > 0
 }
 
-// isTestSupport reports whether a package, such as kafkatest, exists only to be imported by tests.
-func isTestSupport(name string) bool { return strings.HasSuffix(name, "test") }
+// isTestSupport reports whether a package, such as platformtest, exists only to be imported by tests.
+func isTestSupport(name string) bool {
+	return strings.HasSuffix(name, "test") || within(name, "internal/testkit")
+}
 
 // isKernel reports whether p is the engine or one of its parts.
-func isKernel(p pkg) bool { return within(p.name(), "internal/engine") && !isTestSupport(p.name()) }
+func isKernel(p pkg) bool { return within(p.name(), "internal/engine") }
 
 // filter returns the names for which keep is true.
 func filter(names []string, keep func(string) bool) []string {
@@ -157,7 +159,30 @@ var rules = []struct {
 		func(p pkg) []string {
 			return filter(local(p.Imports), func(name string) bool { return isTestSupport(name) && !isTestSupport(p.name()) })
 		},
-		[]pkg{violator("internal/node", module+"internal/kafka/kafkatest")},
+		[]pkg{violator("internal/node", module+"pkg/edge/edgetest")},
+	},
+	{
+		"no shipped program and no public package imports the testkit",
+		func(p pkg) []string {
+			return filter(local(p.Deps), func(name string) bool {
+				return within(name, "internal/testkit") && !within(p.name(), "internal/testkit")
+			})
+		},
+		[]pkg{
+			violator("cmd/rkcy", module+"internal/testkit/apachekafka"),
+			violator("internal/dev/devpostgres", module+"internal/testkit"),
+			violator("pkg/platform/platformtest", module+"internal/testkit/storagetest"),
+		},
+	},
+	{
+		"internal test support is in the testkit",
+		func(p pkg) []string {
+			if within(p.name(), "internal") && isTestSupport(p.name()) && !within(p.name(), "internal/testkit") {
+				return []string{"its own directory, which belongs in internal/testkit"}
+			}
+			return nil
+		},
+		[]pkg{violator("internal/kafka/kafkatest")},
 	},
 	{
 		"in the edge only submit uses Kafka",

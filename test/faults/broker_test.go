@@ -9,18 +9,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // ownBrokers starts three brokers for one scenario. They keep their data in dir, or in a temporary
 // directory if dir is empty.
-func ownBrokers(t *testing.T, dir string, properties map[string]string) *devbroker.Kafka {
+func ownBrokers(t *testing.T, dir string, properties map[string]string) *apachekafka.Cluster {
 	t.Helper()
 	if err := stopSharedBrokers(); err != nil { // a small machine cannot run these three brokers in addition to the shared three
 		t.Fatal(err)
 	}
-	k, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Brokers: 3, HeapMB: 320, DataDir: dir, Properties: properties})
+	k, err := apachekafka.Start(t.Context(), apachekafka.Config{Brokers: 3, HeapMB: 320, DataDir: dir, Properties: properties})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func ownBrokers(t *testing.T, dir string, properties map[string]string) *devbrok
 }
 
 // threeBrokers starts ownBrokers, an edge and two processors, and puts them under load.
-func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process, *load) {
+func threeBrokers(t *testing.T, dir string) (*apachekafka.Cluster, *arena, *process, *load) {
 	t.Helper()
 	k := ownBrokers(t, dir, nil)
 	a := newArena(t, k.Bootstrap(), devpostgres.Test(t).NewDatabase(t))

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // mountSmall mounts a tmpfs with the given options on dir. It skips the test without root
@@ -36,7 +36,7 @@ func mountSmall(t *testing.T, dir, options string) {
 func brokerDiskFull(t *testing.T) {
 	dir := t.TempDir()
 	const full = 1
-	small := devbroker.BrokerDir(dir, full)
+	small := apachekafka.BrokerDir(dir, full)
 	mountSmall(t, small, "size=256m,mode=755")
 	k, a, edge, l := threeBrokers(t, dir)
 	filler := filepath.Join(small, "filler")

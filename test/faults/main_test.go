@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // EnvChaos is the environment variable that enables the scenarios. With the value "embedded", they
@@ -74,10 +75,10 @@ func startBroker(ctx context.Context) (at string, stop func() error, err error) 
 		}
 		return b.Bootstrap(), func() error { b.Close(); return nil }, nil
 	}
-	if at := os.Getenv(devbroker.EnvKafka); at != "" {
+	if at := os.Getenv(apachekafka.EnvKafka); at != "" {
 		return at, nil, nil
 	}
-	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{Brokers: 3, HeapMB: 384, Properties: map[string]string{
+	k, err := apachekafka.Start(ctx, apachekafka.Config{Brokers: 3, HeapMB: 384, Properties: map[string]string{
 		// No scenario injects faults into these brokers. Use long timeouts, so that they do not
 		// declare each other dead when the machine is busy.
 		"broker.session.timeout.ms":            "60000",

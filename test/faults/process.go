@@ -22,7 +22,7 @@ import (
 
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 

@@ -17,10 +17,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -111,7 +111,7 @@ func (n totals) String() string {
 // soakRun is the state of the soak scenario. Only the test's goroutine uses it.
 type soakRun struct {
 	*arena
-	brokers *devbroker.Kafka
+	brokers *apachekafka.Cluster
 	cluster cluster
 	admin   *admin.Service
 	// Two of the workers are active, and one is a standby. The first worker and the first edge are

@@ -6,20 +6,21 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 )
 
 // pooledDrill is a drill in which rpg reaches the database only through PgBouncer. The test's own
 // queries use the direct address, because they prepare statements.
 type pooledDrill struct {
 	*drill
-	pooler *devpostgres.Pooler
+	pooler *pgbouncer.Pooler
 }
 
 func newPooledDrill(t *testing.T) (*pooledDrill, *process) {
 	t.Helper()
 	d := &pooledDrill{drill: &drill{system: newSystem(t)}}
 	d.dsn = devpostgres.Test(t).NewDatabase(t)
-	d.pooler = devpostgres.StartPooler(t, d.dsn, 3)
+	d.pooler = pgbouncer.Start(t, d.dsn, 3)
 	d.pooledDSN = d.pooler.DSN()
 	d.startBroker("")
 	d.prepare()

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
 // As at the start of the README, a player is created on the command line and appears in the

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 )
 
 func TestMain(m *testing.M) {

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
 // A restart on the same data directory recovers all data, after either a graceful stop or a kill.

@@ -14,13 +14,13 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 const defaultDir = "build/kafka"
 
 func start(logger *slog.Logger) *cobra.Command {
-	cfg := devbroker.KafkaConfig{Logger: logger}
+	cfg := apachekafka.Config{Logger: logger}
 	var foreground bool
 	var within time.Duration
 	cmd := &cobra.Command{
@@ -29,7 +29,7 @@ func start(logger *slog.Logger) *cobra.Command {
 			ctx, cancel := context.WithTimeout(cmd.Context(), within)
 			defer cancel()
 			if foreground {
-				k, err := devbroker.StartKafka(ctx, cfg)
+				k, err := apachekafka.Start(ctx, cfg)
 				if err != nil {
 					return err
 				}
@@ -37,7 +37,7 @@ func start(logger *slog.Logger) *cobra.Command {
 				<-cmd.Context().Done()
 				return k.Close()
 			}
-			k, fresh, err := devbroker.StartDetachedKafka(ctx, cfg)
+			k, fresh, err := apachekafka.StartDetached(ctx, cfg)
 			if err != nil {
 				return err
 			}
@@ -64,7 +64,7 @@ func stop() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "stop", Short: "Stop Kafka if it is running", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			stopped, err := devbroker.StopDetachedKafka(cmd.Context(), dir)
+			stopped, err := apachekafka.StopDetached(cmd.Context(), dir)
 			if err == nil && !stopped {
 				cmd.PrintErrln("kafka is not running in", dir)
 			}
@@ -80,7 +80,7 @@ func status() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Print the address of Kafka, or fail if it is not running", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			k, ok := devbroker.FindDetachedKafka(dir)
+			k, ok := apachekafka.FindDetached(dir)
 			if !ok {
 				return fmt.Errorf("kafka is not running in %s", dir)
 			}
@@ -97,7 +97,7 @@ func jars(logger *slog.Logger) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "jars", Short: "Download the jars of Kafka if necessary, and print their paths", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			paths, err := devbroker.KafkaJars(cmd.Context(), "", logger)
+			paths, err := apachekafka.Jars(cmd.Context(), "", logger)
 			for _, path := range paths {
 				cmd.Println(path)
 			}
@@ -109,16 +109,16 @@ func jars(logger *slog.Logger) *cobra.Command {
 }
 
 func run(logger *slog.Logger) *cobra.Command {
-	cfg := devbroker.KafkaConfig{Logger: logger}
+	cfg := apachekafka.Config{Logger: logger}
 	cmd := &cobra.Command{
 		Use: "run -- COMMAND [ARGUMENTS]",
 		Short: "Start a temporary Kafka cluster and run a command, passing the cluster's address in the environment variable " +
-			devbroker.EnvKafka,
+			apachekafka.EnvKafka,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Minute)
 			defer cancel()
-			k, err := devbroker.StartKafka(ctx, cfg)
+			k, err := apachekafka.Start(ctx, cfg)
 			if err != nil {
 				return err
 			}
@@ -147,7 +147,7 @@ func runBeside(ctx context.Context, bootstrap string, args []string) error {
 	defer signal.Stop(signals)
 
 	c := exec.Command(args[0], args[1:]...) //nolint:gosec,noctx // the user's command; the loop below stops it
-	c.Env = append(os.Environ(), devbroker.EnvKafka+"="+bootstrap)
+	c.Env = append(os.Environ(), apachekafka.EnvKafka+"="+bootstrap)
 	c.Stdin, c.Stdout, c.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := c.Start(); err != nil {
 		return err

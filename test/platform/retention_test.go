@@ -24,10 +24,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -46,7 +47,7 @@ func cleaningBroker(t *testing.T) string {
 		t.Cleanup(b.Close)
 		return b.Bootstrap()
 	}
-	k, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{DataDir: t.TempDir(), Properties: map[string]string{
+	k, err := apachekafka.Start(t.Context(), apachekafka.Config{DataDir: t.TempDir(), Properties: map[string]string{
 		"log.retention.check.interval.ms": "200", "log.initial.task.delay.ms": "100", "log.segment.delete.delay.ms": "100",
 	}})
 	if err != nil {

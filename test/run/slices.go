@@ -67,7 +67,7 @@ var push = slice{"push", "the quick tests", once(
 	short("examples/shop/...", "examples/exchange/..."),
 	short("test/guide").skip(consoleTests),
 	short("internal/tool/scaffold").skip(projectTests),
-	short("internal/tool/...", "internal/dev/..."),
+	short("internal/tool/...", "internal/dev/...", "internal/testkit/..."),
 	short("internal/edge/...", "internal/flows/...", "internal/txnlog/..."),
 	short("test/...").without(checkedSuites...),
 	short("internal/..."),

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // versions names the releases of the servers that a call must run on. The zero value selects the defaults.
@@ -19,8 +19,8 @@ type versions struct{ kafka, postgres string }
 
 // The supported range, which CHANGELOG.md states.
 var (
-	oldest = versions{devbroker.OldestKafka, "15.1.0"}
-	newest = versions{devbroker.NewestKafka, "19.0.0"}
+	oldest = versions{apachekafka.Oldest, "15.1.0"}
+	newest = versions{apachekafka.Newest, "19.0.0"}
 	// newestDump has the newest PostgreSQL whose pg_dump .ci/setup can install.
 	newestDump = versions{postgres: "18.7.0"}
 )
@@ -64,7 +64,7 @@ func (v versions) require(calls ...call) []call {
 		c := &calls[i]
 		c.env = append(c.env, devpostgres.EnvVersion+"="+v.postgres)
 		if v.kafka != "" {
-			c.env = append(c.env, devbroker.EnvKafkaVersion+"="+v.kafka)
+			c.env = append(c.env, apachekafka.EnvVersion+"="+v.kafka)
 		}
 		c.versions = v
 	}
@@ -74,7 +74,7 @@ func (v versions) require(calls ...call) []call {
 // servers are shared by the calls of a slice that require the same versions.
 type servers struct {
 	postgres *devpostgres.Server
-	kafka    *devbroker.Kafka
+	kafka    *apachekafka.Cluster
 }
 
 var errNoKafka = errors.New("cannot start Apache Kafka")
@@ -107,9 +107,9 @@ func (r *runner) startServers(ctx context.Context, c call) (env []string, err er
 				return nil, fmt.Errorf("%w: %w", errNoKafka, err)
 			}
 		}
-		env = append(env, devbroker.EnvKafka+"="+s.kafka.Bootstrap())
+		env = append(env, apachekafka.EnvKafka+"="+s.kafka.Bootstrap())
 	case v != versions{}:
-		env = append(env, devbroker.EnvKafka+"=")
+		env = append(env, apachekafka.EnvKafka+"=")
 	}
 	return env, nil
 }
@@ -140,8 +140,8 @@ func (r *runner) startPostgres(ctx context.Context, s *servers, version string) 
 // startKafka sets s.kafka. If version is not empty, the broker must report that version.
 func (r *runner) startKafka(ctx context.Context, s *servers, version string) (err error) {
 	// Tests delete their topics, but those that run at the same time can still fill the default heap.
-	cfg := devbroker.KafkaConfig{Version: version, HeapMB: 1536}
-	s.kafka, err = devbroker.StartKafka(ctx, cfg)
+	cfg := apachekafka.Config{Version: version, HeapMB: 1536}
+	s.kafka, err = apachekafka.Start(ctx, cfg)
 	if err != nil || version == "" {
 		return err
 	}

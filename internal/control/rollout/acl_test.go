@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
 )
 
 // Roles that redrive can write the necessary topics, and only the admin can delete another role's

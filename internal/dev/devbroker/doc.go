@@ -1,4 +1,3 @@
-// Package devbroker starts brokers for development and tests: an embedded broker (franz-go's kfake
-// with a data directory), or Apache Kafka from its jars. By default, both listen only on the
-// loopback interface.
+// Package devbroker starts the embedded broker, for development and for the tests of applications. It is franz-go's
+// kfake with a data directory. By default, it listens only on the loopback interface.
 package devbroker

@@ -103,7 +103,7 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	}
 	e := &Embedded{dir: cfg.DataDir}
 	if n != 0 {
-		if err := portIsFree(ctx, cfg.Addr); err != nil {
+		if err := CheckPortIsFree(ctx, cfg.Addr); err != nil {
 			return nil, fmt.Errorf("embedded broker: %w", err)
 		}
 	}
@@ -139,7 +139,7 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 // openDir locks the data directory, and repairs it if the previous broker was killed.
 func (e *Embedded) openDir(ctx context.Context) error {
 	var err error
-	e.lock, err = lockDir(ctx, e.dir)
+	e.lock, err = LockDir(ctx, e.dir)
 	if err != nil {
 		return err
 	}
@@ -209,10 +209,10 @@ func (l logger) Logf(level kfake.LogLevel, format string, args ...any) {
 	}
 }
 
-// lockDir takes an exclusive lock on a data directory, waiting up to 2 s for a previous holder to
+// LockDir takes an exclusive lock on a data directory, waiting up to 2 s for a previous holder to
 // exit. The lock is released when this process and all children that inherit the file have closed
 // it or exited.
-func lockDir(ctx context.Context, dir string) (*os.File, error) {
+func LockDir(ctx context.Context, dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return nil, err
 	}
@@ -235,4 +235,16 @@ func lockDir(ctx context.Context, dir string) (*os.File, error) {
 			return nil, fmt.Errorf("lock %s: %w", dir, err)
 		}
 	}
+}
+
+// CheckPortIsFree returns a descriptive error if addr cannot be bound.
+func CheckPortIsFree(ctx context.Context, addr string) error {
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return fmt.Errorf("%s is in use by another process; choose another address or port 0: %w", addr, err)
+	}
+	if err != nil {
+		return err
+	}
+	return l.Close()
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
 // TestHelperEmbedded is not a real test. It runs the broker in a child process that other tests
@@ -84,8 +85,8 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	dir := t.TempDir()
 	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
-	create(ctx, t, b.addr, "kept", 1)
-	create(ctx, t, b.addr, "input", 1)
+	kafkatest.CreateTopic(ctx, t, b.addr, "kept", 1)
+	kafkatest.CreateTopic(ctx, t, b.addr, "input", 1)
 	cfg := kafka.Config{Bootstrap: b.addr, SendTimeout: 5 * time.Second}
 	owner := &listener{}
 	group, err := kafka.NewGroup(cfg, kafka.GroupConfig{Group: "g", Topics: []string{"input"}, SessionTimeout: time.Second}, owner)
@@ -167,7 +168,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	check := func() {
 		t.Helper()
 		seen := map[string]int{}
-		for _, v := range read(ctx, t, b.addr, "kept") {
+		for _, v := range kafkatest.ReadAll(ctx, t, b.addr, "kept") {
 			seen[v]++
 		}
 		for v := range acknowledged {
@@ -202,7 +203,7 @@ func TestEmbeddedDeduplicatesAfterKill(t *testing.T) {
 	dir := t.TempDir()
 	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
 	const topic = "kept-1"
-	create(ctx, t, b.addr, topic, 1)
+	kafkatest.CreateTopic(ctx, t, b.addr, topic, 1)
 	ask := func(request kmsg.Request) kmsg.Response {
 		client, err := kgo.NewClient(kgo.SeedBrokers(b.addr), kgo.MaxVersions(kversion.V3_0_0()))
 		noError(t, err)
@@ -248,7 +249,7 @@ func TestEmbeddedKeepsOffsetsOfEmptyPartition(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	dir := t.TempDir()
 	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
-	create(ctx, t, b.addr, "kept", 1)
+	kafkatest.CreateTopic(ctx, t, b.addr, "kept", 1)
 	tp := record.TopicPartition{Topic: "kept"}
 	for want, end := range []func(*embedded){(*embedded).kill, (*embedded).stop, (*embedded).kill, (*embedded).stop} {
 		cfg := kafka.Config{Bootstrap: b.addr}
@@ -275,7 +276,7 @@ func TestEmbeddedDropsBatchWithoutIndexEntry(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	dir := t.TempDir()
 	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
-	create(ctx, t, b.addr, "kept", 1)
+	kafkatest.CreateTopic(ctx, t, b.addr, "kept", 1)
 	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: b.addr})
 	noError(t, err)
 	noError(t, producer.Send(ctx, "kept", 0, nil, []byte("whole")))
@@ -284,7 +285,7 @@ func TestEmbeddedDropsBatchWithoutIndexEntry(t *testing.T) {
 	b.kill()
 	noError(t, os.Truncate(filepath.Join(dir, "partitions", "kept-0", "0.idx"), 20)) // an entry has 15 bytes
 	b = startEmbedded(ctx, t, dir, b.addr)
-	if got := read(ctx, t, b.addr, "kept"); len(got) != 1 || got[0] != "whole" {
+	if got := kafkatest.ReadAll(ctx, t, b.addr, "kept"); len(got) != 1 || got[0] != "whole" {
 		t.Errorf("the partition has %q, want only the first record", got)
 	}
 }
@@ -306,5 +307,18 @@ func TestEmbeddedReportsPortOrDirectoryInUse(t *testing.T) {
 	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir}); err == nil ||
 		!strings.Contains(err.Error(), "in use by another broker") {
 		t.Errorf("directory: %v", err)
+	}
+}
+
+func within(t *testing.T, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

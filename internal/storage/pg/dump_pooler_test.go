@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -15,12 +16,12 @@ func TestDumpRefusesPoolerInTransactionMode(t *testing.T) {
 	must[[]string](t)(Migrate(t.Context(), dsn, nil, nil))
 	file := filepath.Join(t.TempDir(), "dump")
 	for _, setting := range []string{"server_round_robin = 0", "server_round_robin = 1"} {
-		_, _, err := Dump(t.Context(), openBare(t, devpostgres.StartPooler(t, dsn, 4, setting).DSN()), file)
+		_, _, err := Dump(t.Context(), openBare(t, pgbouncer.Start(t, dsn, 4, setting).DSN()), file)
 		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "transaction mode") {
 			t.Errorf("%s: error %v, want a refusal", setting, err)
 		}
 	}
-	if _, _, err := Dump(t.Context(), openBare(t, devpostgres.StartPooler(t, dsn, 4, "pool_mode = session").DSN()), file); err != nil {
+	if _, _, err := Dump(t.Context(), openBare(t, pgbouncer.Start(t, dsn, 4, "pool_mode = session").DSN()), file); err != nil {
 		t.Errorf("session mode: %v", err)
 	}
 }

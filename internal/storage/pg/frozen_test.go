@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 )
 
 // A writer frozen in mid-transaction delays a takeover by only a few seconds, and writes nothing

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 )
 
 func TestInboxRecordsResponsesThatContainNUL(t *testing.T) {

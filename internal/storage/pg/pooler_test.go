@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -22,7 +23,7 @@ import (
 // after every transaction if it has several.
 func pooledDatabase(t *testing.T, size int, settings ...string) string {
 	t.Helper()
-	return devpostgres.StartPooler(t, devpostgres.Test(t).NewDatabase(t), size, append(settings, "server_round_robin = 1")...).DSN()
+	return pgbouncer.Start(t, devpostgres.Test(t).NewDatabase(t), size, append(settings, "server_round_robin = 1")...).DSN()
 }
 
 // onBothRoutes runs a test on a direct connection, and through a pooler.
@@ -84,7 +85,7 @@ func TestConformanceThroughPooler(t *testing.T) {
 
 func TestOnlyDirectConnectionsPrepareStatements(t *testing.T) {
 	direct := devpostgres.Test(t).NewDatabase(t)
-	pooled := devpostgres.StartPooler(t, direct, 2).DSN()
+	pooled := pgbouncer.Start(t, direct, 2).DSN()
 	for _, c := range []struct {
 		dsn              string
 		pooled, prepares bool
@@ -131,7 +132,7 @@ func TestPoolerErrorsNameTheRemedy(t *testing.T) {
 	t.Parallel()
 	direct := devpostgres.Test(t).NewDatabase(t)
 	through := func(size int, settings ...string) string {
-		return devpostgres.StartPooler(t, direct, size, settings...).DSN()
+		return pgbouncer.Start(t, direct, size, settings...).DSN()
 	}
 	plain, ignoring := through(2), through(2, "ignore_startup_parameters = search_path, options")
 	for _, c := range []struct {
@@ -168,7 +169,7 @@ func TestConcurrentMigrateThroughPooler(t *testing.T) {
 	// With this default, the lock's transaction would keep a snapshot and block the index.
 	execute(t, direct, "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_isolation = serializable', "+
 		"current_database()); END $$")
-	dsn := devpostgres.StartPooler(t, direct, 2).DSN()
+	dsn := pgbouncer.Start(t, direct, 2).DSN()
 	app := fstest.MapFS{
 		"00001_a.sql": file("-- +goose Up\nSET LOCAL lock_timeout = '1min';\nCREATE TABLE a (n int);\n" +
 			"-- +goose Down\nSET lock_timeout = '1s';\n"),
@@ -267,7 +268,7 @@ func TestSessionLeavesPoolerUnchanged(t *testing.T) {
 // pooler would give it the same session as the observer.
 func TestOtherClientsThroughPooler(t *testing.T) {
 	t.Parallel()
-	dsn := devpostgres.StartPooler(t, devpostgres.Test(t).NewDatabase(t), 2).DSN()
+	dsn := pgbouncer.Start(t, devpostgres.Test(t).NewDatabase(t), 2).DSN()
 	observer, client := readyAt(t, Config{DSN: dsn}), open(t, Config{DSN: dsn})
 	if n, err := observer.OtherClients(t.Context()); n != 0 || err != nil {
 		t.Errorf("without a client: got %d, %v", n, err)

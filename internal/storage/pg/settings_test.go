@@ -6,7 +6,8 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -36,7 +37,7 @@ func underHostileSettings(t *testing.T, test func(t *testing.T, fresh func(*test
 	t.Run("direct", func(t *testing.T) { test(t, hostileDatabase) })
 	t.Run("pooled", func(t *testing.T) {
 		test(t, func(t *testing.T) string {
-			return devpostgres.StartPooler(t, hostileDatabase(t), 3, "server_round_robin = 1").DSN()
+			return pgbouncer.Start(t, hostileDatabase(t), 3, "server_round_robin = 1").DSN()
 		})
 	})
 }

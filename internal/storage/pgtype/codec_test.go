@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/random"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/random"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/kinds"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"

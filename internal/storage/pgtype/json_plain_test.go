@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/random"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/random"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 )
 

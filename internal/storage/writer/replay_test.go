@@ -8,8 +8,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -64,7 +64,7 @@ func (r *rig) wantRefusal(target sink.Target, until time.Time, text string) {
 	}
 }
 
-func boundMemory(r *rig) *storagetest.Memory { return memoryAt(r, sink.Position{Log: r.log()}) }
+func boundMemory(r *rig) *memstore.Memory { return memoryAt(r, sink.Position{Log: r.log()}) }
 
 func TestReplayStopsBeforeFirstLaterReport(t *testing.T) {
 	r := newRig(t, 3)

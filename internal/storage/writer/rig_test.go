@@ -19,12 +19,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -398,7 +399,7 @@ func (r *rig) check(target storagetest.Target) {
 	if len(got) != there || there == 0 {
 		r.Errorf("%d instances, want %d", len(got), there)
 	}
-	memory, ok := target.(*storagetest.Memory)
+	memory, ok := target.(*memstore.Memory)
 	if !ok {
 		return
 	}
@@ -416,8 +417,8 @@ func (r *rig) check(target storagetest.Target) {
 	}
 }
 
-func memory(r *rig) *storagetest.Memory {
-	return storagetest.NewMemory(storagetest.Mappings(r.kind)...)
+func memory(r *rig) *memstore.Memory {
+	return memstore.NewMemory(storagetest.Mappings(r.kind)...)
 }
 
 func database(r *rig, dsn string) *pg.Target {
@@ -436,7 +437,7 @@ func database(r *rig, dsn string) *pg.Target {
 }
 
 // memoryAt returns a target without rows at the given position.
-func memoryAt(r *rig, at sink.Position) *storagetest.Memory {
+func memoryAt(r *rig, at sink.Position) *memstore.Memory {
 	r.Helper()
 	target := memory(r)
 	if err := target.Apply(r.Context(), sink.Update{To: at}); err != nil {

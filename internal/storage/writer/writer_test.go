@@ -13,9 +13,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -351,7 +352,7 @@ func TestEmptyDatabase(t *testing.T) {
 
 // restorable is a target whose contents can be replaced while a writer runs.
 type restorable struct {
-	current atomic.Pointer[storagetest.Memory]
+	current atomic.Pointer[memstore.Memory]
 }
 
 func (d *restorable) Apply(ctx context.Context, u sink.Update) error {
@@ -470,7 +471,7 @@ func TestStopWhileTargetHangs(t *testing.T) {
 }
 
 type hanging struct {
-	*storagetest.Memory
+	*memstore.Memory
 	inside chan struct{}
 }
 

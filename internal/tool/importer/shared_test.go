@@ -15,7 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,7 +36,7 @@ func TestSharedTables(t *testing.T) {
 
 func TestSharedTablesThroughPooler(t *testing.T) {
 	direct := devpostgres.Test(t).NewDatabase(t)
-	testSharedTables(t, devpostgres.StartPooler(t, direct, 2, "server_round_robin = 1").DSN(), direct)
+	testSharedTables(t, pgbouncer.Start(t, direct, 2, "server_round_robin = 1").DSN(), direct)
 }
 
 // testSharedTables connects the platform to dsn, and the other programs to direct.

@@ -24,8 +24,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -53,8 +53,8 @@ type Platform struct {
 	tokens      *devtoken.Issuer
 	faults      faults
 	unavailable atomic.Bool
-	memory      *storagetest.Memory // nil if Config.DSN is set
-	db          node.Target         // used by Stored
+	memory      *memstore.Memory // nil if Config.DSN is set
+	db          node.Target      // used by Stored
 	edge        *member
 	runner      txn.Runner
 	clients     *edgetest.Clients
@@ -87,7 +87,7 @@ func Start(t testing.TB, cfg Config) *Platform {
 	p.tokens.Open = !cfg.RequireCredentials
 	p.application = p.faults.within(node.Application(cfg.Application))
 	if cfg.DSN == "" {
-		p.memory = storagetest.NewMemory(cfg.Application.Mappings()...)
+		p.memory = memstore.NewMemory(cfg.Application.Mappings()...)
 		if cfg.Clock != nil {
 			p.memory.Now = cfg.Clock.Now
 		}

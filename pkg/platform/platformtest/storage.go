@@ -7,10 +7,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -18,7 +18,7 @@ import (
 )
 
 // memory is an in-memory storage target that all nodes share.
-type memory struct{ *storagetest.Memory }
+type memory struct{ *memstore.Memory }
 
 // CheckSchema implements node.Target.
 func (memory) CheckSchema(context.Context) error { return nil }

@@ -8,9 +8,9 @@ import (
 	"os"
 	"os/exec"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 )
 
 // envChild names the environment variable that passes a child process its configuration (a site).

@@ -1,12 +1,12 @@
 //go:build !linux
 
-package devbroker
+package childproc
 
 import "syscall"
 
-// processAttributes shields a child process from the terminal's Ctrl-C. Only Linux can kill the
+// Attributes shields a child process from the terminal's Ctrl-C. Only Linux can kill the
 // child when its parent dies.
-func processAttributes(detached bool) *syscall.SysProcAttr {
+func Attributes(detached bool) *syscall.SysProcAttr {
 	if detached {
 		return &syscall.SysProcAttr{Setsid: true}
 	}

@@ -1,10 +1,10 @@
-package devbroker
+package childproc
 
 import "syscall"
 
-// processAttributes shields a child process from the terminal's Ctrl-C. Unless it is detached, the
+// Attributes shields a child process from the terminal's Ctrl-C. Unless it is detached, the
 // child is killed when its parent dies.
-func processAttributes(detached bool) *syscall.SysProcAttr {
+func Attributes(detached bool) *syscall.SysProcAttr {
 	if detached {
 		return &syscall.SysProcAttr{Setsid: true}
 	}

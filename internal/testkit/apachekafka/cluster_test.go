@@ -1,4 +1,4 @@
-package devbroker_test
+package apachekafka_test
 
 import (
 	"context"
@@ -13,10 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
 // needKafka skips the test, with a prominent message, if Apache Kafka cannot be started.
@@ -42,89 +41,38 @@ func noError(t *testing.T, err error) {
 	}
 }
 
-// create creates a topic with one partition.
-func create(ctx context.Context, t *testing.T, bootstrap, topic string, replication int) {
-	t.Helper()
-	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: bootstrap})
-	noError(t, err)
-	defer admin.Close()
-	_, err = admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: replication}})
-	noError(t, err)
-}
-
-// write appends one record, retrying if necessary, and returns its offset.
-func write(ctx context.Context, t *testing.T, bootstrap, topic, value string) int64 {
-	t.Helper()
-	p, err := kafka.NewProducer(kafka.Config{Bootstrap: bootstrap})
-	noError(t, err)
-	defer p.Close()
-	for {
-		last, err := p.Deliver(ctx, []record.Record{{Topic: topic, Value: []byte(value)}}).Wait(ctx)
-		if err == nil {
-			return last[record.TopicPartition{Topic: topic}]
-		}
-		t.Logf("retrying: %v", err)
-		if ctx.Err() != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
-// proof is the value of a record that is written only to find the end of a topic.
-const proof = "proof"
-
-// read returns all values in a topic with one partition. It writes a record first, because a
-// deposed leader can report a stale end offset but cannot acknowledge a write.
-func read(ctx context.Context, t *testing.T, bootstrap, topic string) []string {
-	t.Helper()
-	cfg, tp := kafka.Config{Bootstrap: bootstrap}, record.TopicPartition{Topic: topic}
-	end := write(ctx, t, bootstrap, topic, proof)
-	r, err := kafka.NewReader(cfg)
-	noError(t, err)
-	defer r.Close()
-	var out []string
-	_, err = r.ReadUntil(ctx, tp, kafka.OffsetBeginning, end, func(rec record.Record) error {
-		if string(rec.Value) != proof {
-			out = append(out, string(rec.Value))
-		}
-		return nil
-	})
-	noError(t, err)
-	return out
-}
-
 func TestKafkaKeepsDataAcrossRestarts(t *testing.T) {
 	needKafka(t)
 	ctx := within(t, 3*time.Minute)
-	cfg := devbroker.KafkaConfig{DataDir: t.TempDir()}
-	k, err := devbroker.StartKafka(ctx, cfg)
+	cfg := apachekafka.Config{DataDir: t.TempDir()}
+	k, err := apachekafka.Start(ctx, cfg)
 	noError(t, err)
 	t.Cleanup(func() { _ = k.Close() })
-	create(ctx, t, k.Bootstrap(), "kept", 1)
-	write(ctx, t, k.Bootstrap(), "kept", "one")
+	kafkatest.CreateTopic(ctx, t, k.Bootstrap(), "kept", 1)
+	kafkatest.Append(ctx, t, k.Bootstrap(), "kept", "one")
 
 	noError(t, k.KillBroker(0))
 	noError(t, k.StartBroker(ctx, 0))
-	write(ctx, t, k.Bootstrap(), "kept", "two")
+	kafkatest.Append(ctx, t, k.Bootstrap(), "kept", "two")
 
 	// Starting on a port that is in use fails with a clear error.
-	_, err = devbroker.StartKafka(ctx, devbroker.KafkaConfig{Addr: k.Bootstrap()})
+	_, err = apachekafka.Start(ctx, apachekafka.Config{Addr: k.Bootstrap()})
 	if err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("start on a port in use: %v", err)
 	}
 	// Starting in a directory that is in use also fails, because two brokers would corrupt it.
-	_, err = devbroker.StartKafka(ctx, cfg)
+	_, err = apachekafka.Start(ctx, cfg)
 	if err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("start in a directory in use: %v", err)
 	}
 
 	noError(t, k.Close())
-	noError(t, k.Close())                        // closing twice is harmless
-	again, err := devbroker.StartKafka(ctx, cfg) // restarts on different ports
+	noError(t, k.Close())                     // closing twice is harmless
+	again, err := apachekafka.Start(ctx, cfg) // restarts on different ports
 	noError(t, err)
 	k = again
 	defer func() { noError(t, k.Close()) }()
-	if got := strings.Join(read(ctx, t, k.Bootstrap(), "kept"), " "); got != "one two" {
+	if got := strings.Join(kafkatest.ReadAll(ctx, t, k.Bootstrap(), "kept"), " "); got != "one two" {
 		t.Errorf("read %q", got)
 	}
 	// Close must also stop a paused broker.
@@ -134,7 +82,7 @@ func TestKafkaKeepsDataAcrossRestarts(t *testing.T) {
 func TestKafkaClusterSurvivesBrokerFailure(t *testing.T) {
 	needKafka(t)
 	ctx := within(t, 4*time.Minute)
-	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{Brokers: 3, HeapMB: 256})
+	k, err := apachekafka.Start(ctx, apachekafka.Config{Brokers: 3, HeapMB: 256})
 	noError(t, err)
 	dir := k.DataDir()
 	defer func() {
@@ -143,23 +91,23 @@ func TestKafkaClusterSurvivesBrokerFailure(t *testing.T) {
 			t.Errorf("the temporary directory still exists: %v", err)
 		}
 	}()
-	create(ctx, t, k.Bootstrap(), "kept", 3)
-	write(ctx, t, k.Bootstrap(), "kept", "one")
+	kafkatest.CreateTopic(ctx, t, k.Bootstrap(), "kept", 3)
+	kafkatest.Append(ctx, t, k.Bootstrap(), "kept", "one")
 	noError(t, k.KillBroker(1))
-	write(ctx, t, k.Bootstrap(), "kept", "two")
+	kafkatest.Append(ctx, t, k.Bootstrap(), "kept", "two")
 	noError(t, k.StartBroker(ctx, 1))
 	noError(t, k.PauseBroker(2))
-	write(ctx, t, k.Bootstrap(), "kept", "three")
+	kafkatest.Append(ctx, t, k.Bootstrap(), "kept", "three")
 	noError(t, k.ResumeBroker(2))
 	// A write with an unknown outcome was retried, so it may appear twice.
-	if got := strings.Join(slices.Compact(read(ctx, t, k.Bootstrap(), "kept")), " "); got != "one two three" {
+	if got := strings.Join(slices.Compact(kafkatest.ReadAll(ctx, t, k.Bootstrap(), "kept")), " "); got != "one two three" {
 		t.Errorf("read %q", got)
 	}
 }
 
 func TestKafkaStartErrorIncludesLog(t *testing.T) {
 	needKafka(t)
-	_, err := devbroker.StartKafka(within(t, time.Minute), devbroker.KafkaConfig{
+	_, err := apachekafka.Start(within(t, time.Minute), apachekafka.Config{
 		Properties: map[string]string{"num.io.threads": "zero"},
 	})
 	if err == nil || !strings.Contains(err.Error(), "num.io.threads") {
@@ -171,13 +119,13 @@ func TestKafkaStartEndsWithItsContext(t *testing.T) {
 	needKafka(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{}); !errors.Is(err, context.Canceled) {
+	if _, err := apachekafka.Start(ctx, apachekafka.Config{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestKafkaRejectsInvalidConfig(t *testing.T) {
-	_, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Addr: "0.0.0.0:9092", Brokers: -1, HeapMB: 1})
+	_, err := apachekafka.Start(t.Context(), apachekafka.Config{Addr: "0.0.0.0:9092", Brokers: -1, HeapMB: 1})
 	for _, want := range []string{"loopback", "the number of brokers is -1", "heap"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in %v", want, err)
@@ -186,9 +134,9 @@ func TestKafkaRejectsInvalidConfig(t *testing.T) {
 }
 
 func TestKafkaJarsRejectsVersionWithoutChecksums(t *testing.T) {
-	t.Setenv(devbroker.EnvKafkaVersion, "3.0.0")
-	if _, err := devbroker.KafkaJars(t.Context(), "", nil); err == nil || !strings.Contains(err.Error(), `"3.0.0"`) ||
-		!strings.Contains(err.Error(), devbroker.OldestKafka) {
+	t.Setenv(apachekafka.EnvVersion, "3.0.0")
+	if _, err := apachekafka.Jars(t.Context(), "", nil); err == nil || !strings.Contains(err.Error(), `"3.0.0"`) ||
+		!strings.Contains(err.Error(), apachekafka.Oldest) {
 		t.Errorf("error %v, want one that names the version and the alternatives", err)
 	}
 }
@@ -200,7 +148,7 @@ func TestHelperParent(t *testing.T) {
 	if dir == "" {
 		return
 	}
-	k, err := devbroker.StartKafka(within(t, time.Minute), devbroker.KafkaConfig{DataDir: dir})
+	k, err := apachekafka.Start(within(t, time.Minute), apachekafka.Config{DataDir: dir})
 	noError(t, err)
 	noError(t, os.WriteFile(filepath.Join(dir, "ready.tmp"), []byte(k.Bootstrap()), 0o600))
 	noError(t, os.Rename(filepath.Join(dir, "ready.tmp"), filepath.Join(dir, "ready")))

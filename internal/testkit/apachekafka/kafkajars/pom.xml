@@ -4,7 +4,7 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>rocketcycle</groupId>
-  <artifactId>devbroker</artifactId>
+  <artifactId>apachekafka</artifactId>
   <version>1</version>
   <packaging>pom</packaging>
   <dependencies>

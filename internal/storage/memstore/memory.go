@@ -1,4 +1,5 @@
-package storagetest
+// Package memstore is a storage target in memory. It stands in for PostgreSQL in platformtest.
+package memstore
 
 import (
 	"context"
@@ -61,7 +62,7 @@ type memoryRow struct {
 	incarnation uint64
 }
 
-var _ Target = (*Memory)(nil)
+var _ sink.Target = (*Memory)(nil)
 
 // NewMemory returns an empty target.
 func NewMemory(mappings ...storage.Mapping) *Memory {

@@ -1,4 +1,4 @@
-package devbroker
+package apachekafka
 
 import (
 	"bufio"
@@ -24,16 +24,16 @@ import (
 // The oldest and newest supported versions of Apache Kafka. To add a version, let Maven copy the
 // jars as downloadJars does, and write their sha256sum to kafkajars/VERSION.sha256.
 const (
-	OldestKafka = "3.6.2"
-	NewestKafka = "4.4.0"
+	Oldest = "3.6.2"
+	Newest = "4.4.0"
 )
 
-// EnvKafkaVersion is the environment variable with the version of Apache Kafka to start.
-const EnvKafkaVersion = "RKCY_TEST_KAFKA_VERSION"
+// EnvVersion is the environment variable with the version of Apache Kafka to start.
+const EnvVersion = "RKCY_TEST_KAFKA_VERSION"
 
 // kafkaVersion returns version, or the default version if it is empty.
 func kafkaVersion(version string) string {
-	return cmp.Or(version, os.Getenv(EnvKafkaVersion), NewestKafka)
+	return cmp.Or(version, os.Getenv(EnvVersion), Newest)
 }
 
 // mavenCopy is the Maven goal that downloads the jars. Its version is pinned too.
@@ -105,16 +105,16 @@ func fileSum(path string) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// KafkaJars returns the paths of the verified jars in the user's cache directory, downloading them
+// Jars returns the paths of the verified jars in the user's cache directory, downloading them
 // with Maven if necessary. Several processes may call it at once: each downloads into a separate
 // temporary directory, and the first rename wins. The version has the same default as
-// [KafkaConfig.Version].
-func KafkaJars(ctx context.Context, version string, logger *slog.Logger) ([]string, error) {
+// [Config.Version].
+func Jars(ctx context.Context, version string, logger *slog.Logger) ([]string, error) {
 	version = kafkaVersion(version)
 	text, err := kafkaSums.ReadFile("kafkajars/" + version + ".sha256")
 	if err != nil {
 		return nil, fmt.Errorf("kafka: the jars of version %q have no recorded checksums; set %s to %s or %s",
-			version, EnvKafkaVersion, OldestKafka, NewestKafka)
+			version, EnvVersion, Oldest, Newest)
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {

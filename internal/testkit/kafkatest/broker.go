@@ -15,11 +15,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
 // EnvKafka is the environment variable with the host:port of a running broker. If it is set, tests
 // use that broker instead of starting an embedded one.
-const EnvKafka = devbroker.EnvKafka
+const EnvKafka = apachekafka.EnvKafka
 
 // Broker returns the address of a broker that runs until the test ends.
 func Broker(t testing.TB) string {

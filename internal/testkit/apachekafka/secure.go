@@ -1,4 +1,4 @@
-package devbroker
+package apachekafka
 
 import (
 	"bytes"
@@ -22,16 +22,16 @@ type Secure struct {
 }
 
 // SASLBootstrap returns the addresses of the listeners that authenticate by user name and password.
-func (k *Kafka) SASLBootstrap() string {
+func (k *Cluster) SASLBootstrap() string {
 	return k.addressesOf(func(n *node) string { return n.secure[0] })
 }
 
 // TLSBootstrap returns the addresses of the listeners that authenticate by client certificate.
-func (k *Kafka) TLSBootstrap() string {
+func (k *Cluster) TLSBootstrap() string {
 	return k.addressesOf(func(n *node) string { return n.secure[1] })
 }
 
-func (k *Kafka) addressesOf(of func(*node) string) string {
+func (k *Cluster) addressesOf(of func(*node) string) string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var out []string

@@ -1,4 +1,4 @@
-package devbroker
+package apachekafka
 
 import (
 	"context"
@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -27,10 +28,10 @@ import (
 // use it instead of an embedded broker.
 const EnvKafka = "RKCY_TEST_KAFKA"
 
-// KafkaConfig configures an Apache Kafka cluster.
-type KafkaConfig struct {
-	// Version is OldestKafka or NewestKafka. The default is the value of EnvKafkaVersion or, if that
-	// is unset, NewestKafka.
+// Config configures an Apache Kafka cluster.
+type Config struct {
+	// Version is Oldest or Newest. The default is the value of EnvVersion or, if that
+	// is unset, Newest.
 	Version string
 	// DataDir holds the brokers' data and log files. If it is empty, a temporary directory is used,
 	// which Close removes.
@@ -56,7 +57,7 @@ type KafkaConfig struct {
 }
 
 // WithDefaults returns c with zero values replaced by their defaults.
-func (c KafkaConfig) WithDefaults() KafkaConfig {
+func (c Config) WithDefaults() Config {
 	c.Version = kafkaVersion(c.Version)
 	if c.Addr == "" {
 		c.Addr = "127.0.0.1:0"
@@ -74,7 +75,7 @@ func (c KafkaConfig) WithDefaults() KafkaConfig {
 }
 
 // Validate returns an error that lists every invalid field.
-func (c KafkaConfig) Validate() error {
+func (c Config) Validate() error {
 	var errs []error
 	if err := loopback(c.Addr); err != nil {
 		errs = append(errs, err)
@@ -106,9 +107,9 @@ func loopback(addr string) error {
 	return nil
 }
 
-// Kafka is a running Apache Kafka cluster. It is safe for concurrent use.
-type Kafka struct {
-	cfg       KafkaConfig
+// Cluster is a running Apache Kafka cluster. It is safe for concurrent use.
+type Cluster struct {
+	cfg       Config
 	temporary bool
 	// lock is the lock file of the data directory. The broker processes inherit it.
 	lock *os.File
@@ -117,9 +118,9 @@ type Kafka struct {
 	nodes []*node
 }
 
-// StartKafka starts Apache Kafka from its jars, and returns once it serves consumer groups. On
+// Start starts Apache Kafka from its jars, and returns once it serves consumer groups. On
 // Linux, the brokers are killed when this process exits for any reason.
-func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
+func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -128,11 +129,11 @@ func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 	if err != nil {
 		return nil, err
 	}
-	jars, err := KafkaJars(ctx, cfg.Version, cfg.Logger)
+	jars, err := Jars(ctx, cfg.Version, cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
-	k := &Kafka{cfg: cfg}
+	k := &Cluster{cfg: cfg}
 	if cfg.DataDir == "" {
 		k.cfg.DataDir, err = os.MkdirTemp("", "rkcy-kafka-")
 		if err != nil {
@@ -145,7 +146,7 @@ func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 			return nil, fmt.Errorf("kafka: %w", err)
 		}
 	}
-	k.lock, err = lockDir(ctx, k.cfg.DataDir)
+	k.lock, err = devbroker.LockDir(ctx, k.cfg.DataDir)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: %w", err)
 	}
@@ -165,7 +166,7 @@ func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 	return nil, fmt.Errorf("kafka: %w", errors.Join(err, k.Close()))
 }
 
-func (k *Kafka) start(ctx context.Context, java, classpath string) error {
+func (k *Cluster) start(ctx context.Context, java, classpath string) error {
 	clusterID, err := k.clusterID()
 	if err != nil {
 		return err
@@ -183,7 +184,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 		}
 		if i == 0 && !strings.HasSuffix(k.cfg.Addr, ":0") {
 			n.addr = k.cfg.Addr
-			if err := portIsFree(ctx, n.addr); err != nil {
+			if err := devbroker.CheckPortIsFree(ctx, n.addr); err != nil {
 				return err
 			}
 		}
@@ -220,7 +221,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 
 // ready waits until the cluster has the given number of brokers and serves consumer groups. It
 // fails if any of the given nodes exits.
-func (k *Kafka) ready(ctx context.Context, nodes []*node, brokers int) error {
+func (k *Cluster) ready(ctx context.Context, nodes []*node, brokers int) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	for _, n := range nodes {
@@ -287,7 +288,7 @@ func addresses(nodes []*node) string {
 }
 
 // clusterID returns the cluster id stored in the data directory, creating it if necessary.
-func (k *Kafka) clusterID() (string, error) {
+func (k *Cluster) clusterID() (string, error) {
 	if err := os.MkdirAll(k.cfg.DataDir, 0o750); err != nil {
 		return "", err
 	}
@@ -318,20 +319,8 @@ func freePorts(n int) ([]string, error) {
 	return out, nil
 }
 
-// portIsFree returns a descriptive error if addr cannot be bound.
-func portIsFree(ctx context.Context, addr string) error {
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
-	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("%s is in use by another process; choose another address or port 0: %w", addr, err)
-	}
-	if err != nil {
-		return err
-	}
-	return l.Close()
-}
-
 // Bootstrap returns the addresses of all brokers.
-func (k *Kafka) Bootstrap() string {
+func (k *Cluster) Bootstrap() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return addresses(k.nodes)
@@ -342,7 +331,7 @@ var versionLine = regexp.MustCompile(`Kafka version: (\S+)`)
 
 // Version returns the version that the first broker logged at its latest start. Call it soon after
 // the start, because the log file is rotated.
-func (k *Kafka) Version(ctx context.Context) (string, error) {
+func (k *Cluster) Version(ctx context.Context) (string, error) {
 	k.mu.Lock()
 	file := k.nodes[0].serverLog()
 	k.mu.Unlock()
@@ -360,10 +349,10 @@ func (k *Kafka) Version(ctx context.Context) (string, error) {
 }
 
 // DataDir returns the directory that holds the brokers' data and log files.
-func (k *Kafka) DataDir() string { return k.cfg.DataDir }
+func (k *Cluster) DataDir() string { return k.cfg.DataDir }
 
 // Close shuts down the brokers, and removes the data directory if it is temporary.
-func (k *Kafka) Close() error {
+func (k *Cluster) Close() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	err := k.stopAll()
@@ -381,7 +370,7 @@ func (k *Kafka) Close() error {
 // peer to hand over to, and would otherwise keep waiting.
 const stopGrace = 20 * time.Second
 
-func (k *Kafka) stopAll() error {
+func (k *Cluster) stopAll() error {
 	var group errgroup.Group
 	for _, n := range k.nodes {
 		group.Go(func() error {
@@ -399,28 +388,28 @@ func (k *Kafka) stopAll() error {
 }
 
 // PID returns the process id of broker i.
-func (k *Kafka) PID(i int) int {
+func (k *Cluster) PID(i int) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.nodes[i].pid
 }
 
 // KillBroker kills broker i (SIGKILL).
-func (k *Kafka) KillBroker(i int) error {
+func (k *Cluster) KillBroker(i int) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.nodes[i].kill()
 }
 
 // StartBroker restarts broker i at the same address, and waits until it has joined the cluster.
-func (k *Kafka) StartBroker(ctx context.Context, i int) error {
+func (k *Cluster) StartBroker(ctx context.Context, i int) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	n := k.nodes[i]
 	if n.running() {
 		return nil
 	}
-	if err := portIsFree(ctx, n.addr); err != nil {
+	if err := devbroker.CheckPortIsFree(ctx, n.addr); err != nil {
 		return fmt.Errorf("kafka: %w", err)
 	}
 	if err := n.start(); err != nil {
@@ -439,12 +428,12 @@ func (k *Kafka) StartBroker(ctx context.Context, i int) error {
 }
 
 // PauseBroker freezes broker i (SIGSTOP) until ResumeBroker.
-func (k *Kafka) PauseBroker(i int) error { return k.freeze(i, true) }
+func (k *Cluster) PauseBroker(i int) error { return k.freeze(i, true) }
 
 // ResumeBroker resumes a paused broker (SIGCONT).
-func (k *Kafka) ResumeBroker(i int) error { return k.freeze(i, false) }
+func (k *Cluster) ResumeBroker(i int) error { return k.freeze(i, false) }
 
-func (k *Kafka) freeze(i int, on bool) error {
+func (k *Cluster) freeze(i int, on bool) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	s := syscall.SIGCONT

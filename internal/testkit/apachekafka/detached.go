@@ -1,4 +1,4 @@
-package devbroker
+package apachekafka
 
 import (
 	"bytes"
@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// DetachedKafka is an Apache Kafka cluster that outlives the process that started it.
-type DetachedKafka struct {
+// Detached is an Apache Kafka cluster that outlives the process that started it.
+type Detached struct {
 	Version   string `json:"version"`
 	Bootstrap string `json:"bootstrap"`
 	PIDs      []int  `json:"pids"`
@@ -21,21 +21,21 @@ type DetachedKafka struct {
 
 func stateFile(dataDir string) string { return filepath.Join(dataDir, "kafka.json") }
 
-// StartDetachedKafka starts a cluster that outlives this process. If a cluster is already running
+// StartDetached starts a cluster that outlives this process. If a cluster is already running
 // in cfg.DataDir, it returns that cluster and false. cfg.DataDir must be set.
-func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedKafka, fresh bool, err error) {
+func StartDetached(ctx context.Context, cfg Config) (running Detached, fresh bool, err error) {
 	if cfg.DataDir == "" {
-		return DetachedKafka{}, false, errors.New("kafka: a detached cluster needs a data directory")
+		return Detached{}, false, errors.New("kafka: a detached cluster needs a data directory")
 	}
-	if existing, ok := FindDetachedKafka(cfg.DataDir); ok {
+	if existing, ok := FindDetached(cfg.DataDir); ok {
 		return existing, false, nil
 	}
 	cfg.detached = true
-	k, err := StartKafka(ctx, cfg)
+	k, err := Start(ctx, cfg)
 	if err != nil {
-		return DetachedKafka{}, false, err
+		return Detached{}, false, err
 	}
-	d := DetachedKafka{Version: k.cfg.Version, Bootstrap: k.Bootstrap()}
+	d := Detached{Version: k.cfg.Version, Bootstrap: k.Bootstrap()}
 	for _, n := range k.nodes {
 		d.PIDs = append(d.PIDs, n.pid)
 	}
@@ -44,24 +44,24 @@ func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedK
 		err = os.WriteFile(stateFile(cfg.DataDir), text, 0o600)
 	}
 	if err != nil {
-		return DetachedKafka{}, false, fmt.Errorf("kafka: %w", errors.Join(err, k.Close()))
+		return Detached{}, false, fmt.Errorf("kafka: %w", errors.Join(err, k.Close()))
 	}
 	return d, true, nil
 }
 
-// FindDetachedKafka returns the cluster in dataDir if at least one of its brokers is running.
-func FindDetachedKafka(dataDir string) (DetachedKafka, bool) {
-	var d DetachedKafka
+// FindDetached returns the cluster in dataDir if at least one of its brokers is running.
+func FindDetached(dataDir string) (Detached, bool) {
+	var d Detached
 	text, err := os.ReadFile(stateFile(dataDir)) //nolint:gosec // the caller chooses the directory
 	if err != nil || json.Unmarshal(text, &d) != nil {
-		return DetachedKafka{}, false
+		return Detached{}, false
 	}
 	for _, pid := range d.PIDs {
 		if isBroker(pid, dataDir) {
 			return d, true
 		}
 	}
-	return DetachedKafka{}, false
+	return Detached{}, false
 }
 
 // isBroker reports whether pid is a broker that uses dataDir. It checks the command line, because
@@ -82,10 +82,10 @@ func isBroker(pid int, dataDir string) bool {
 	return bytes.Contains(line, []byte(abs+string(filepath.Separator)))
 }
 
-// StopDetachedKafka shuts down the cluster in dataDir, and kills it if that takes more than 20 s.
+// StopDetached shuts down the cluster in dataDir, and kills it if that takes more than 20 s.
 // stopped reports whether a cluster was running.
-func StopDetachedKafka(ctx context.Context, dataDir string) (stopped bool, err error) {
-	d, ok := FindDetachedKafka(dataDir)
+func StopDetached(ctx context.Context, dataDir string) (stopped bool, err error) {
+	d, ok := FindDetached(dataDir)
 	if !ok {
 		return false, nil
 	}

@@ -1,6 +1,5 @@
 // Package storagetest provides the conformance suite for storage targets, and fixtures for storage
-// tests: a Concern with a column of every type, and an in-memory target with hooks for injecting
-// failures.
+// tests: a Concern with a column of every type.
 //
 //	func TestConformance(t *testing.T) {
 //		storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target { … })

@@ -1,4 +1,4 @@
-package devbroker
+package apachekafka
 
 import (
 	"bytes"
@@ -16,6 +16,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 )
 
 // node is one Kafka process, which is both a broker and a controller.
@@ -153,7 +155,7 @@ func (n *node) start() error {
 	cmd := exec.Command(n.java, append(args, "kafka.Kafka", n.propertiesFile())...) //nolint:gosec // this package builds the arguments
 	cmd.Dir, cmd.Stdout, cmd.Stderr = n.dir, console, console
 	cmd.ExtraFiles = []*os.File{n.lock}
-	cmd.SysProcAttr = processAttributes(n.detached)
+	cmd.SysProcAttr = childproc.Attributes(n.detached)
 	started := make(chan error)
 	exited := make(chan struct{})
 	go func() {
@@ -257,7 +259,7 @@ func lastBytes(path string, most int64) []byte {
 }
 
 // Running reports whether the process of broker i is alive.
-func (k *Kafka) Running(i int) bool {
+func (k *Cluster) Running(i int) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return i < len(k.nodes) && k.nodes[i].running()

@@ -1,4 +1,4 @@
-package storagetest_test
+package memstore_test
 
 import (
 	"context"
@@ -6,15 +6,15 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // The in-memory target rejects an update that it has already applied.
 func ExampleMemory() {
-	target := storagetest.NewMemory(account.AccountMapping())
+	target := memstore.NewMemory(account.AccountMapping())
 	value, err := proto.Marshal(&account.Account{Id: "alice", Balance: 7})
 	if err != nil {
 		fmt.Println(err)
