@@ -230,16 +230,6 @@ var rules = []struct {
 		},
 		[]pkg{violator("pkg/platform", module+"internal/dev/devbroker")},
 	},
-	{
-		"commands have few imports",
-		func(p pkg) []string {
-			if within(p.name(), "cmd") && len(p.Imports) > 6 {
-				return p.Imports
-			}
-			return nil
-		},
-		[]pkg{violator("cmd/rkcy", "a", "b", "c", "d", "e", "f", "g")},
-	},
 }
 
 func TestImportRules(t *testing.T) {

@@ -1,5 +1,5 @@
 // Package depstest checks the structure of the root module: the direction of imports, the public
-// API, the size of types, and the headers of if and switch statements.
+// API, and the headers of if and switch statements.
 //
 // testdata/api.txt lists the public API. After a deliberate change to it, run
 //

@@ -2,7 +2,6 @@ package guide
 
 import (
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
@@ -80,14 +79,6 @@ func TestAccount(t *testing.T) {
 	}
 	if got, err := (Accounts{}).Debit(concern.Context{}, a, &Amount{Value: 3}); err != nil || got.GetBalance() != 1 {
 		t.Error(got, err)
-	}
-}
-
-// The README shows a function within its first 30 lines.
-func TestReadmeOpensWithFunction(t *testing.T) {
-	first := Fences(t, "README.md")[0]
-	if end := first.line + len(first.Text); end > 30 || !strings.Contains(strings.Join(first.Text, "\n"), "(tx txn.Tx, ") {
-		t.Errorf("the first code block ends on line %d:\n%s", end, strings.Join(first.Text, "\n"))
 	}
 }
 

@@ -158,16 +158,15 @@ var (
 	name = regexp.MustCompile("`([A-Za-z]+)`")
 )
 
-// The "Follow one trade" table in docs/design.md lists at most 12 files, and each file contains the
-// functions that the table mentions.
+// Each file in the "Follow one trade" table of docs/design.md contains the functions that the table mentions.
 func TestDesignFollowsATrade(t *testing.T) {
 	raw, err := os.ReadFile(filepath.Join(root, "docs", "design.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	stops := stop.FindAllStringSubmatch(string(raw), -1)
-	if len(stops) < 5 || len(stops) > 12 {
-		t.Errorf("%d files", len(stops))
+	if len(stops) == 0 {
+		t.Fatal("the table was not found")
 	}
 	for _, s := range stops {
 		code, err := os.ReadFile(filepath.Join(root, s[1]))

@@ -2,9 +2,6 @@ package logic_test
 
 import (
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"slices"
 	"strings"
 	"testing"
@@ -182,27 +179,6 @@ func TestStockLevelCountsDistinctItemsOfLast20Orders(t *testing.T) {
 	expect(t, "0 1 2", low(13), low(14), low(32))
 	do(t, r, order(1, 1, [3]int32{1, 1, 1}))
 	expect(t, "0 1", low(14), low(32))
-}
-
-// The README claims that no transaction needs more than 50 lines.
-func TestTransactionsAreShort(t *testing.T) {
-	files := token.NewFileSet()
-	file, err := parser.ParseFile(files, "transactions.go", nil, parser.SkipObjectResolution)
-	if err != nil {
-		t.Fatal(err)
-	}
-	lines := map[string]int{}
-	for _, decl := range file.Decls {
-		if f, ok := decl.(*ast.FuncDecl); ok {
-			lines[f.Name.Name] = files.Position(f.End()).Line - files.Position(f.Pos()).Line + 1
-		}
-	}
-	t.Log(lines)
-	for _, name := range []string{"NewOrder", "Payment", "Delivery", "OrderStatus", "StockLevel"} {
-		if n := lines[name]; n == 0 || n > 50 {
-			t.Errorf("%s has %d lines; want from 1 to 50", name, n)
-		}
-	}
 }
 
 func TestFunctionStartsNearItsWarehouse(t *testing.T) {

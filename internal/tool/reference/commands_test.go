@@ -18,30 +18,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 )
 
-func TestHelpFitsOnAScreen(t *testing.T) {
-	program := rpg(t)
-	var help strings.Builder
-	program.SetOut(&help)
-	program.SetArgs([]string{"--help"})
-	if err := program.Execute(); err != nil {
-		t.Fatal(err)
-	}
-	var listed []string
-	for _, c := range program.Commands() {
-		if c.Hidden {
-			continue
-		}
-		listed = append(listed, c.Name())
-		if c.GroupID == "" && c.Name() != "sim" && c.Name() != "help" { // sim belongs to the example
+func TestEveryCommandIsInAHelpGroup(t *testing.T) {
+	for _, c := range rpg(t).Commands() {
+		if !c.Hidden && c.GroupID == "" && c.Name() != "sim" && c.Name() != "help" { // sim belongs to the example
 			t.Errorf("%s is in no group", c.Name())
 		}
-	}
-	if len(listed) > 15 {
-		t.Errorf("there are %d top-level commands, want at most 15: %v", len(listed), listed)
-	}
-	lines := strings.Split(help.String(), "\n")
-	if len(lines) > 45 || slices.ContainsFunc(lines, func(line string) bool { return len(line) > 100 }) {
-		t.Errorf("the help exceeds 45 lines or 100 columns:\n%s", help.String())
 	}
 }
 

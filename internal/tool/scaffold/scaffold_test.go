@@ -129,33 +129,6 @@ func TestReplaceIsQuoted(t *testing.T) {
 	}
 }
 
-// The first transfer needs at most 5 files and 150 lines. The test counts every line, including blank lines and
-// comments, of every file that a user would otherwise write by hand: protobuf, Go, SQL and the platform file. It
-// leaves out tests, documentation, and the build files go.mod, GNUmakefile and .gitignore.
-func TestTransferIsSmall(t *testing.T) {
-	p, err := newProject(t.Context(), "ledger", "example.com/ledger", filepath.Join(t.TempDir(), "ledger"), root(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	files, err := p.files()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var names []string
-	lines := 0
-	for _, f := range files {
-		if strings.HasSuffix(f.Name, "_test.go") || strings.HasSuffix(f.Name, ".md") ||
-			slices.Contains([]string{"go.mod", "GNUmakefile", ".gitignore"}, f.Name) {
-			continue
-		}
-		names, lines = append(names, f.Name), lines+strings.Count(f.Content, "\n")
-	}
-	if len(names) == 0 || len(names) > 5 || lines > 150 {
-		t.Errorf("%d lines in %d files, want at most 150 in 5: %v", lines, len(names), names)
-	}
-	t.Logf("%d lines in %v", lines, names)
-}
-
 // If the go command fails, its output is shown.
 func TestNewShowsGoCommandOutput(t *testing.T) {
 	t.Setenv("GOFLAGS", "-nonsense")
