@@ -29,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
@@ -169,7 +170,7 @@ func (g *guardedKafka) refused(user string, roles node.Roles) {
 	go func() { done <- n.Run(ctx) }()
 	defer cancel()
 	var ended error
-	eventually(g.t, user+" is told", func() error {
+	testkit.Eventually(g.t, user+" is told", func() error {
 		select {
 		case <-n.Ready():
 			if roles.Processor { // a processor becomes ready despite the denials, because its workers keep retrying
@@ -263,7 +264,7 @@ func TestACLs(t *testing.T) {
 		t.Error("the handler did not panic") // the test needs the panic to produce a dead letter
 	}
 	operator := adminv1.NewPlatformServiceClient(conn)
-	eventually(t, "the database has everything", func() error {
+	testkit.Eventually(t, "the database has everything", func() error {
 		s, err := operator.ShowInstance(t.Context(), &adminv1.ShowInstanceRequest{Concern: "character", Key: "c1"})
 		if err != nil {
 			return fmt.Errorf("instance: %w", err)
@@ -299,7 +300,7 @@ func TestACLs(t *testing.T) {
 		t.Errorf("discard: %v, %v", discarded, err)
 	}
 	// Only the admin compacts the platform topic.
-	eventually(t, "the platform topic is shortened", func() error {
+	testkit.Eventually(t, "the platform topic is shortened", func() error {
 		at, err := beginsAt()
 		if err == nil && at < 1000 {
 			err = fmt.Errorf("it begins at %d", at)
@@ -341,7 +342,7 @@ func TestACLs(t *testing.T) {
 func awaitACLs(t *testing.T, g *guardedKafka) {
 	t.Helper()
 	g.as("admin")
-	eventually(t, "ACLs hold", func() error {
+	testkit.Eventually(t, "ACLs hold", func() error {
 		if r := g.game(t.Context(), "platform", "update", "--dry-run", "-f", g.file); r.code != 0 {
 			return fmt.Errorf("%d: %s%s", r.code, r.out, r.err)
 		}
@@ -418,7 +419,7 @@ func (g *guardedKafka) mutualTLS() {
 		g.t.Fatal(err)
 	}
 	defer p.Close()
-	eventually(g.t, "the certificate is accepted", func() error { return p.Send(ctx, topic, 0, []byte("k"), []byte("v")) })
+	testkit.Eventually(g.t, "the certificate is accepted", func() error { return p.Send(ctx, topic, 0, []byte("k"), []byte("v")) })
 	without, err := kafka.NewAdmin(kafka.Config{Bootstrap: g.kafka.TLSBootstrap(), Security: kafka.Security{CAFile: g.ca.CertFile}})
 	if err != nil {
 		g.t.Fatal(err)

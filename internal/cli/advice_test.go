@@ -11,6 +11,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -79,7 +80,7 @@ func TestStatusNamesMissingColumn(t *testing.T) {
 	if _, err := audit.Call(t.Context(), c.FundCharacter, fund); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "status names the column", func() error {
+	testkit.Eventually(t, "status names the column", func() error {
 		r := s.game(t.Context(), "status", "-f", s.file)
 		if r.code != 1 || !strings.Contains(r.out, `column "fullname"`) || strings.Contains(r.out, "start the database") {
 			return fmt.Errorf("%d: %s%s", r.code, r.out, r.err)

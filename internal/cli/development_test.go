@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // request sends an HTTP request, and returns its status code and body as one string.
@@ -83,7 +85,7 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	var created struct{ Headers map[string]string }
-	eventually(t, "a player is created", func() error {
+	testkit.Eventually(t, "a player is created", func() error {
 		out, err := command(t, "edge", "batch", "-f", requests, "--edge", public.at.GRPC).Output()
 		return errors.Join(err, json.Unmarshal(out, &created))
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // rewrite changes the platform file.
@@ -142,7 +143,7 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUD
 	if err := admin.DeleteTopics(t.Context(), []string{cutTopic}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the topic is deleted", func() error {
+	testkit.Eventually(t, "the topic is deleted", func() error {
 		topics, err := admin.Topics(t.Context())
 		if _, exists := topics[cutTopic]; exists {
 			return fmt.Errorf("%s still exists", cutTopic)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 type nodesShown struct {
@@ -42,7 +43,7 @@ func TestEdgeCluster(t *testing.T) {
 	two.awaitReady()
 	games := map[string]*game{all.at.GRPC: all, one.at.GRPC: one, two.at.GRPC: two}
 	for _, g := range games {
-		eventually(t, "three nodes", func() error {
+		testkit.Eventually(t, "three nodes", func() error {
 			seen, err := g.nodes()
 			if err != nil {
 				return err
@@ -58,14 +59,14 @@ func TestEdgeCluster(t *testing.T) {
 			return nil
 		})
 	}
-	eventually(t, "owners", func() error {
+	testkit.Eventually(t, "owners", func() error {
 		out, err := command(t, "edge", "owners", "character", "--edge", two.at.GRPC).Output()
 		if err == nil && strings.Count(string(out), all.at.GRPC) != 2 {
 			err = fmt.Errorf("%s", out)
 		}
 		return err
 	})
-	eventually(t, "callers", func() error {
+	testkit.Eventually(t, "callers", func() error {
 		out, err := command(t, "edge", "callers", "--edge", two.at.GRPC).Output()
 		if err == nil && strings.Count(string(out), "\naddress:127.0.0.1 ") != 3 {
 			err = fmt.Errorf("%s", out)
@@ -78,7 +79,7 @@ func TestEdgeCluster(t *testing.T) {
 	}
 	_ = one.cmd.Process.Kill()
 	one.exit()
-	eventually(t, "a killed node is still listed", func() error {
+	testkit.Eventually(t, "a killed node is still listed", func() error {
 		seen, err := two.nodes()
 		if err == nil && len(seen.Nodes) != 2 {
 			err = fmt.Errorf("%+v", seen)

@@ -17,6 +17,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 )
 
@@ -108,7 +109,7 @@ func TestGrants(t *testing.T) {
 	if _, err := c.FundCharacter(t.Context(), &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 5}}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the row is stored", func() error {
+	testkit.Eventually(t, "the row is stored", func() error {
 		var version int
 		return admin.QueryRow(t.Context(), `SELECT rkcy_version FROM character WHERE id = 'c1' AND rkcy_version = 2`).Scan(&version)
 	})

@@ -10,6 +10,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -44,7 +45,7 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "one worker reports its load", func() error {
+	testkit.Eventually(t, "one worker reports its load", func() error {
 		r := s.game(t.Context(), "status", "-f", s.file)
 		if !regexp.MustCompile(`(?s)CROSSING\n[^\n]* 0%\n.*HOT INSTANCE.*character "brock"`).MatchString(r.out) {
 			return fmt.Errorf("status:\n%s%s", r.out, r.err)
@@ -53,7 +54,7 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	})
 
 	s.node(t, node.Roles{Processor: true})
-	eventually(t, "two workers report their load", func() error {
+	testkit.Eventually(t, "two workers report their load", func() error {
 		r := s.game(t.Context(), "status", "-f", s.file)
 		if !regexp.MustCompile(`CROSSING\n(.*%\n){2}`).MatchString(r.out) {
 			return fmt.Errorf("status:\n%s%s", r.out, r.err)

@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -216,7 +217,7 @@ func TestInspectionCommands(t *testing.T) {
 	}
 
 	// Every partition has an owner, and the lag eventually reaches zero.
-	eventually(t, "all is well", func() error {
+	testkit.Eventually(t, "all is well", func() error {
 		if r := s.game(t.Context(), "status", "-f", s.file, "--json"); r.code != 0 || strings.Count(r.out, `"lag":"0"`) != 12 {
 			return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)
 		}
@@ -265,7 +266,7 @@ func TestInspectionCommands(t *testing.T) {
 		"FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked",
 		"character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", " error INTERNAL",
 	}, "txn", "show", fields[2])
-	eventually(t, "the search finds ended transactions", func() error {
+	testkit.Eventually(t, "the search finds ended transactions", func() error {
 		r := s.game(t.Context(), "txn", "list", "--ended", "--key", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {
 			return fmt.Errorf("%d: %s%s", r.code, r.out, r.err)
@@ -421,7 +422,7 @@ func TestInspectionCommands(t *testing.T) {
 
 	// Once characters have a processor again, all of these transactions end.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")
-	eventually(t, "p1 is unlocked", func() error {
+	testkit.Eventually(t, "p1 is unlocked", func() error {
 		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,waiting", "-f", s.file,
 			"--json"); !strings.Contains(r.out, `"total":"0"`) {
 			return fmt.Errorf("%s%s", r.out, r.err)
@@ -448,7 +449,7 @@ func TestWatchLive(t *testing.T) {
 	// The test cannot observe when the watch has started, so it submits transactions until one is
 	// shown.
 	var sent []string
-	eventually(t, "a record is shown", func() error {
+	testkit.Eventually(t, "a record is shown", func() error {
 		sent = append(sent, s.submit(t, time.Minute, rpgv1.PlayerRead("p").Step))
 		for _, id := range sent {
 			if strings.Contains(out.String(), id) {
@@ -483,7 +484,7 @@ func TestDoctorWithoutServers(t *testing.T) {
 // shows repeats a command until it succeeds and its output contains the given text.
 func (s servers) shows(t *testing.T, text string, args ...string) {
 	t.Helper()
-	eventually(t, strings.Join(args, " "), func() error {
+	testkit.Eventually(t, strings.Join(args, " "), func() error {
 		if r := s.game(t.Context(), append(args, "-f", s.file)...); r.code != 0 || !strings.Contains(r.out, text) {
 			return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)
 		}

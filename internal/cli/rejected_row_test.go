@@ -10,6 +10,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -52,7 +53,7 @@ func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 	for i := range others {
 		create(fmt.Sprint("good", i), "kind")
 	}
-	eventually(t, "all others are written", func() error {
+	testkit.Eventually(t, "all others are written", func() error {
 		for i := range others {
 			if err := there(fmt.Sprint("good", i)); err != nil {
 				return err
@@ -64,7 +65,7 @@ func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 		t.Fatal("the row was not rejected")
 	}
 	operator := adminv1.NewPlatformServiceClient(edge)
-	eventually(t, "the portal shows it", func() error {
+	testkit.Eventually(t, "the portal shows it", func() error {
 		status, err := operator.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		if err != nil {
 			return err

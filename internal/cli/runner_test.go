@@ -24,12 +24,13 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
 // patience is the timeout for conditions that must eventually hold. It is not a performance limit.
-const patience = 2 * time.Minute
+const patience = testkit.Timeout
 
 // servers are a broker and a database, and a platform file that names them.
 type servers struct {
@@ -121,7 +122,7 @@ func (g *game) ended() bool {
 
 func (g *game) awaitReady() *game {
 	g.t.Helper()
-	eventually(g.t, "a ready file", func() error {
+	testkit.Eventually(g.t, "a ready file", func() error {
 		if g.ended() {
 			g.t.Fatalf("it ended before it was ready: %v", g.cmd.ProcessState)
 		}
@@ -200,24 +201,6 @@ func alive(pid int) bool {
 	return !strings.HasPrefix(after, "Z")
 }
 
-func eventually(t *testing.T, what string, check func() error) {
-	t.Helper()
-	end := time.After(patience)
-	for {
-		began := time.Now()
-		err := check()
-		if err == nil {
-			return
-		}
-		// Wait longer after an expensive check, such as a command, so that polling does not occupy a core.
-		select {
-		case <-time.After(min(20*time.Millisecond+2*time.Since(began), time.Second)):
-		case <-end:
-			t.Fatalf("%s: not in time: %v", what, err)
-		}
-	}
-}
-
 // With --runner process, each role is a child process that is restarted if it is killed, and the
 // children shut down in order.
 func TestRunnerProcess(t *testing.T) {
@@ -238,7 +221,7 @@ func TestRunnerProcess(t *testing.T) {
 		if err := syscall.Kill(first[role][0], syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, role+" is started again", func() error {
+		testkit.Eventually(t, role+" is started again", func() error {
 			if now := g.children()[role]; len(now) < 2 || !alive(now[len(now)-1]) {
 				return fmt.Errorf("%v", now)
 			}
@@ -247,13 +230,13 @@ func TestRunnerProcess(t *testing.T) {
 		// The restarted edge listens on the same address, and data written before the kill is still
 		// readable.
 		tries := 0
-		eventually(t, role+" serves again", func() error { tries++; return g.create(fmt.Sprintf("%s%d", role, tries)) })
+		testkit.Eventually(t, role+" serves again", func() error { tries++; return g.create(fmt.Sprintf("%s%d", role, tries)) })
 		if _, err := g.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "before"}); err != nil {
 			t.Error(err)
 		}
 	}
 	// The portal also keeps its address after a restart.
-	eventually(t, "the portal serves again", func() error {
+	testkit.Eventually(t, "the portal serves again", func() error {
 		res, err := http.Get("http://" + g.at.Portal + "/v1/portal")
 		if err != nil {
 			return err
@@ -307,7 +290,7 @@ func TestChildrenExitWithKilledRunner(t *testing.T) {
 	}
 	<-g.done
 	for role, pids := range children {
-		eventually(t, role+" ends with its parent", func() error {
+		testkit.Eventually(t, role+" ends with its parent", func() error {
 			if alive(pids[0]) {
 				return fmt.Errorf("%d is alive", pids[0])
 			}
@@ -367,7 +350,7 @@ func TestRolesRunAsSeparateProcesses(t *testing.T) {
 	}
 	<-one.done
 	tries := 0
-	eventually(t, "others take over", func() error { tries++; return e.create(fmt.Sprintf("b%d", tries)) })
+	testkit.Eventually(t, "others take over", func() error { tries++; return e.create(fmt.Sprintf("b%d", tries)) })
 	if line := e.out.String(); !strings.Contains(line, "ready role=edge http=127.0.0.1:") {
 		t.Errorf("the edge says %q", line)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,7 +46,7 @@ func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Na
 // words. It then requires the same of the doctor command.
 func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("status exits with %d and prints %q", code, words), func() error {
+	testkit.Eventually(t, fmt.Sprintf("status exits with %d and prints %q", code, words), func() error {
 		r := s.game(t.Context(), "status", "-f", s.file)
 		ok := r.code == code
 		for _, w := range words {

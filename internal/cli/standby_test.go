@@ -6,12 +6,13 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // awaitShares waits until the status is green, and its workers own the given numbers of partitions.
 func (s servers) awaitShares(t *testing.T, want ...int) {
 	t.Helper()
-	eventually(t, fmt.Sprint("the processors own ", want), func() error {
+	testkit.Eventually(t, fmt.Sprint("the processors own ", want), func() error {
 		r := s.game(t.Context(), "status", "-f", s.file, "--json")
 		if r.code != 0 {
 			return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)

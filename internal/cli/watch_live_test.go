@@ -11,6 +11,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // live runs a command until the test ends, and returns its output.
@@ -30,7 +31,7 @@ func (s servers) live(t *testing.T, args ...string) *lockedBuffer {
 			t.Errorf("%v: %v", args, err)
 		}
 	})
-	eventually(t, strings.Join(args, " "), func() error {
+	testkit.Eventually(t, strings.Join(args, " "), func() error {
 		if !strings.Contains(notes.String(), "press Ctrl-C to stop") {
 			return errors.New("it has not begun")
 		}
@@ -59,7 +60,7 @@ func TestFollowAcrossRepartition(t *testing.T) {
 	watched, tailed := s.live(t, "watch"), s.live(t, "txn", "list", "--follow")
 	shows := func(out *lockedBuffer, words ...string) {
 		t.Helper()
-		eventually(t, fmt.Sprint(words), func() error {
+		testkit.Eventually(t, fmt.Sprint(words), func() error {
 			for line := range strings.Lines(out.String()) {
 				all := true
 				for _, w := range words {

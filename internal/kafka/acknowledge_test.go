@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -205,7 +206,7 @@ func TestImplicitAckAbortsTheTransaction(t *testing.T) {
 	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
 	m := b.join(t, "publisher", true)
-	await(ctx, t, "the assignment", func() bool { return len(m.owns()) == 1 })
+	testkit.Until(t, "the assignment", func() bool { return len(m.owns()) == 1 })
 	m.stop()
 	b.cfg.Extra = map[string]string{"batch.num.messages": "1"}
 	tx := must[*kafka.Transactor](t)(kafka.NewTransactor(ctx, b.cfg, "publisher"))

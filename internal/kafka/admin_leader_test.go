@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
@@ -126,7 +127,7 @@ func TestRequestsOutliveABroker(t *testing.T) {
 			var requests errgroup.Group
 			if tc.early {
 				requests.Go(func() error { return tc.request(ctx, b) })
-				await(ctx, t, "a request to the dead broker", dropped.Load)
+				testkit.Until(t, "a request to the dead broker", dropped.Load)
 				time.Sleep(500 * time.Millisecond) // lets the library refresh its metadata too early
 			}
 			noError(t, cluster.RemoveNode(victim))
@@ -202,7 +203,7 @@ func TestOffsetsOfMissingTopicFail(t *testing.T) {
 	noError(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
 	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name(t, "nowhere")}} {
 		var err error
-		await(ctx, t, "an error", func() bool { // the deletion takes a moment to reach the broker
+		testkit.Until(t, "an error", func() bool { // the deletion takes a moment to reach the broker
 			_, err = b.admin.EndOffsets(ctx, []record.TopicPartition{tp})
 			return err != nil
 		})

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -61,7 +62,7 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 		}))
 	}
 	m := b.join(t, kafkatest.Name(t, "g"), false)
-	await(ctx, t, "the member has all", func() bool { return len(m.got()) >= senders })
+	testkit.Until(t, "the member has all", func() bool { return len(m.got()) >= senders })
 	for _, r := range m.got() {
 		seen[string(r.Value)]++
 	}

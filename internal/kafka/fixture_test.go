@@ -203,20 +203,6 @@ func (b *fixture) join(t testing.TB, group string, manual bool) *member {
 	return m
 }
 
-// await polls until a condition holds, and fails the test if ctx is done first.
-func await(ctx context.Context, t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !holds() {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("timed out waiting until: %s", what)
-		case <-tick.C:
-		}
-	}
-}
-
 func numbered(n int) []string {
 	out := make([]string, n)
 	for i := range out {

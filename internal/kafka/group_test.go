@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -174,9 +175,9 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, false)
-	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == partitions })
+	testkit.Until(t, "the first owns all", func() bool { return len(first.owns()) == partitions })
 	second := b.join(t, group, false)
-	await(ctx, t, "they share", func() bool { return len(first.owns()) == 2 && len(second.owns()) == 2 })
+	testkit.Until(t, "they share", func() bool { return len(first.owns()) == 2 && len(second.owns()) == 2 })
 	want := numbered(perPartition)
 	for _, v := range want {
 		var batch []record.Record
@@ -185,7 +186,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 		}
 		b.write(ctx, t, batch...)
 	}
-	await(ctx, t, "all is read", func() bool { return len(first.got())+len(second.got()) >= partitions*perPartition })
+	testkit.Until(t, "all is read", func() bool { return len(first.got())+len(second.got()) >= partitions*perPartition })
 	// Nothing was committed, so the second member reads its new partitions from the beginning.
 	again := partitions
 	if cooperative {
@@ -194,8 +195,8 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	before := len(second.got())
 	first.stop()
 	noError(t, first.Close())
-	await(ctx, t, "the second owns all", func() bool { return len(second.owns()) == partitions })
-	await(ctx, t, "all is read again", func() bool { return len(second.got())-before >= again*perPartition })
+	testkit.Until(t, "the second owns all", func() bool { return len(second.owns()) == partitions })
+	testkit.Until(t, "all is read again", func() bool { return len(second.got())-before >= again*perPartition })
 	last := map[int32]string{}
 	for _, r := range second.got()[before:] {
 		if prev := last[r.Partition]; string(r.Value) <= prev && prev != want[perPartition-1] {
@@ -215,16 +216,15 @@ func TestCloseWithPendingAssignment(t *testing.T) {
 		// one rebalance, and the first member must not miss that rebalance because its session
 		// expired on a busy machine.
 		b.cfg.Extra = map[string]string{"session.timeout.ms": "30000"}
-		ctx := within(t, 2*time.Minute)
 		group := kafkatest.Name(t, "g")
 		first := b.join(t, group, true)
-		await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
+		testkit.Until(t, "the first owns all", func() bool { return len(first.owns()) == 2 })
 		second := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
 			Group: group, Topics: []string{b.topic}, SessionTimeout: 2 * time.Second, Cooperative: cooperative,
 		}, &member{}))
-		await(ctx, t, "they share", func() bool { return len(first.owns()) == 1 })
+		testkit.Until(t, "they share", func() bool { return len(first.owns()) == 1 })
 		noError(t, second.Close())
-		await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
+		testkit.Until(t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
 	})
 }
 
@@ -249,15 +249,15 @@ func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 			waiting := b.join(t, group, true)
 			b.cfg.ClientID = "other"
 			stuck := b.join(t, group, true)
-			await(ctx, t, "two share", func() bool { return len(waiting.owns())*len(stuck.owns()) == 2 })
+			testkit.Until(t, "two share", func() bool { return len(waiting.owns())*len(stuck.owns()) == 2 })
 			stuck.stop() // it still sends heartbeats
 			late := b.join(t, group, true)
-			await(ctx, t, "the rebalance begins", func() bool { return len(waiting.owns()) == 0 || len(late.owns()) > 0 })
+			testkit.Until(t, "the rebalance begins", func() bool { return len(waiting.owns()) == 0 || len(late.owns()) > 0 })
 			if evict {
 				b.evict(ctx, t, group, "waiting")
 			}
 			last := b.join(t, group, true) // restarts the rebalance timeout
-			await(ctx, t, "the others share", func() bool { return len(waiting.owns())*len(late.owns())*len(last.owns()) == 1 })
+			testkit.Until(t, "the others share", func() bool { return len(waiting.owns())*len(late.owns())*len(last.owns()) == 1 })
 		})
 	}
 }
@@ -281,15 +281,14 @@ func (b *fixture) evict(ctx context.Context, t *testing.T, group, clientID strin
 func TestRebalanceWaitsForSlowRevocation(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 3)
-	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name(t, "g")
 	members := []*member{b.join(t, group, true), b.join(t, group, true)}
-	await(ctx, t, "two share", func() bool { return len(members[0].owns())*len(members[1].owns()) == 2 })
+	testkit.Until(t, "two share", func() bool { return len(members[0].owns())*len(members[1].owns()) == 2 })
 	members[0].mu.Lock()
 	members[0].busy = 4 * time.Second
 	members[0].mu.Unlock()
 	members = append(members, b.join(t, group, true))
-	await(ctx, t, "three share", func() bool {
+	testkit.Until(t, "three share", func() bool {
 		return !slices.ContainsFunc(members, func(m *member) bool { return len(m.owns()) != 1 })
 	})
 }
@@ -301,7 +300,7 @@ func TestMemberKilledWhileJoiningIsRemoved(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
-	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
+	testkit.Until(t, "the first owns all", func() bool { return len(first.owns()) == 2 })
 	first.mu.Lock()
 	first.busy = 3 * time.Second // makes the joining member wait
 	first.mu.Unlock()
@@ -320,8 +319,8 @@ func TestMemberKilledWhileJoiningIsRemoved(t *testing.T) {
 	time.Sleep(time.Second)
 	client.Close()
 
-	await(ctx, t, "the first lost all", func() bool { return first.lostOnce(b.tp(0)) })
-	await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
+	testkit.Until(t, "the first lost all", func() bool { return first.lostOnce(b.tp(0)) })
+	testkit.Until(t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
 }
 
 // With cooperative rebalancing, the partitions that a member keeps are never revoked, and it can
@@ -334,19 +333,19 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
-	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == partitions })
+	testkit.Until(t, "the first owns all", func() bool { return len(first.owns()) == partitions })
 	commit := func(tp record.TopicPartition, offset int64) {
 		t.Helper()
 		noError(t, first.CommitOffsets(map[record.TopicPartition]int64{tp: offset}))
 	}
 	commit(b.tp(0), 1)
 	second := b.join(t, group, true)
-	await(ctx, t, "they share", func() bool { return len(first.owns()) == 2 && len(second.owns()) == 2 })
+	testkit.Until(t, "they share", func() bool { return len(first.owns()) == 2 && len(second.owns()) == 2 })
 	kept := first.owns()
 	commit(kept[0], 2)
 	second.stop()
 	noError(t, second.Close())
-	await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == partitions })
+	testkit.Until(t, "the first owns all again", func() bool { return len(first.owns()) == partitions })
 	commit(kept[1], 3)
 	for _, tp := range kept {
 		if first.lostOnce(tp) {
@@ -368,12 +367,12 @@ func TestFollowerRejoinsWithItsNewTopic(t *testing.T) {
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name(t, "g")
 	leader := b.join(t, group, true)
-	await(ctx, t, "the leader owns all", func() bool { return len(leader.owns()) == 2 })
+	testkit.Until(t, "the leader owns all", func() bool { return len(leader.owns()) == 2 })
 	follower := b.join(t, group, true)
-	await(ctx, t, "they share", func() bool { return len(follower.owns()) == 1 })
+	testkit.Until(t, "they share", func() bool { return len(follower.owns()) == 1 })
 	follower.stop()
 	noError(t, follower.Subscribe([]string{next.topic}))
-	await(ctx, t, "the follower has moved", func() bool {
+	testkit.Until(t, "the follower has moved", func() bool {
 		must[[]record.Record](t)(follower.Poll(ctx, 1, 0))
 		return slices.Equal(follower.owns(), []record.TopicPartition{next.tp(0)}) && len(leader.owns()) == 2
 	})
@@ -388,7 +387,7 @@ func TestMismatchedRebalanceProtocolIsReported(t *testing.T) {
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
-	await(ctx, t, "the first owns the partition", func() bool { return len(first.owns()) == 1 })
+	testkit.Until(t, "the first owns the partition", func() bool { return len(first.owns()) == 1 })
 	other := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
 		Group: group, Topics: []string{b.topic}, SessionTimeout: time.Second, Cooperative: true,
 	}, &member{}))
@@ -413,7 +412,7 @@ func TestPositions(t *testing.T) {
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name(t, "g")
 	m := b.join(t, group, true)
-	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 3 })
+	testkit.Until(t, "assigned", func() bool { return len(m.owns()) == 3 })
 	noError(t, m.Commit(nil))
 	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{
 		b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)},
@@ -448,14 +447,14 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	short := *b
 	short.cfg.Extra = map[string]string{"max.poll.interval.ms": "2000"}
 	first := short.join(t, group, true)
-	await(ctx, t, "the first member owns the partition", func() bool { return len(first.owns()) == 1 })
+	testkit.Until(t, "the first member owns the partition", func() bool { return len(first.owns()) == 1 })
 	at := func(offset int64, metadata string) map[record.TopicPartition]kafka.Position {
 		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: metadata}}
 	}
 	noError(t, first.Commit(at(5, "first")))
 	first.stop() // stops polling, so it does not learn that it lost the partition
 	second := b.join(t, group, true)
-	await(ctx, t, "the second member owns the partition", func() bool { return len(second.owns()) == 1 })
+	testkit.Until(t, "the second member owns the partition", func() bool { return len(second.owns()) == 1 })
 	if err := first.Commit(at(6, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position")
 	}
@@ -489,7 +488,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	must[[]string](t)(admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: b.topic, Partitions: 1, Replication: 1}}))
 	admin.Close()
 	m := b.join(t, "g", true)
-	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 1 })
+	testkit.Until(t, "assigned", func() bool { return len(m.owns()) == 1 })
 	commit := func(offset int64) error { return m.CommitOffsets(map[record.TopicPartition]int64{b.tp(0): offset}) }
 	noError(t, commit(1))
 	links.Hold("")
@@ -497,7 +496,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 		t.Error("committed without brokers")
 	}
 	links.Release("")
-	await(ctx, t, "a commit", func() bool { return commit(3) == nil })
+	testkit.Until(t, "a commit", func() bool { return commit(3) == nil })
 	m.stop()
 	noError(t, m.Close())
 	if err := commit(4); err == nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
 
@@ -128,7 +129,7 @@ func TestCloseAbandonsAHungClient(t *testing.T) {
 		t.Errorf("Close took %v, so the library did not hang", took)
 	}
 	release()
-	await(ctx, t, "the abandoned client is closed", func() bool {
+	testkit.Until(t, "the abandoned client is closed", func() bool {
 		var stacks strings.Builder
 		noError(t, pprof.Lookup("goroutine").WriteTo(&stacks, 1))
 		return !strings.Contains(stacks.String(), "kafka.(*Consumer).Close")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -28,7 +29,7 @@ func awaitOwned(t *testing.T, processors []*Processor, want ...string) {
 			t.Logf("group: %+v, %v", groups, err)
 		}
 	}()
-	await(t, fmt.Sprint("the processors own ", want), func() bool {
+	testkit.Until(t, fmt.Sprint("the processors own ", want), func() bool {
 		var got []string
 		for _, p := range processors {
 			if !p.Ready() {
@@ -81,7 +82,7 @@ func TestSlotsFollowMembersAndTheirNumber(t *testing.T) {
 	for range 3 {
 		p, stop := r.start(session)
 		defer stop()
-		await(t, "the new processor is a ready standby", func() bool { return p.Standby() && p.Ready() })
+		testkit.Until(t, "the new processor is a ready standby", func() bool { return p.Standby() && p.Ready() })
 		others, stops = append(others, p), append(stops, stop)
 		work()
 	}
@@ -120,7 +121,7 @@ func TestNewSlotWaitsForOverlappingSlots(t *testing.T) {
 	awaitOwned(t, []*Processor{outdated}, "[0 1]")
 	current, stop := r.start(time.Minute)
 	defer stop()
-	await(t, "the new processor notices the overlap", func() bool {
+	testkit.Until(t, "the new processor notices the overlap", func() bool {
 		s := current.assigner.conflict.Load()
 		return s != nil && strings.Contains(s.Cause, r.slotTopic(2))
 	})
@@ -154,7 +155,7 @@ func TestOffsetsOfIdleAndPausedPartitionsAreRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	ahead.Store(int64(offsetRenewal))
-	await(t, "the offsets are committed again", func() bool {
+	testkit.Until(t, "the offsets are committed again", func() bool {
 		at, err := admin.GroupOffsets(t.Context(), cfg.Group, tps)
 		return err == nil && at[tps[0]] == 0 && at[tps[1]] == 0
 	})
@@ -187,7 +188,7 @@ func TestNewProcessorIsReadyOnlyWithItsShare(t *testing.T) {
 	awaitOwned(t, []*Processor{first}, "[0 1]")
 	second, stop := r.start(time.Minute)
 	defer stop()
-	await(t, "the second processor is ready", second.Ready)
+	testkit.Until(t, "the second processor is ready", second.Ready)
 	if owned := second.Owned()["list"]; len(owned) != 1 {
 		t.Errorf("it is ready with the partitions %v", owned)
 	}

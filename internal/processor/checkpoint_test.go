@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -64,7 +65,7 @@ func newCrashRig(t *testing.T) *crashRig {
 	if err := kafkalog.Probe(ctx, r.cfg, r.partitionsOf("process")); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "checkpoints cover the new instances", func() bool {
+	testkit.Until(t, "checkpoints cover the new instances", func() bool {
 		offsets, err := r.admin.GroupOffsets(ctx, cfg.Group, r.partitionsOf("process"))
 		return err == nil && maps.Equal(offsets, r.ends("process"))
 	})
@@ -116,15 +117,6 @@ func (r *crashRig) ends(kind string) map[record.TopicPartition]int64 {
 	return ends
 }
 
-func await(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("timed out waiting until " + what)
-		}
-	}
-}
-
 // resetOffsets does what kafka-consumer-groups --reset-offsets does, once the group is empty.
 func (r *crashRig) resetOffsets(group string, offsets map[record.TopicPartition]int64) {
 	c, err := kgo.NewClient(kgo.SeedBrokers(r.cfg.Bootstrap))
@@ -149,7 +141,7 @@ func (r *crashRig) resetOffsets(group string, offsets map[record.TopicPartition]
 			}
 		}
 	}
-	await(r.t, "the offsets are reset", func() bool {
+	testkit.Until(r.t, "the offsets are reset", func() bool {
 		resp, err := req.RequestWith(r.t.Context(), c)
 		return err == nil && len(resp.Topics) > 0 && resp.Topics[0].Partitions[0].ErrorCode == 0
 	})
@@ -165,7 +157,7 @@ func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
 			r.resetOffsets(r.prefix+".storage", r.ends("storage"))
 		},
 		"expired": func(r *crashRig) {
-			await(r.t, "the group is deleted", func() bool {
+			testkit.Until(r.t, "the group is deleted", func() bool {
 				return r.admin.DeleteGroups(r.t.Context(), []string{r.prefix + ".process"}) == nil
 			})
 		},
@@ -203,7 +195,7 @@ func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
 			if want := r.acknowledged.Load(); int64(len(appends)) < want {
 				t.Errorf("%d transactions took effect, but %d were acknowledged", len(appends), want)
 			}
-			await(t, "the group offsets are repaired", func() bool {
+			testkit.Until(t, "the group offsets are repaired", func() bool {
 				at, err := r.admin.GroupPositions(ctx, r.prefix+".process", r.partitionsOf("process"))
 				for _, p := range at {
 					if !p.IsGenuine() {
@@ -246,7 +238,7 @@ func TestTakeoverFailsOnDeletedRecords(t *testing.T) {
 			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			cfg.Position = func() *sink.Position { return &sink.Position{} } // the database is reachable, and empty
 			defer r.run(cfg)()
-			await(t, "the restore fails", func() bool { return strings.Contains(log.String(), want) })
+			testkit.Until(t, "the restore fails", func() bool { return strings.Contains(log.String(), want) })
 			if !strings.Contains(log.String(), errcode.Name(errcode.DataLoss)) || strings.Contains(log.String(), "partition restored") {
 				t.Errorf("want only DATA_LOSS errors, got:\n%s", log.String())
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -114,7 +115,7 @@ func TestRestartWhileCommitIsInFlight(t *testing.T) {
 				stepCancel(t, w)
 				w.startCommit(true)
 				if committed {
-					await(t, "the commit has ended", func() bool { return len(w.pipeline.inFlight) > 0 })
+					testkit.Until(t, "the commit has ended", func() bool { return len(w.pipeline.inFlight) > 0 })
 				}
 				restart(w, c)
 				if w.pipeline.committer.Load() != nil || w.pipeline.inFlight != nil {
@@ -243,7 +244,7 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 	release := hold(1)
 	defer release()
 	run(txn.CommandCreate)
-	await(t, "the flush loop is blocked", func() bool { return !failpoint.Armed(failpoint.CommitSent) })
+	testkit.Until(t, "the flush loop is blocked", func() bool { return !failpoint.Armed(failpoint.CommitSent) })
 	const appends = 5
 	// The response to the extra append precedes its batch's arrival in the flush queue, so its change may miss both flushes.
 	for range appends + 1 {
@@ -258,7 +259,7 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	await(t, "two flushes deliver all changes", func() bool {
+	testkit.Until(t, "two flushes deliver all changes", func() bool {
 		changes := 0
 		_, err := reader.ReadTo(t.Context(), r.partitionsOf("storage")[0], 0, func(r record.Record) error {
 			if r.Key[0] != 0 { // not an outcome record
@@ -286,7 +287,7 @@ func TestBidPrecedesUndeliveredBatches(t *testing.T) {
 		t.Errorf("a bid starts at %d, although the batch at %d to %d is undelivered", got, before, c.journal.Next())
 	}
 	close(released)
-	await(t, "a bid starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
+	testkit.Until(t, "a bid starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
 }
 
 // Although batches share flushes, each storage partition receives its records in order, and so do the immediate and

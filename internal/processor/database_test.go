@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -120,7 +121,7 @@ func TestBlockedLoadDelaysOnlyItsTransaction(t *testing.T) {
 	do(txn.CommandCreate, "cached")
 	var slow sync.WaitGroup
 	slow.Go(func() { do(txn.CommandCreate, "slow") })
-	await(t, "the load has started", db.blocked.Load)
+	testkit.Until(t, "the load has started", db.blocked.Load)
 	for range 10 {
 		do("Append", "cached")
 	}
@@ -131,7 +132,7 @@ func TestBlockedLoadDelaysOnlyItsTransaction(t *testing.T) {
 	if _, err := p.Read(ctx, Read{Concern: "list", Keys: []string{"cached", "missing"}}); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "three transactions and one direct read have each missed once", func() bool {
+	testkit.Until(t, "three transactions and one direct read have each missed once", func() bool {
 		c := p.Status().Stats.Cache
 		return c.Misses == 4 && c.Loads == 4 && c.Hits == 11
 	})

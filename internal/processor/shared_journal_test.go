@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -53,7 +54,7 @@ func TestWorkersShareJournalPartition(t *testing.T) {
 	}
 	defer admin.Close()
 	var checkpoints Checkpoints
-	await(t, "all checkpoints refer to the end of the journal", func() bool {
+	testkit.Until(t, "all checkpoints refer to the end of the journal", func() bool {
 		time.Sleep(time.Second)
 		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{shared})
 		return err == nil && checkpoints.Update(ctx, r.cfg, admin, r.partitionsOf("state")) == nil &&

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -111,7 +112,7 @@ func TestViolatedInvariantStopsOnlyItsPartition(t *testing.T) {
 			t.Error("the stopped partition has committed a transaction")
 		}
 	})
-	await(t, "the stall is reported", func() bool { return len(p.Status().Stalls) > 0 })
+	testkit.Until(t, "the stall is reported", func() bool { return len(p.Status().Stalls) > 0 })
 	if _, err := txn.Do(ctx, r.client, listStep("Append", other)); err != nil {
 		t.Errorf("the other partition: %v", err)
 	}

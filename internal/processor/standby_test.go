@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -87,7 +88,7 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 	r.t.Helper()
 	position := &sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{}}
 	rows := map[string]*rkcyv1.Instance{}
-	await(r.t, "the storage topic has all changes", func() bool {
+	testkit.Until(r.t, "the storage topic has all changes", func() bool {
 		var total uint64
 		wrote, ended := map[txn.ID]bool{}, map[txn.ID]bool{}
 		for _, tp := range r.partitionsOf("storage") {
@@ -154,7 +155,7 @@ func (r *standbyRig) join(name string, change func(*Config)) (p *Processor, stop
 	}
 	p, stop = r.startConfig(cfg)
 	r.t.Cleanup(func() { r.links.Release(name); stop() })
-	await(r.t, name+" is ready", p.Ready)
+	testkit.Until(r.t, name+" is ready", p.Ready)
 	return p, stop
 }
 
@@ -186,7 +187,7 @@ func (r *standbyRig) wantAppends(want int, keys ...string) {
 // awaitFlushed waits until a standby has the given number of instances, and knows that the database has them.
 func (r *standbyRig) awaitFlushed(p *Processor, instances int) {
 	r.t.Helper()
-	await(r.t, "the standby has caught up", func() bool {
+	testkit.Until(r.t, "the standby has caught up", func() bool {
 		s := p.Status().Standby
 		return s.Partitions == int(r.partitions) && s.Instances == instances && s.UnflushedBytes == 0 && s.Lag == 0
 	})
@@ -209,7 +210,7 @@ func TestStandbyTakesOverWithoutDatabase(t *testing.T) {
 			r.db.insert(t, "unused")
 			_, stop := r.join("active", func(cfg *Config) { cfg.SessionTimeout = 6 * time.Second })
 			standby, _ := r.join("standby", nil)
-			await(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 2 })
+			testkit.Until(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 2 })
 			idle, busy := numberedKeys("idle", 4), numberedKeys("busy", 4)
 			r.must(txn.CommandCreate, slices.Concat(idle, busy, []string{"deleted", "deleted late"})...)
 			r.must("Append", idle...)
@@ -226,7 +227,7 @@ func TestStandbyTakesOverWithoutDatabase(t *testing.T) {
 			} else {
 				stop()
 			}
-			await(t, "the standby is active", func() bool { return len(standby.ReadsDirectly()) == 2 })
+			testkit.Until(t, "the standby is active", func() bool { return len(standby.ReadsDirectly()) == 2 })
 			r.wantAppends(1, idle...)
 			r.wantAppends(2, busy...)
 			for key, want := range map[string]errcode.Code{"deleted late": errcode.NotFound, "unused": errcode.Unavailable} {
@@ -247,7 +248,7 @@ func TestStandbyReadsWhileOffsetRequestsAreSlow(t *testing.T) {
 	r := newStandbyRig(t, 1)
 	r.join("active", nil)
 	standby, _ := r.join("standby", func(cfg *Config) { cfg.AppliedOffsetInterval = time.Microsecond })
-	await(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 1 })
+	testkit.Until(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 1 })
 	r.must(txn.CommandCreate, "a", "b")
 	r.db.apply(r.rig, 2)
 	r.awaitFlushed(standby, 2)
@@ -259,7 +260,7 @@ func TestStandbyDiscardsCopyAfterGap(t *testing.T) {
 	r := newStandbyRig(t, 1)
 	_, stop := r.join("active", nil)
 	standby, _ := r.join("standby", nil)
-	await(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 1 })
+	testkit.Until(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 1 })
 	r.must(txn.CommandCreate, "a", "b")
 	r.db.apply(r.rig, 2)
 	r.awaitFlushed(standby, 2)
@@ -295,13 +296,13 @@ func TestStandbyStaysWithinCacheBytes(t *testing.T) {
 	r := newStandbyRig(t, 2)
 	_, stop := r.join("active", nil)
 	standby, _ := r.join("standby", func(cfg *Config) { cfg.CacheBytes = limit })
-	await(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 2 })
+	testkit.Until(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 2 })
 	keys := numberedKeys("k", 16)
 	r.must(txn.CommandCreate, keys...)
 	r.db.apply(r.rig, 16)
 	// Until they are flushed, the outcome record and the instances of one partition may displace those of the other.
 	var s Warmth
-	await(t, "the standby has caught up", func() bool {
+	testkit.Until(t, "the standby has caught up", func() bool {
 		s = standby.Status().Standby
 		return s.Partitions == 2 && s.Instances > 0 && s.UnflushedBytes == 0 && s.Lag == 0
 	})
@@ -323,7 +324,7 @@ func TestPreloadFillsActiveAndStandby(t *testing.T) {
 	active, stop := r.join("active", func(cfg *Config) { preloading(cfg); cfg.CacheBytes = limit })
 	standby, _ := r.join("standby", preloading)
 	r.awaitFlushed(standby, len(keys))
-	await(t, "the active processor is full", func() bool { s := active.Status(); return s.Instances >= 39 && s.Preloading == 0 })
+	testkit.Until(t, "the active processor is full", func() bool { s := active.Status(); return s.Instances >= 39 && s.Preloading == 0 })
 	if s := active.Status(); s.Instances > 40 || s.Stats.Cache.Evictions > 0 {
 		t.Errorf("preloading has cached %d instances and evicted %d, want at most 40 and none", s.Instances, s.Stats.Cache.Evictions)
 	}
@@ -364,11 +365,11 @@ func TestPreloadRejectsStaleRow(t *testing.T) {
 	})
 	<-read
 	r.must(txn.CommandDelete, "deleted")
-	await(t, "the standby has the deletion", func() bool { return standby.Status().Standby.Instances == 1 })
+	testkit.Until(t, "the standby has the deletion", func() bool { return standby.Status().Standby.Instances == 1 })
 	r.db.apply(r.rig, 1)
 	r.awaitFlushed(standby, 0)
 	close(resume)
-	await(t, "preloading ends", func() bool { s := standby.Status(); return s.Preloading == 0 && s.Standby.Instances > 0 })
+	testkit.Until(t, "preloading ends", func() bool { s := standby.Status(); return s.Preloading == 0 && s.Standby.Instances > 0 })
 	stop()
 	if _, err := r.do(txn.CommandRead, "deleted"); txn.CodeOf(err) != errcode.NotFound {
 		t.Errorf("reading the deleted instance: %v", err)

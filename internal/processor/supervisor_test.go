@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -87,12 +88,12 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 	if err := others.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the dead letter is counted", func() bool { return p.Status().Stats.DeadLetters == 1 })
+	testkit.Until(t, "the dead letter is counted", func() bool { return p.Status().Stats.DeadLetters == 1 })
 	if got := p.Status().Blocked; runs.Load() != 2 || got != 2 {
 		t.Errorf("the handler ran %d times and %d are blocked, want 2 and 2", runs.Load(), got)
 	}
 	release()
-	await(t, "the abandoned handlers have ended", func() bool { return p.Status().Blocked == 0 })
+	testkit.Until(t, "the abandoned handlers have ended", func() bool { return p.Status().Blocked == 0 })
 	for k := range keys {
 		if l, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, key(k))); err != nil || len(l.GetPaths()) != 2*each {
 			t.Errorf("%s has %d appends, want %d: %v", key(k), len(l.GetPaths()), 2*each, err)
@@ -144,9 +145,9 @@ func TestHungFunctionIsDeadLettered(t *testing.T) {
 	}) {
 		t.Errorf("the log does not name the function:\n%s", log.String())
 	}
-	await(t, "the dead letter is counted", func() bool { return p.Status().Stats.DeadLetters == 1 })
+	testkit.Until(t, "the dead letter is counted", func() bool { return p.Status().Stats.DeadLetters == 1 })
 	released.Store(true)
-	await(t, "the abandoned functions have ended", func() bool { return p.Status().Blocked == 0 && deferred.Load() == 2 })
+	testkit.Until(t, "the abandoned functions have ended", func() bool { return p.Status().Blocked == 0 && deferred.Load() == 2 })
 	res, err := r.client.Run(ctx, listSteps("Append", "a", "b"))
 	if err != nil {
 		t.Fatal(err)
@@ -222,7 +223,7 @@ func TestRunawayFunctionFailsAlone(t *testing.T) {
 	if l, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, "a")); err != nil || len(l.GetPaths()) > 0 {
 		t.Errorf("got %v, %v; want no effect", l, err)
 	}
-	await(t, "nothing is blocked", func() bool { return p.Status().Blocked == 0 })
+	testkit.Until(t, "nothing is blocked", func() bool { return p.Status().Blocked == 0 })
 	if text := log.String(); !strings.Contains(text, "is blocked") ||
 		strings.Count(text, "abandoning") != strings.Count(text, "runtime.Goexit") {
 		t.Errorf("want a report of the slow function, and an abandoned engine only after Goexit:\n%s", text)

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,7 +49,7 @@ func TestTakeoverRejectsOutdatedProcessor(t *testing.T) {
 	cfg.Outdated = func(_ context.Context, offset int64) (bool, error) { return offset == announcement, nil }
 	defer r.run(cfg)()
 	restored := func() bool { return strings.Contains(log.String(), "partition restored") }
-	await(t, "the restore ends", func() bool { return restored() || strings.Contains(log.String(), errOutdated.Error()) })
+	testkit.Until(t, "the restore ends", func() bool { return restored() || strings.Contains(log.String(), errOutdated.Error()) })
 	if restored() {
 		t.Errorf("an outdated processor has taken the partition over:\n%s", log.String())
 	}
@@ -80,7 +81,7 @@ func TestResumeAfterJournalWasTrimmed(t *testing.T) {
 	}
 	r.pauses.Store(new(PauseSet).With("list", -1))
 	var checkpoints Checkpoints
-	await(t, "no checkpoint needs the journal", func() bool {
+	testkit.Until(t, "no checkpoint needs the journal", func() bool {
 		return checkpoints.Update(ctx, r.cfg, admin, r.partitionsOf("state")) == nil && len(checkpoints.JournalStarts()) == 0
 	})
 	// A former owner's late record extends the journal, and maintenance deletes all of it.
@@ -154,14 +155,16 @@ func TestPausedPartitionOfCrashedOwnerIsReleased(t *testing.T) {
 	defer r.run(r.config(0))()
 	for i := range r.partitions {
 		var last *rkcyv1.PartitionReport
-		await(t, "the partition is taken over", func() bool {
+		testkit.Until(t, "the partition is taken over", func() bool {
 			last = r.lastReport(i)
 			return last.GetEpoch() > crashed[i].GetEpoch()
 		})
 		if !last.GetReleased() || last.GetWriter() != 0 {
 			t.Errorf("the report of paused partition %d is %v, want it released and without a journal", i, last)
 		}
-		await(t, "the storage partition has exactly the reported changes", func() bool { return r.lastChange(i) == last.GetChanges() })
+		testkit.Until(t, "the storage partition has exactly the reported changes", func() bool {
+			return r.lastChange(i) == last.GetChanges()
+		})
 	}
 
 	r.pauses.Store(nil)
@@ -217,7 +220,7 @@ func TestTakeoverRejectsJournalThatIsBehind(t *testing.T) {
 			addChange(r, &cfg, committed+1)
 			defer r.run(cfg)()
 			restored := func() bool { return strings.Contains(log.String(), "partition restored") }
-			await(t, "the restore ends", func() bool {
+			testkit.Until(t, "the restore ends", func() bool {
 				return restored() || strings.Contains(log.String(), errcode.Name(errcode.DataLoss))
 			})
 			want := fmt.Sprintf("has committed %d changes, but its checkpoint and journal have only %d", committed+1, committed)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -67,7 +68,7 @@ func TestWatchdogReportsSlowRun(t *testing.T) {
 	defer cancel()
 	run := d.BeginRun([16]byte{}, "bank.Payroll")
 	d.End(d.Begin([16]byte{}, &rkcyv1.Step{Concern: "c", Key: "k", Command: "Credit"}))
-	await(t, "the run has timed out", d.TimedOut)
+	testkit.Until(t, "the run has timed out", d.TimedOut)
 	if h, _, ok := d.blockedHandler(); !ok || h.name() != "function bank.Payroll" {
 		t.Errorf("the status has %v, %v", h.name(), ok)
 	}

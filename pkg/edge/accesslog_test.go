@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -64,7 +65,7 @@ func TestContractAccessLog(t *testing.T) {
 			}
 			good := do(ask{method: updatePlayer, update: true, player: "p"})
 			bad := do(ask{method: updatePlayer, update: true, player: "p", match: `"9"`})
-			eventually(t, "two lines", func() bool { return len(l.lines(t)) >= 2 })
+			testkit.Until(t, "two lines", func() bool { return len(l.lines(t)) >= 2 })
 			lines := l.lines(t)
 			if len(lines) != 2 {
 				t.Fatalf("%d lines: %s", len(lines), l)
@@ -138,7 +139,7 @@ func TestAccessLogDebug(t *testing.T) {
 	l := &logs{}
 	s := start(t, edge.Config{Logger: l.json(slog.LevelDebug)}, &fake{})
 	s.do(http.MethodGet, "/v1/nothing?secret=1", "")
-	eventually(t, "a line", func() bool { return len(l.lines(t)) == 1 })
+	testkit.Until(t, "a line", func() bool { return len(l.lines(t)) == 1 })
 	if one := l.lines(t)[0]; one.Level != "DEBUG" || one.Code != 404.0 || one.Path != "/v1/nothing" {
 		t.Errorf("%+v", one)
 	}

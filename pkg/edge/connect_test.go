@@ -29,6 +29,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/connectconn"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -378,7 +379,7 @@ func TestConnectWatchWithMissingBody(t *testing.T) {
 			t.Fatal(err)
 		}
 		if want == errreason.Reconnect {
-			eventually(t, "the watch has a permit", func() bool { return s.Status().Watches == 1 })
+			testkit.Until(t, "the watch has a permit", func() bool { return s.Status().Watches == 1 })
 			s.stop()
 		}
 		_ = c.SetReadDeadline(time.Now().Add(30 * time.Second))
@@ -390,7 +391,7 @@ func TestConnectWatchWithMissingBody(t *testing.T) {
 		if _ = res.Body.Close(); err != nil || !strings.Contains(string(body), want) {
 			t.Errorf("%q, %v; want %s", body, err, want)
 		}
-		eventually(t, "the permit is free", func() bool { return s.Status().Watches == 0 })
+		testkit.Until(t, "the permit is free", func() bool { return s.Status().Watches == 0 })
 	}
 }
 
@@ -420,7 +421,7 @@ func TestConnectFailuresAreLogged(t *testing.T) {
 	s.postRaw(createPlayerPath, "application/grpc-web", framed(""))
 	s.postRaw(createPlayerPath, "application/grpc-web", "")
 	s.postRaw("/"+watchName, "application/connect+json", framed(`"1 bad"`))
-	eventually(t, "two lines", func() bool { return len(l.lines(t)) >= 2 })
+	testkit.Until(t, "two lines", func() bool { return len(l.lines(t)) >= 2 })
 	got := map[string]string{}
 	for _, one := range l.lines(t) {
 		got[one.Protocol] += fmt.Sprint(one.Code)

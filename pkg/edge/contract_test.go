@@ -19,6 +19,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -307,7 +308,7 @@ func TestContractInFlight(t *testing.T) {
 			close(b.release)
 			waiting.Wait()
 			for _, w := range ways() {
-				eventually(t, w.name+" has a permit", func() bool { // the permit is released after the response
+				testkit.Until(t, w.name+" has a permit", func() bool { // the permit is released after the response
 					a, err := w.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"})
 					return err == nil && a.status == nil
 				})

@@ -229,18 +229,6 @@ func (l *logs) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// eventually waits until cond holds.
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(10 * time.Second)
-	for !cond() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 10 s: %s", what)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
-
 func registers(s rpgv1.RpgServiceServer) func(grpc.ServiceRegistrar) {
 	return func(r grpc.ServiceRegistrar) { rpgv1.RegisterRpgServiceServer(r, s) }
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -299,7 +300,7 @@ func TestLastingStreams(t *testing.T) {
 				t.Fatal(err)
 			}
 			w.stop()
-			eventually(t, "the handler of a client that has enough ends", func() bool { return s.Status().Watches == 0 })
+			testkit.Until(t, "the handler of a client that has enough ends", func() bool { return s.Status().Watches == 0 })
 		})
 	}
 }
@@ -340,7 +341,7 @@ func TestLastingLimits(t *testing.T) {
 		for _, h := range append(held[:2], w) {
 			h.stop()
 		}
-		eventually(t, "watches end", func() bool { return s.Status().Watches == 0 })
+		testkit.Until(t, "watches end", func() bool { return s.Status().Watches == 0 })
 		if name == "websocket" {
 			for range 2 { // the final responses of the watches
 				//nolint:gosec // status codes are small and never negative

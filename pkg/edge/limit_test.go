@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -349,7 +350,7 @@ func TestSlowBodyWithLongTimeout(t *testing.T) {
 	if res.StatusCode != http.StatusBadRequest {
 		t.Errorf("%d", res.StatusCode)
 	}
-	eventually(t, "the place comes back", func() bool { return s.do(http.MethodGet, "/v1/players/1", "").Code == http.StatusOK })
+	testkit.Until(t, "the place comes back", func() bool { return s.do(http.MethodGet, "/v1/players/1", "").Code == http.StatusOK })
 }
 
 // gRPC calls the handler before the request arrives. If it never arrives, the permit is released
@@ -373,9 +374,9 @@ func TestMissingGRPCRequestReleasesPermit(t *testing.T) {
 		if err := stream.RecvMsg(&rpgv1.PlayerView{}); codeOf(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "in time") {
 			t.Errorf("deadline %s: %v", name, err)
 		}
-		eventually(t, "the place comes back", func() bool { return s.do(http.MethodGet, "/v1/players/1", "").Code == http.StatusOK })
+		testkit.Until(t, "the place comes back", func() bool { return s.do(http.MethodGet, "/v1/players/1", "").Code == http.StatusOK })
 	}
-	eventually(t, "the connection is as good as new", func() bool {
+	testkit.Until(t, "the connection is as good as new", func() bool {
 		_, err := rpgv1.NewRpgServiceClient(conn).ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{})
 		return err == nil
 	})
@@ -394,7 +395,7 @@ func TestMissingWatchRequestReleasesPermit(t *testing.T) {
 	if err := stream.RecvMsg(&emptypb.Empty{}); codeOf(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "in time") {
 		t.Errorf("%v", err)
 	}
-	eventually(t, "the place comes back", func() bool { return s.Status().Watches == 0 })
+	testkit.Until(t, "the place comes back", func() bool { return s.Status().Watches == 0 })
 	// A watch whose request has arrived stays open.
 	w := s.watchGRPC(conn, "1 on")
 	if _, err := w.next(); err != nil {

@@ -15,6 +15,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -115,7 +116,7 @@ func TestDrain(t *testing.T) {
 	if s.Serving() {
 		t.Error("a server that drains can be set to serving")
 	}
-	eventually(t, "no new connection is accepted", func() bool {
+	testkit.Until(t, "no new connection is accepted", func() bool {
 		for _, addr := range []string{s.HTTPAddr(), s.GRPCAddr()} {
 			if c, err := net.Dial("tcp", addr); err == nil {
 				_ = c.Close()
@@ -145,7 +146,7 @@ func TestDrainDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.stop()
-	eventually(t, "health says not serving", func() bool { return !s.Serving() })
+	testkit.Until(t, "health says not serving", func() bool { return !s.Serving() })
 	if a := s.do(http.MethodGet, "/readyz", ""); a.Code != 503 {
 		t.Errorf("readyz: %d", a.Code)
 	}

@@ -19,6 +19,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -198,7 +199,7 @@ func TestStreamsAreLimited(t *testing.T) {
 
 func (r *running) awaitStreamPermit(t *testing.T) {
 	t.Helper()
-	eventually(t, "the edge accepts another stream", func() bool {
+	testkit.Until(t, "the edge accepts another stream", func() bool {
 		header, _ := r.share().Header()
 		return len(header.Get(frame.MaxBytesKey)) > 0
 	})
@@ -249,7 +250,7 @@ func TestStreamDrain(t *testing.T) {
 	if _, err := idle.Recv(); !errors.Is(err, io.EOF) {
 		t.Errorf("idle: %v", err)
 	}
-	eventually(t, "a call is rejected", func() bool {
+	testkit.Until(t, "a call is rejected", func() bool {
 		busy.send(request(envelope(t, frame.Proto, "new", rpgv1.RpgService_CreatePlayer_FullMethodName, &rpgv1.CreatePlayerRequest{})))
 		got := told{status: status.FromProto(busy.responses(1)["new"].GetError())}
 		return got.code() == codes.Unavailable && got.retry()

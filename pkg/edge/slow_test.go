@@ -19,6 +19,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -51,7 +52,7 @@ func TestSlowReader(t *testing.T) {
 			t.Fatalf("the other client: %v", a)
 		}
 	}
-	eventually(t, "all calls have ended", func() bool { return started.Load() == 60 && s.Status().InFlight == 0 })
+	testkit.Until(t, "all calls have ended", func() bool { return started.Load() == 60 && s.Status().InFlight == 0 })
 	if code := slow.closed(); code != websocket.StatusTryAgainLater {
 		t.Errorf("code %v", code)
 	}
@@ -68,11 +69,11 @@ func TestStalledReaderIsDisconnected(t *testing.T) {
 		MaxInFlight: 1, WebSocket: edge.WebSocketConfig{WriteTimeout: 100 * time.Millisecond, OutboxBytes: 1 << 30},
 	}, &fake{read: big})
 	ws := s.socket(frame.Proto)
-	eventually(t, "the connection ends", func() bool {
+	testkit.Until(t, "the connection ends", func() bool {
 		data, err := ws.codec.Marshal(read(t, ws.codec, strconv.Itoa(int(time.Now().UnixNano())), "big"))
 		return err != nil || ws.Write(t.Context(), ws.kind(), data) != nil
 	})
-	eventually(t, "the permit comes back", func() bool {
+	testkit.Until(t, "the permit comes back", func() bool {
 		return s.do(http.MethodPost, "/v1/players", "{}").Code == http.StatusOK
 	})
 }

@@ -16,6 +16,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -458,7 +459,7 @@ func TestSocketPing(t *testing.T) {
 		WebSocket: edge.WebSocketConfig{PingInterval: 20 * time.Millisecond, WriteTimeout: 100 * time.Millisecond},
 	}, &fake{})
 	ws := s.socket(frame.JSON) // does not read, so it does not answer pings
-	eventually(t, "the connection has ended", func() bool {
+	testkit.Until(t, "the connection has ended", func() bool {
 		time.Sleep(300 * time.Millisecond) // a client that is sending is not pinged
 		return ws.Write(t.Context(), websocket.MessageText, []byte(`{}`)) != nil
 	})

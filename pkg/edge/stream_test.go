@@ -11,6 +11,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -43,7 +44,7 @@ func TestBuiltinStreamsAreLimited(t *testing.T) {
 		t.Errorf("reflection: %v", err)
 	}
 	_ = first.Close()
-	eventually(t, "there is a place again", func() bool { return watch(second) == nil })
+	testkit.Until(t, "there is a place again", func() bool { return watch(second) == nil })
 }
 
 // The server advertises its limit on concurrent streams per connection.

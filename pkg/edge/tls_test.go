@@ -18,6 +18,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -165,7 +166,7 @@ func TestTLSRenewed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "HTTP has the new certificate", func() bool {
+	testkit.Until(t, "HTTP has the new certificate", func() bool {
 		_, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil) //nolint:bodyclose // get has already closed the body
 		return err == nil && name == "two"
 	})

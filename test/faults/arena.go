@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
@@ -43,7 +44,7 @@ func newArena(t testing.TB, bootstrap, dsn string) *arena {
 		site: site{Bootstrap: bootstrap, DSN: dsn, Name: "chaos-" + strings.ToLower(rand.Text()[:8]), Session: session},
 	}
 	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
-	eventually(t, "topics and tables are created", func() error { return a.site.prepare(t.Context()) })
+	testkit.Eventually(t, "topics and tables are created", func() error { return a.site.prepare(t.Context()) })
 	a.oncall = oncall.Start(t)
 	a.oncall.SetStatus(a.site.status)
 	return a
@@ -75,14 +76,14 @@ func (s site) status(ctx context.Context) error {
 func (a *arena) setActive(n string) {
 	a.t.Helper()
 	a.site.Active = n
-	eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
+	testkit.Eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
 }
 
 // setRouting publishes a routing.
 func (a *arena) setRouting(routing string) {
 	a.t.Helper()
 	a.site.Routing = routing
-	eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
+	testkit.Eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
 }
 
 // Role sets to pass to launch.

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 	"github.com/rocketcycle/rocketcycle/test/isolation/workload"
@@ -121,7 +122,7 @@ func clocksOfProcesses(t *testing.T) {
 	want := func(when string, code codes.Code) {
 		t.Helper()
 		for i := range perConcern {
-			eventually(t, when, func() error {
+			testkit.Eventually(t, when, func() error {
 				steps := slices.Clone(one)
 				steps[0].Key = key(i)
 				o, err := l.do(clients, edge.connect(), steps)
@@ -159,7 +160,7 @@ func clocksOfProcesses(t *testing.T) {
 	waits("before the processors' clocks pass its time")
 	set(time.Hour, processors...)
 	want("processors an hour ahead", codes.DeadlineExceeded)
-	eventually(t, "the delayed transaction starts, half an hour late", ran)
+	testkit.Eventually(t, "the delayed transaction starts, half an hour late", ran)
 	set(0, processors...)
 	want("all clocks are right again", codes.OK)
 	l.verify(a, 100, edge)

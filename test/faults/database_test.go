@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -40,7 +41,7 @@ func database(t *testing.T) {
 			<-time.After(wait)
 		}
 		if f.struck != nil {
-			eventually(t, f.name, f.struck)
+			testkit.Eventually(t, f.name, f.struck)
 		}
 		end()
 		began = time.Now()
@@ -85,7 +86,7 @@ func databaseFaults(a *arena, s *devpostgres.Server, through ...*link) []databas
 		return conn, tx
 	}
 	// Retry, because an outgoing connection may be using the server's port.
-	restart := func() { eventually(t, "the database restarts", func() error { return s.Restart(ctx) }) }
+	restart := func() { testkit.Eventually(t, "the database restarts", func() error { return s.Restart(ctx) }) }
 	slow := func(d time.Duration) {
 		for _, l := range through {
 			l.slow(d)
@@ -174,7 +175,7 @@ func diskFull(t *testing.T) {
 	}
 	bulk := make(chan error, 1)
 	go func() { bulk <- more(a, edge, 40, 100<<10) }() // write rows large enough to need new disk blocks
-	eventually(t, "the storage worker reports the full disk", func() error {
+	testkit.Eventually(t, "the storage worker reports the full disk", func() error {
 		if !storage.says("the storage target is unavailable") {
 			return errors.New("no report in its log")
 		}
@@ -188,7 +189,7 @@ func diskFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	eventually(t, "the database is up", func() error {
+	testkit.Eventually(t, "the database is up", func() error {
 		conn, err := pgx.Connect(t.Context(), a.directDSN)
 		if err != nil {
 			_ = s.Restart(t.Context()) // the full disk may have crashed PostgreSQL

@@ -25,6 +25,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -48,7 +49,7 @@ func functionUpgrade(t *testing.T) {
 
 	began := time.Now()
 	b.replace("processor-1", secondRelease, (*process).stop)
-	eventually(t, "a transaction meets both releases", func() error {
+	testkit.Eventually(t, "a transaction meets both releases", func() error {
 		if b.diverged.Load() == 0 {
 			return errors.New("no error has reported a replay that differs")
 		}
@@ -56,7 +57,7 @@ func functionUpgrade(t *testing.T) {
 	})
 	b.open("mixed")
 	b.progress()
-	eventually(t, "sagas finish in one release, and retry a function step that spans both", func() error {
+	testkit.Eventually(t, "sagas finish in one release, and retry a function step that spans both", func() error {
 		f := b.feed()
 		unfinished := slices.DeleteFunc(slices.Clone(crossing), func(r *bankRequest) bool { return f.ops[r.Op+1] != nil })
 		if n := len(unfinished); n == 0 || n == len(crossing) {
@@ -128,7 +129,7 @@ func unversionedUpgrade(t *testing.T) {
 	transactions := &admin.TransactionService{Platform: b.arena.admin()}
 	for _, r := range held {
 		var s *adminv1.TransactionStatus
-		eventually(t, "the saga is stuck", func() (err error) {
+		testkit.Eventually(t, "the saga is stuck", func() (err error) {
 			if s, err = transactions.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: r.id}); err == nil &&
 				s.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 				time.Sleep(time.Second) // each lookup reads the log
@@ -261,7 +262,7 @@ func (b *bank) submit(t transfer) *bankRequest {
 	b.t.Helper()
 	t.Saga = true
 	r := b.add(t)
-	eventually(b.t, "a saga is accepted", func() error { return b.send(r, true) })
+	testkit.Eventually(b.t, "a saga is accepted", func() error { return b.send(r, true) })
 	return r
 }
 
@@ -282,7 +283,7 @@ func (b *bank) open(gate string) {
 	if err := os.WriteFile(filepath.Join(b.dir, gate), nil, 0o600); err != nil {
 		b.t.Fatal(err)
 	}
-	eventually(b.t, "the gate opens", func() error {
+	testkit.Eventually(b.t, "the gate opens", func() error {
 		_, err := call(b.t.Context(), b.running["edge"].connect(), []step{{Concern: counter, Key: gate, Command: txn.CommandCreate}})
 		if status.Code(err) == codes.AlreadyExists {
 			return nil
@@ -321,7 +322,7 @@ func randomTransfer(rng *rand.Rand) transfer {
 func (b *bank) progress() {
 	b.t.Helper()
 	want := b.committed.Load() + 30
-	eventually(b.t, "transactions commit", func() error {
+	testkit.Eventually(b.t, "transactions commit", func() error {
 		if got := b.committed.Load(); got < want {
 			return fmt.Errorf("%d of %d have committed", got, want)
 		}
@@ -331,7 +332,7 @@ func (b *bank) progress() {
 
 func (b *bank) feed() (f *feed) {
 	b.t.Helper()
-	eventually(b.t, "the feed is read", func() (err error) {
+	testkit.Eventually(b.t, "the feed is read", func() (err error) {
 		f, err = readFeed(b.t.Context(), b.arena.stream(), b.arena.site)
 		return err
 	})
@@ -341,7 +342,7 @@ func (b *bank) feed() (f *feed) {
 // awaitPaused waits until each saga has made its withdrawal and begun any external call. It must have no other effect.
 func (b *bank) awaitPaused(sagas []*bankRequest) {
 	b.t.Helper()
-	eventually(b.t, "the sagas pause", func() error {
+	testkit.Eventually(b.t, "the sagas pause", func() error {
 		f := b.feed()
 		for _, r := range sagas {
 			if len(f.ops[r.Op]) > 1 || f.ops[r.Op+1] != nil || f.ops[-r.Op] != nil {
@@ -420,5 +421,5 @@ func (b *bank) verify() {
 	if wrong := b.load.judge(f); len(wrong) > 0 {
 		t.Errorf("%d violations, including:\n%s", len(wrong), strings.Join(wrong[:min(len(wrong), 12)], "\n"))
 	}
-	eventually(t, "the database matches the feed", func() error { return b.arena.compareRows(f, "") })
+	testkit.Eventually(t, "the database matches the feed", func() error { return b.arena.compareRows(f, "") })
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // A command in the inbox runs exactly once if its database transaction commits, and never
@@ -50,7 +51,7 @@ func TestInbox(t *testing.T) {
 		var number int64
 		must(db.QueryRow(t.Context(), "INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ($1, $2, $3, "+
 			"$4) RETURNING number", concern, key, command, payload).Scan(&number))
-		eventually(t, "the command has a response", func() error {
+		testkit.Eventually(t, "the command has a response", func() error {
 			return db.QueryRow(t.Context(), `SELECT code, ARRAY(SELECT jsonb_array_elements_text(result->'paths')) `+
 				`FROM rkcy_inbox WHERE number = $1 AND answered IS NOT NULL`, number).Scan(&code, &entries)
 		})
@@ -128,7 +129,7 @@ INSERT INTO rkcy_inbox (transaction, concern, key, command, payload)
 	}
 	for killed.Load() < kills {
 		before, _ := answered()
-		eventually(t, "commands are answered", func() error {
+		testkit.Eventually(t, "commands are answered", func() error {
 			if now, _ := answered(); now < before+20 {
 				return fmt.Errorf("%d, before %d", now, before)
 			}
@@ -147,7 +148,7 @@ INSERT INTO rkcy_inbox (transaction, concern, key, command, payload)
 			SELECT transaction, concern, key, command, payload FROM rkcy_inbox
 WHERE transaction = (SELECT transaction FROM rkcy_inbox WHERE command = 'Enter' AND code = 'OK' LIMIT 1) ORDER BY number`)
 	must(err)
-	eventually(t, "everything is answered", func() error {
+	testkit.Eventually(t, "everything is answered", func() error {
 		if _, left := answered(); left > 0 {
 			return fmt.Errorf("%d are left", left)
 		}

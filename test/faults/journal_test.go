@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // lateAppend kills a processor while a journal append is in transit, and delivers that append after
@@ -112,7 +113,7 @@ func unguarded(t *testing.T) {
 				})
 				fired := func() bool { return victim.firedAt(c.point) == nil }
 				if rounds == 0 { // nothing is damaged yet, so the trap must fire
-					eventually(t, "the trap fires", func() error { return victim.firedAt(c.point) })
+					testkit.Eventually(t, "the trap fires", func() error { return victim.firedAt(c.point) })
 				} else if !within(patience, fired) {
 					// The damage of an earlier round can stop the platform. The judge must then find it.
 					t.Logf("round %d: failpoint %s was not reached", rounds, c.point)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // killRoles kills and restarts the processes of every role in turn.
@@ -67,7 +68,7 @@ func standbys(t *testing.T) {
 	const rounds = 4
 	for round := range rounds {
 		var active *process
-		eventually(t, "one processor owns every partition", func() error {
+		testkit.Eventually(t, "one processor owns every partition", func() error {
 			i := slices.IndexFunc(running, func(p *process) bool { return members(p) == len(concerns)*partitions })
 			if i < 0 {
 				return errors.New("none does")
@@ -153,7 +154,7 @@ func zombie(t *testing.T) {
 		if database { // only one storage worker is active, and it must be the victim
 			writer.kill()
 		}
-		eventually(t, "the victim freezes", func() error { return victim.firedAt(point) })
+		testkit.Eventually(t, "the victim freezes", func() error { return victim.firedAt(point) })
 		began := time.Now()
 		if database {
 			writer = a.launch("storage", storer)
@@ -168,7 +169,7 @@ func zombie(t *testing.T) {
 			point, logs.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 		before := strings.Count(victim.log(64<<20), "partitions revoked")
 		victim.signal(syscall.SIGCONT)
-		eventually(t, "the zombie gives up its partitions", func() error {
+		testkit.Eventually(t, "the zombie gives up its partitions", func() error {
 			if strings.Count(victim.log(64<<20), "partitions revoked") == before {
 				return fmt.Errorf("nothing was revoked")
 			}
@@ -184,7 +185,7 @@ func zombie(t *testing.T) {
 // ownsAll waits until p owns every partition.
 func ownsAll(p *process) {
 	p.t.Helper()
-	eventually(p.t, "others take over", func() error {
+	testkit.Eventually(p.t, "others take over", func() error {
 		if n := members(p); n != len(concerns)*partitions {
 			return fmt.Errorf("the other one has %d partitions", n)
 		}
@@ -210,7 +211,7 @@ func members(p *process) int {
 func rows(a *arena, n int64) {
 	a.t.Helper()
 	var start map[string]int64
-	eventually(a.t, fmt.Sprintf("%d more changes of every Concern reach the database", n), func() error {
+	testkit.Eventually(a.t, fmt.Sprintf("%d more changes of every Concern reach the database", n), func() error {
 		conn, err := pgx.Connect(a.t.Context(), a.directDSN)
 		if err != nil {
 			return err

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // replicated returns an arena on the shared cluster, and checks that its topics have three replicas.
@@ -28,7 +29,7 @@ func replicated(t *testing.T) (*arena, cluster) {
 	a := shared(t)
 	c := a.cluster()
 	var all []placement
-	eventually(t, "the topics are known", func() (err error) {
+	testkit.Eventually(t, "the topics are known", func() (err error) {
 		if all, err = c.placements(t.Context(), a.owns); err == nil && len(all) == 0 {
 			err = errors.New("there are none")
 		}
@@ -115,7 +116,7 @@ func (m *leaderMover) move(ctx context.Context) error {
 // awaitMove waits until the total number of leader changes exceeds the given count.
 func (m *leaderMover) awaitMove(before int64) {
 	m.arena.t.Helper()
-	eventually(m.arena.t, "leaders move", func() error {
+	testkit.Eventually(m.arena.t, "leaders move", func() error {
 		if m.moved.Load() > before {
 			return nil
 		}
@@ -214,7 +215,7 @@ func implicitAck(t *testing.T) {
 	// Put the process topics and the journals on different brokers. Responses on one connection
 	// arrive in order, so on a shared broker the delayed rejection would also keep the processor
 	// from committing its next batch.
-	eventually(t, "process topics have a broker to themselves", func() error {
+	testkit.Eventually(t, "process topics have a broker to themselves", func() error {
 		all, err := c.placements(t.Context(), a.owns)
 		if err != nil {
 			return err
@@ -243,7 +244,7 @@ func implicitAck(t *testing.T) {
 	l.succeed(30)
 	const noticed = "no broker confirmed the record"
 	rounds := 0
-	eventually(t, "a processor notices a false acknowledgement", func() error {
+	testkit.Eventually(t, "a processor notices a false acknowledgement", func() error {
 		rounds++
 		rejected := rejectFirstRequests(proxy, isProcessTopic)
 		victim := a.launch("victim", processor, through, func(s *site) { s.Off = []failpoint.Switch{failpoint.FirstRecord} }).await()

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -243,7 +244,7 @@ func keepProfiles(t *testing.T, of map[string]*process, when string, n int) {
 	}
 	for name, p := range of {
 		file := profileFile(*profiles, p.cmd.Process.Pid, n)
-		eventually(t, "a profile", func() error {
+		testkit.Eventually(t, "a profile", func() error {
 			return os.Rename(file, filepath.Join(*profiles, name+"-"+when+".pprof"))
 		})
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -48,7 +49,7 @@ func (g *ledger) verify(a *arena, l *load, edges []*process) (report *isolation.
 	l.readAll(edges[0])
 	f := g.open[l.prefix]
 	// A change may reach the feed after its response has reached the client.
-	eventually(t, "the feed matches the processors", func() error {
+	testkit.Eventually(t, "the feed matches the processors", func() error {
 		if err := g.reader.read(t.Context(), a.stream(), a.site, g.add); err != nil || len(f.faults) > 0 {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 )
 
@@ -44,7 +45,7 @@ func brokerDiskFull(t *testing.T) {
 		t.Fatalf("%d bytes were free", n)
 	}
 	began := time.Now()
-	eventually(t, "the broker with the full disk exits", func() error {
+	testkit.Eventually(t, "the broker with the full disk exits", func() error {
 		if k.Running(full) {
 			return errors.New("it is still running")
 		}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -157,7 +158,7 @@ func (l *load) create() {
 func (l *load) forEach(what string, try func(isolation.Object) error) {
 	l.t.Helper()
 	todo := l.objects()
-	eventually(l.t, what+" every instance", func() error {
+	testkit.Eventually(l.t, what+" every instance", func() error {
 		errs := make([]error, len(todo))
 		var wg sync.WaitGroup
 		for i, o := range todo {
@@ -359,7 +360,7 @@ func (l *load) succeed(n int) time.Duration {
 	began := time.Now()
 	at := l.ok.Load()
 	var first time.Duration
-	eventually(l.t, fmt.Sprintf("%d more operations succeed", n), func() error {
+	testkit.Eventually(l.t, fmt.Sprintf("%d more operations succeed", n), func() error {
 		l.mu.Lock()
 		fault := l.fault
 		l.mu.Unlock()

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -75,7 +76,7 @@ func outages(t *testing.T) {
 				stop := w.lookUp()
 				defer stop()
 				end := o.begin(w)
-				eventually(t, "the alert fires", func() error {
+				testkit.Eventually(t, "the alert fires", func() error {
 					time.Sleep(5 * time.Second)
 					if n := w.oncall.Failing(); n < 8 { // a shorter outage would not be judged
 						return fmt.Errorf("requests have failed for %d rounds", n)
@@ -91,7 +92,7 @@ func outages(t *testing.T) {
 					stop()
 				}
 				w.awaitStatus("<nil>")
-				eventually(t, "the alerts clear", func() error {
+				testkit.Eventually(t, "the alerts clear", func() error {
 					if firing, pending := w.oncall.Paging(); len(firing)+len(pending) > 0 {
 						time.Sleep(5 * time.Second)
 						return fmt.Errorf("firing: %v; pending: %v", firing, pending)
@@ -169,7 +170,7 @@ func (w ward) status() string {
 
 func (w ward) awaitStatus(want string) {
 	w.t.Helper()
-	eventually(w.t, "status says "+want, func() error {
+	testkit.Eventually(w.t, "status says "+want, func() error {
 		got := w.status()
 		if !strings.Contains(got, want) {
 			time.Sleep(2 * time.Second)
@@ -184,7 +185,7 @@ func (w ward) awaitStatus(want string) {
 // failures. Neither status nor the alerts may blame the platform.
 func hostile(t *testing.T) {
 	w := openWard(t)
-	eventually(t, "the instance is created", func() error {
+	testkit.Eventually(t, "the instance is created", func() error {
 		_, err := call(t.Context(), w.edge.connect(), []step{{Concern: counter, Key: key(0), Command: txn.CommandCreate}})
 		if status.Code(err) == codes.AlreadyExists {
 			return nil

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // linkFault is a way to interrupt a link. link.heal ends it.
@@ -90,7 +92,7 @@ func shareOut(t testing.TB, processors ...*process) {
 	for _, p := range processors {
 		before[p] = len(said(p))
 	}
-	eventually(t, "each processor serves partitions", func() error {
+	testkit.Eventually(t, "each processor serves partitions", func() error {
 		sum := 0
 		for _, p := range processors {
 			all := said(p)

@@ -22,12 +22,13 @@ import (
 
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 // patience is how long the suite waits for any expected condition before it fails the test.
-const patience = 2 * time.Minute
+const patience = testkit.Timeout
 
 // envLogs names the environment variable with a directory for the logs of failed scenarios.
 const envLogs = "RKCY_CHAOS_LOGS"
@@ -232,25 +233,5 @@ func (p *process) cleanup() {
 	}
 	if len(kept) > 0 {
 		p.t.Logf("%s (pid %d): the last warnings:\n%s", p.name, p.cmd.Process.Pid, bytes.Join(kept[max(0, len(kept)-12):], nil))
-	}
-}
-
-// eventually calls check repeatedly until it returns nil. It fails the test if that takes longer
-// than the patience timeout.
-func eventually(t testing.TB, what string, check func() error) {
-	t.Helper()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	end := time.After(patience)
-	for {
-		err := check()
-		if err == nil {
-			return
-		}
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("%s: not within %v: %v", what, patience, err)
-		}
 	}
 }

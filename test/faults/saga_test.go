@@ -31,6 +31,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -62,7 +63,7 @@ func sagas(t *testing.T) {
 	first := m.awaitAudit()
 	m.repeatKeyed()
 	last := m.awaitAudit()
-	eventually(t, "the database matches the feed", func() error { return m.arena.compareRows(m.feed(), "") })
+	testkit.Eventually(t, "the database matches the feed", func() error { return m.arena.compareRows(m.feed(), "") })
 	if first.complete < 100 || first.fellBack < 5 || first.outlived < 5 {
 		t.Errorf("too few purchases have succeeded: %+v", first)
 	}
@@ -120,7 +121,7 @@ func openMarket(t *testing.T) *market {
 	for i := range perConcern {
 		accounts = append(accounts, step{Concern: left, Key: buyer(i), Command: txn.CommandCreate, Entry: entry{0, 1 << 40}.String()})
 	}
-	eventually(t, "the buyers have accounts", func() error {
+	testkit.Eventually(t, "the buyers have accounts", func() error {
 		_, err := call(t.Context(), m.running["edge"].connect(), accounts)
 		if status.Code(err) == codes.AlreadyExists {
 			return nil
@@ -269,7 +270,7 @@ func (m *market) causeMishaps() {
 		m.submit(purchase{Cards: cards, Late: what})
 	}
 	early, late := m.submit(purchase{Cards: cards, Early: stalls}), m.submit(purchase{Cards: cards, Late: stalls})
-	eventually(m.t, "the purchases stall", func() error {
+	testkit.Eventually(m.t, "the purchases stall", func() error {
 		if all := m.books(m.feed()); all[early.Op].charged == 0 || all[late.Op].credited == 0 {
 			return fmt.Errorf("they are at %+v and %+v", all[early.Op], all[late.Op])
 		}
@@ -320,7 +321,7 @@ func hostileTimeout(rng *rand.Rand) time.Duration {
 func (m *market) progress() {
 	m.t.Helper()
 	want := m.acknowledged.Load() + 20
-	eventually(m.t, "purchases succeed", func() error {
+	testkit.Eventually(m.t, "purchases succeed", func() error {
 		if got := m.acknowledged.Load(); got < want {
 			return errors.Join(fmt.Errorf("%d of %d have succeeded", got, want), *cmp.Or(m.lastError.Load(), new(error)))
 		}
@@ -446,7 +447,7 @@ func (n *tally) add(o *order, got books, stuck bool) bool {
 // awaitAudit waits until audit succeeds. Purchases whose clients have given up may still be running.
 func (m *market) awaitAudit() (n tally) {
 	m.t.Helper()
-	eventually(m.t, "money is conserved", func() (err error) {
+	testkit.Eventually(m.t, "money is conserved", func() (err error) {
 		if n, err = m.audit(); err != nil {
 			time.Sleep(2 * time.Second) // each audit reads the log
 		}

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/test/oncall"
@@ -61,7 +62,7 @@ func shop(t *testing.T) {
 	kills := 0
 	for end := time.Now().Add(*duration); kills < 4 || time.Now().Before(end); kills++ {
 		have := c.orders()
-		eventually(t, "customers buy", func() error {
+		testkit.Eventually(t, "customers buy", func() error {
 			if c.orders() < have+3 {
 				return errors.New("too few new orders")
 			}
@@ -95,7 +96,7 @@ func shopWebhook(t *testing.T) {
 		for i := range customers {
 			wg.Go(func() { c.checkOut(i, "slow", want) })
 		}
-		eventually(t, "the payments are pending", func() error {
+		testkit.Eventually(t, "the payments are pending", func() error {
 			if n := len(c.partners.Done()) - len(decided); n < customers {
 				return fmt.Errorf("%d of %d have reached the provider", n, customers)
 			}
@@ -295,7 +296,7 @@ func (c *shopper) approve(ctx context.Context) {
 // awaitAudit waits until audit succeeds, and returns the number of orders.
 func (c *shopper) awaitAudit() (orders int) {
 	c.t.Helper()
-	eventually(c.t, "the books agree", func() (err error) {
+	testkit.Eventually(c.t, "the books agree", func() (err error) {
 		orders, err = c.audit(c.dsn, c.partners.Done())
 		return err
 	})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // soakFault is a fault that the soak scenario can draw. A target has at most one fault at a time.
@@ -199,7 +200,7 @@ func (s *soakRun) brokerFaults() []soakFault {
 		s.must(s.brokers.KillBroker(i))
 		return func() {
 			// Retry, because an outgoing connection may be using the broker's port.
-			eventually(s.t, fmt.Sprintf("broker %d restarts", i+1), func() error {
+			testkit.Eventually(s.t, fmt.Sprintf("broker %d restarts", i+1), func() error {
 				ctx, cancel := context.WithTimeout(s.t.Context(), 5*patience) // a JVM starts slowly on a busy machine
 				defer cancel()
 				return s.brokers.StartBroker(ctx, i)

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -72,7 +73,7 @@ func soak(t *testing.T) {
 	settle(s.arena)
 	s.verifyRounds(0)
 	settle(s.arena)
-	eventually(t, "the database matches the feed of all rounds", func() error { return s.compareRows(s.ledger.closed, "") })
+	testkit.Eventually(t, "the database matches the feed of all rounds", func() error { return s.compareRows(s.ledger.closed, "") })
 	if took := time.Since(s.began).Seconds(); *soakFor >= 10*time.Minute && !t.Failed() { // a short run has too few samples
 		m.check(t, took/3, float64(s.totals.ok)/took)
 	}
@@ -295,7 +296,7 @@ func (s *soakRun) episode() {
 	s.slowestRecovery = max(s.slowestRecovery, took)
 	names[len(names)-1] += fmt.Sprintf("; recovered after %v", took)
 	// Without this wait, package oncall would take the brief outages of consecutive episodes for one long outage.
-	eventually(s.t, "requests stop failing", func() error {
+	testkit.Eventually(s.t, "requests stop failing", func() error {
 		if rounds := s.oncall.Failing(); rounds > 0 {
 			return fmt.Errorf("they have failed for %d rounds", rounds)
 		}
@@ -368,7 +369,7 @@ func (s *soakRun) awaitRecovery() {
 			_ = p.conn.Close() // or it would keep reconnecting
 		}
 	}
-	eventually(t, "all replicas are in sync", func() error {
+	testkit.Eventually(t, "all replicas are in sync", func() error {
 		all, err := s.cluster.placements(t.Context(), func(string) bool { return true })
 		if i := slices.IndexFunc(all, func(p placement) bool { return p.inSync < len(p.replicas) }); i >= 0 {
 			return fmt.Errorf("%+v", all[i])
@@ -380,7 +381,7 @@ func (s *soakRun) awaitRecovery() {
 	}
 	l.succeed(20)
 	rows(s.arena, 3)
-	eventually(t, "the status is green", func() error {
+	testkit.Eventually(t, "the status is green", func() error {
 		status, err := s.admin.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		if err == nil && len(status.GetProblems()) > 0 {
 			err = errors.New(strings.Join(status.GetProblems(), "\n"))

@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -101,7 +102,7 @@ func poison(t *testing.T) {
 		l.succeed(20)
 	}
 	reasons := map[string]int{}
-	eventually(t, "the bad records are dead-lettered", func() error {
+	testkit.Eventually(t, "the bad records are dead-lettered", func() error {
 		clear(reasons)
 		n := 0
 		for _, c := range concerns {
@@ -147,7 +148,7 @@ func blocked(t *testing.T) {
 	if code := status.Code(err); code != codes.DeadlineExceeded {
 		t.Errorf("a handler that does not return: %v, want %v", err, codes.DeadlineExceeded)
 	}
-	eventually(t, "the blocked handler is reported", func() error {
+	testkit.Eventually(t, "the blocked handler is reported", func() error {
 		for _, p := range a.processes {
 			if p.says("a handler or function is blocked") && p.says("command=Block") {
 				stuck = p

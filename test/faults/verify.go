@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -192,11 +193,11 @@ func settle(a *arena) {
 	a.t.Helper()
 	names := a.site.platform().Names()
 	for _, c := range concerns {
-		eventually(a.t, "the probes are written", func() error {
+		testkit.Eventually(a.t, "the probes are written", func() error {
 			return kafkalog.Probe(a.t.Context(), a.stream(), record.Partitions(names.ProcessTopic(c), partitions))
 		})
 	}
-	eventually(a.t, "all locks are released", func() error {
+	testkit.Eventually(a.t, "all locks are released", func() error {
 		for _, c := range concerns {
 			if n, err := audit.Lag(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c),
 				partitions); err != nil || n > 0 {
@@ -222,7 +223,7 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 	l.readAll(edges[0])
 	settle(a)
 	var f *feed
-	eventually(t, "the feed is read", func() (err error) {
+	testkit.Eventually(t, "the feed is read", func() (err error) {
 		f, err = readFeed(t.Context(), a.stream(), a.site)
 		return err
 	})
@@ -292,7 +293,7 @@ func (l *load) compare(a *arena, f *feed, edges []*process) (report *isolation.R
 		}
 	}
 	began := time.Now()
-	eventually(t, "the database matches the feed", func() error { return a.compareRows(f, l.prefix) })
+	testkit.Eventually(t, "the database matches the feed", func() error { return a.compareRows(f, l.prefix) })
 	caughtUp = time.Since(began)
 
 	h := l.recorder.History()

@@ -13,6 +13,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // Cached instances are served during a database outage, and all rows are written afterwards.
@@ -89,7 +90,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	for i := range n {
 		s.awaitPlayer(id(i), "third", 3)
 	}
-	eventually(t, "what was refused works again", func() error {
+	testkit.Eventually(t, "what was refused works again", func() error {
 		_, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "stranger"})
 		if status.Code(err) != codes.NotFound {
 			return fmt.Errorf("reading a missing player: code %v, want NOT_FOUND", status.Code(err))
@@ -174,7 +175,7 @@ func TestServersDatabaseDownAtStart(t *testing.T) {
 	if err := s.database.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the player is created", func() error {
+	testkit.Eventually(t, "the player is created", func() error {
 		_, err := p.client().CreatePlayer(t.Context(), player("p1"))
 		return err
 	})

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -89,7 +90,7 @@ func (s *system) setTargets(copyDSN string) *system {
 // awaitSame waits until another database has the same characters as the primary.
 func (s *system) awaitSame(other *system) {
 	s.t.Helper()
-	eventually(s.t, "the targets have the same rows", func() error {
+	testkit.Eventually(s.t, "the targets have the same rows", func() error {
 		want, err := s.characters()
 		if err != nil {
 			return err
@@ -246,7 +247,7 @@ func TestDrillPlainDumpsAreExact(t *testing.T) {
 			run("pg_dump", "--format=custom", "--file", file, "--dbname", d.dsn)
 			files = append(files, file)
 			dumped, err := d.characters()
-			eventually(t, "the database advances", func() error {
+			testkit.Eventually(t, "the database advances", func() error {
 				if now, failed := d.characters(); err != nil || failed != nil || maps.Equal(now, dumped) {
 					return fmt.Errorf("it is unchanged (%v, %v)", err, failed) //nolint:errorlint // either may be nil
 				}
@@ -425,7 +426,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 		_, err := client.TradeSaga(t.Context(), request)
 		done <- err
 	}()
-	eventually(t, "the database has half of the saga", func() error {
+	testkit.Eventually(t, "the database has half of the saga", func() error {
 		rows, err := d.characters()
 		if received := rows[own.payee].gold - fortune; err == nil && received != own.trades-1 {
 			err = fmt.Errorf("the payee has received %d", received)

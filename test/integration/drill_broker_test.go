@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // kafkaAdmin returns an operator's connection to the broker.
@@ -45,7 +46,7 @@ func (s *system) require(err error) {
 // awaitRed waits until status fails and names the remedy.
 func (s *system) awaitRed(remedy string) (r result) {
 	s.t.Helper()
-	eventually(s.t, "status names "+remedy, func() error {
+	testkit.Eventually(s.t, "status names "+remedy, func() error {
 		if r = s.command("status"); r.code == 0 || !strings.Contains(r.stdout+r.stderr, remedy) {
 			return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
 		}
@@ -229,7 +230,7 @@ func (d *drill) crashWithDatabaseBehind(p *process) {
 	d.t.Helper()
 	d.ledger.during(p, func() {
 		d.command("platform", "pause", "--target", "main", "--reason", "drill").want(d.t, 0)
-		eventually(d.t, "the storage worker has left", func() error { return d.checkIdle(d.names().TargetGroup("main")) })
+		testkit.Eventually(d.t, "the storage worker has left", func() error { return d.checkIdle(d.names().TargetGroup("main")) })
 		d.ledger.awaitTrades(200)
 		p.kill()
 	})
@@ -264,7 +265,7 @@ func TestDrillGroupsChanged(t *testing.T) {
 			admin := d.kafkaAdmin()
 			groups, err := admin.Groups(t.Context(), d.names().Prefix())
 			d.require(err)
-			eventually(t, "the sessions have expired", func() error { return d.checkIdle(groups...) })
+			testkit.Eventually(t, "the sessions have expired", func() error { return d.checkIdle(groups...) })
 			if mistake == "deleted" {
 				d.require(admin.DeleteGroups(t.Context(), groups))
 			} else {
@@ -320,7 +321,7 @@ func TestDrillUpdateRepairsTopics(t *testing.T) {
 		{names.ConfigTopic(), nil},
 	} {
 		d.ledger.during(p, func() {
-			eventually(t, "status reports the change of "+c.topic, func() error { // repeat it if maintenance reverts it first
+			testkit.Eventually(t, "status reports the change of "+c.topic, func() error { // repeat it if maintenance reverts it first
 				if c.settings == nil {
 					d.require(admin.DeleteTopics(t.Context(), []string{c.topic}))
 				} else {
@@ -352,7 +353,7 @@ func TestDrillStateTopicCompacted(t *testing.T) {
 	topic := d.names().StateTopic("character")
 	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "compact"}}))
 	d.wantRed("topic " + topic)
-	eventually(t, "the cleaner has deleted a state record", func() error { return d.checkCompacted(topic) })
+	testkit.Eventually(t, "the cleaner has deleted a state record", func() error { return d.checkCompacted(topic) })
 	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "delete"}}))
 	p = d.launch()
 	d.awaitRed("is missing state records")

@@ -35,6 +35,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -247,7 +248,7 @@ func TestDrillErase(t *testing.T) {
 	}
 	must(value[int64](d.system,
 		`INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
-	eventually(t, "the scan finds the text in the tables", func() error {
+	testkit.Eventually(t, "the scan finds the text in the tables", func() error {
 		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_inbox", "rkcy_outcome"}
 		if got := d.tablesWithPersonal(); !slices.Equal(got, want) {
 			return fmt.Errorf("it is in %v, want %v", got, want)
@@ -279,7 +280,7 @@ func TestDrillErase(t *testing.T) {
 	d.write(string(file))
 	d.command("platform", "update").want(t, 0)
 	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
-	eventually(t, "the paused target holds records back", func() error {
+	testkit.Eventually(t, "the paused target holds records back", func() error {
 		d.ledger.trade(p)
 		if r := d.command("instance", "erase", "player", player, "--dry-run", "--wait", "1s"); r.code != exitRefused ||
 			!strings.Contains(r.stderr, "held back for storage target main") {
@@ -347,13 +348,13 @@ func TestDrillErase(t *testing.T) {
 		Log: d.stream(), Router: topology.NewRouter(state.Current.GetConfig()),
 		Checkpoints: &processor.Checkpoints{}, Logger: d.stream().Logger,
 	}, admin)
-	eventually(t, "the platform topic is compacted", func() error {
+	testkit.Eventually(t, "the platform topic is compacted", func() error {
 		if done, err := registry.Compact(t.Context(), d.stream(), d.names(), 1000, last.Deadline); !done {
 			return fmt.Errorf("no snapshot (%w)", err)
 		}
 		return nil
 	})
-	eventually(t, "the erasure is complete", func() error {
+	testkit.Eventually(t, "the erasure is complete", func() error {
 		janitor.TrimTopics(t.Context(), last.Deadline)
 		if err := janitor.TrimJournals(t.Context()); err != nil {
 			return err

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -116,7 +117,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 		t.Fatalf("the broker does not enforce the limit: %v", err)
 	}
 	edge, victim := s.start(), s.start()
-	eventually(t, "both processes have partitions", func() error {
+	testkit.Eventually(t, "both processes have partitions", func() error {
 		if a, b := edge.share(), victim.share(); a <= 0 || b <= 0 {
 			return fmt.Errorf("they have %d and %d", a, b)
 		}
@@ -174,7 +175,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 	s.setMessageLimit("10MiB")
 	l.during(edge, func() {
 		s.command("platform", "update").want(t, 0, "kafka.max_message_bytes")
-		eventually(t, "the higher limit applies", func() error { return createLaden(t.Context(), c, "spare-0", 1_000_000) })
+		testkit.Eventually(t, "the higher limit applies", func() error { return createLaden(t.Context(), c, "spare-0", 1_000_000) })
 	})
 	l.trade(edge)
 	l.check(s, edge)
@@ -268,7 +269,7 @@ func TestDrillBrokersHaveLowerMessageLimit(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		c, done := p.client(), make(chan error, 1)
 		go func() { done <- createLaden(ctx, c, "giver-0", 400_000) }()
-		eventually(t, "status names the setting", func() error {
+		testkit.Eventually(t, "status names the setting", func() error {
 			if r := s.command("status"); r.code == 0 || !strings.Contains(r.stdout+r.stderr, "message_too_large") {
 				return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
 			}
@@ -287,7 +288,7 @@ func TestDrillBrokersHaveLowerMessageLimit(t *testing.T) {
 	// deadline, which unblocks the queued trades.
 	if strings.Contains(r.stderr, "has unfinished work") {
 		p = s.start()
-		eventually(t, "no transaction is left", func() error {
+		testkit.Eventually(t, "no transaction is left", func() error {
 			if list := s.command("txn", "list"); list.code != 0 || strings.Contains(list.stdout, "character") {
 				return fmt.Errorf("exit code %d: %s%s", list.code, list.stdout, list.stderr)
 			}

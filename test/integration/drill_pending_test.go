@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // The database of a lost log has the first half of a saga. A recovery runs the second half, and a clone
@@ -31,7 +32,7 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 		_, err := client.TradeSaga(ctx, request)
 		done <- err
 	}()
-	eventually(t, "the database has half of the saga", func() error {
+	testkit.Eventually(t, "the database has half of the saga", func() error {
 		rows, err := d.characters()
 		if paid, received := fortune-rows[own.payer].gold, rows[own.payee].gold-fortune; err != nil ||
 			paid != own.trades || received != own.trades-1 {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 )
 
@@ -34,7 +35,7 @@ func newPooledDrill(t *testing.T) (*pooledDrill, *process) {
 // await repeats a command until it succeeds and prints the given text.
 func (d *pooledDrill) await(text string, args ...string) {
 	d.t.Helper()
-	eventually(d.t, fmt.Sprintf("%q prints %q", args, text), func() error {
+	testkit.Eventually(d.t, fmt.Sprintf("%q prints %q", args, text), func() error {
 		if r := d.command(args...); r.code != 0 || !strings.Contains(r.stdout, text) {
 			return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 )
 
@@ -68,7 +69,7 @@ func (d *disk) cutPower() {
 // restorePower mounts the disk again, once no process has a file open on it.
 func (d *disk) restorePower() {
 	d.t.Helper()
-	eventually(d.t, "the disk is unused", func() error { return unix.Unmount(d.dir, 0) })
+	testkit.Eventually(d.t, "the disk is unused", func() error { return unix.Unmount(d.dir, 0) })
 	if out, err := d.mount(); err != nil {
 		d.t.Fatalf("mount: %v: %s", err, out)
 	}

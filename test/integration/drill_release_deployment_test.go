@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -328,7 +329,7 @@ func (d *deployment) open(accounts ...accountRow) {
 // awaitValue waits until a query returns want.
 func (d *deployment) awaitValue(want, sql string) {
 	d.t.Helper()
-	eventually(d.t, sql, func() error {
+	testkit.Eventually(d.t, sql, func() error {
 		got, err := value[string](d.system, "SELECT coalesce(("+sql+")::text, 'NULL')")
 		if err == nil && got != want {
 			err = fmt.Errorf("got %s, want %s", got, want)
@@ -340,7 +341,7 @@ func (d *deployment) awaitValue(want, sql string) {
 // awaitOutput waits until a command of the running release has the exit code, and prints text.
 func (d *deployment) awaitOutput(command string, code int, text string) {
 	d.t.Helper()
-	eventually(d.t, command, func() error {
+	testkit.Eventually(d.t, command, func() error {
 		if r := d.run(d.running, command); r.code != code || !strings.Contains(r.stdout, text) {
 			return fmt.Errorf("exit code %d, want %d and %q:\n%s%s", r.code, code, text, r.stdout, r.stderr)
 		}
@@ -354,7 +355,7 @@ func (d *deployment) check() {
 	c := d.newClient()
 	defer c.Close()
 	d.books.hold(func() {
-		eventually(d.t, "the tables match the ledger", func() error { return d.books.compare(d.system) })
+		testkit.Eventually(d.t, "the tables match the ledger", func() error { return d.books.compare(d.system) })
 		for teller := range tellers {
 			for _, id := range []string{payerOf(teller), payeeOf(teller), fmt.Sprintf("new%d-00000", teller)} {
 				var got accountRow

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
@@ -242,7 +243,7 @@ func (b *books) awaitRounds() {
 	for teller := range tellers {
 		want[teller] = b.rounds[teller].Load() + 5
 	}
-	eventually(b.t, "requests are acknowledged", func() error {
+	testkit.Eventually(b.t, "requests are acknowledged", func() error {
 		if b.t.Failed() {
 			b.t.FailNow()
 		}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // Each change in the guide is deployed under load, rolled back and deployed again, with the guide's commands. Every
@@ -161,7 +163,7 @@ func drillFunction(d *deployment) {
 // awaitIndex waits until status no longer mentions an index, which is then active.
 func awaitIndex(d *deployment, name string) {
 	d.t.Helper()
-	eventually(d.t, "the index is active", func() error {
+	testkit.Eventually(d.t, "the index is active", func() error {
 		if r := d.run(d.running, "ledger status"); r.stdout == "" || strings.Contains(r.stdout, "index "+name+" ") {
 			return fmt.Errorf("%s%s", r.stdout, r.stderr)
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
@@ -41,7 +42,7 @@ func TestDrillCheckoutsRunAgain(t *testing.T) {
 		orders[cart] = s.checkOut(cart, "visa", codes.OK)
 		keys[cart] = *s.chargeKey.Load()
 	}
-	eventually(t, "the receipts are sent", func() error { return s.compareReceipts(4) })
+	testkit.Eventually(t, "the receipts are sent", func() error { return s.compareReceipts(4) })
 	runProgram(t, s.program, nil, "txn", "cancel", s.submit("cancelled"), "--edge", s.process.at.GRPC).want(t, 0)
 	s.checkOut("cancelled", "slow", codes.Canceled)
 	s.submit("pending")
@@ -73,7 +74,7 @@ func TestDrillCheckoutsRunAgain(t *testing.T) {
 	s.put("changed", 5)
 	s.checkOut("changed", "visa", codes.FailedPrecondition)
 	s.checkOut("foreign", "empty", codes.FailedPrecondition)
-	eventually(t, "the new receipt is sent", func() error { return s.compareReceipts(5) })
+	testkit.Eventually(t, "the new receipt is sent", func() error { return s.compareReceipts(5) })
 	unmatched := []string{orders["abandoned"].GetPaymentId(), foreign.GetId()}
 	s.stop()
 	s.wantBooks(charges, 2, unmatched)
@@ -207,7 +208,7 @@ func (s *shopDrill) submit(cart string) string {
 	if _, err := s.client.Checkout(ctx, checkoutRequest(cart, "slow"), grpc.Header(&header)); err != nil {
 		s.t.Fatal(err)
 	}
-	eventually(s.t, "the payment is pending", func() error {
+	testkit.Eventually(s.t, "the payment is pending", func() error {
 		if len(s.charges()) == before {
 			return fmt.Errorf("the provider has no charge for the cart %q", cart)
 		}

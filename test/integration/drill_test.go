@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -132,7 +133,7 @@ func (s *system) wantRed(remedy string) {
 // It also returns the duration of the last attempt.
 func (s *system) offlineCommand(args ...string) (r result, took time.Duration) {
 	s.t.Helper()
-	eventually(s.t, "no process is running", func() error {
+	testkit.Eventually(s.t, "no process is running", func() error {
 		began := time.Now()
 		if r = s.command(args...); strings.Contains(r.stderr, "still running") {
 			return fmt.Errorf("exit code %d: %s", r.code, r.stderr)
@@ -380,7 +381,7 @@ func TestDrillPlainSumsAreExact(t *testing.T) {
 	d, victim := newDrill(t, "")
 	edge, third := d.start(), d.start()
 	for _, p := range []*process{victim, edge, third} {
-		eventually(t, "every process has partitions", func() error {
+		testkit.Eventually(t, "every process has partitions", func() error {
 			if got := p.share(); got <= 0 {
 				return fmt.Errorf("one has %d", got)
 			}
@@ -396,7 +397,7 @@ func TestDrillPlainSumsAreExact(t *testing.T) {
 	// sums runs at least 500 queries, and continues until it has seen 20 states of the database.
 	sums := func() {
 		queries, states := 0, map[int64]bool{}
-		eventually(t, "the database advances", func() error {
+		testkit.Eventually(t, "the database advances", func() error {
 			for range 10 {
 				var gold, versions int64
 				if err := conn.QueryRow(t.Context(), `SELECT sum((currency->>'gold')::bigint)::bigint, `+

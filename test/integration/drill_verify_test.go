@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -439,7 +440,7 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 	fillers := 0
 	evict := func() {
 		least := fillers + 12 // more than the cache holds
-		eventually(t, "the ledger's characters are evicted", func() error {
+		testkit.Eventually(t, "the ledger's characters are evicted", func() error {
 			for range 6 {
 				fillers++
 				id := fmt.Sprint("filler", fillers)
@@ -465,7 +466,7 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 	d.ledger.check(d.system, p)
 	evict()
 	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
-	eventually(t, "the storage worker has stopped", func() error {
+	testkit.Eventually(t, "the storage worker has stopped", func() error {
 		var got struct{ Storage []struct{ Members []string } }
 		if err := json.Unmarshal([]byte(d.command("status", "--json").stdout), &got); err != nil || len(got.Storage[0].Members) > 0 {
 			return fmt.Errorf("the workers are %v (%v)", got.Storage, err) //nolint:errorlint // err may be nil

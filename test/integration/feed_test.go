@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -108,11 +109,11 @@ func awaitIdle(s *system) {
 		s.t.Logf("status:\n%s%s", status.stdout, status.stderr)
 	}()
 	for _, topic := range s.topicsOf(topology.KindProcess) {
-		eventually(s.t, "the probes are written", func() error {
+		testkit.Eventually(s.t, "the probes are written", func() error {
 			return kafkalog.Probe(s.t.Context(), s.stream(), record.Partitions(topic, partitions))
 		})
 	}
-	eventually(s.t, "every lock is released", func() error {
+	testkit.Eventually(s.t, "every lock is released", func() error {
 		if n := undone(s); n > 0 {
 			return fmt.Errorf("%d offsets are left", n)
 		}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -38,7 +39,7 @@ func firstScreen(t *testing.T, s *system) {
 		t.Errorf("the answer is\n%swant\n%s", made.stdout, want)
 	}
 	rpg(t, []string{"RPG_EDGE=" + p.at.GRPC}, "edge", "read", "player", "id="+id).want(t, 0, "brock01")
-	eventually(t, "the row", func() error {
+	testkit.Eventually(t, "the row", func() error {
 		name, err := value[string](s, "SELECT username FROM player WHERE id = $1", id)
 		if err == nil && name != "brock01" {
 			t.Fatalf("the row has username %q", name)
@@ -92,7 +93,7 @@ func TestServersCommandLine(t *testing.T) {
 	edge("read", "character", "id=c2", "--json").want(t, 0, `"gold": "30"`, `"faction_0": "2"`)
 	edge("delete", "player", "id=p3").want(t, 0, "carl")
 	edge("read", "player", "id=p3").want(t, 3, "NOT_FOUND", "p3")
-	eventually(t, "the row is gone", func() error {
+	testkit.Eventually(t, "the row is gone", func() error {
 		n, err := value[int](s, "SELECT count(*) FROM player WHERE id = 'p3'")
 		if err == nil && n != 0 {
 			err = fmt.Errorf("%d rows", n)
@@ -148,7 +149,7 @@ func revision(t testing.TB, c rpgv1.RpgServiceClient, id string) string {
 // awaitPlayer waits until a player's row has the given revision and version.
 func (s *system) awaitPlayer(id, revision string, version int64) {
 	s.t.Helper()
-	eventually(s.t, "row of "+id, func() error {
+	testkit.Eventually(s.t, "row of "+id, func() error {
 		got, err := value[string](s, "SELECT limits_id || ' ' || rkcy_version FROM player WHERE id = $1", id)
 		if want := fmt.Sprint(revision, " ", version); err == nil && got != want {
 			err = fmt.Errorf("is %q, want %q", got, want)

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -268,7 +269,7 @@ func TestServersRequestSize(t *testing.T) {
 	// A request of the maximum size must succeed, despite the metadata that the platform adds.
 	at := wire(t, character("c1", maxRequest))
 	p.call(t.Context(), "CreateCharacter", at).want(t, codes.OK, 0)
-	eventually(t, "the row", func() error {
+	testkit.Eventually(t, "the row", func() error {
 		n, err := value[int](s, `SELECT length(description) FROM character_item WHERE character_id = 'c1'`)
 		if err == nil && n < maxRequest-1000 {
 			err = fmt.Errorf("the items have %d bytes", n)

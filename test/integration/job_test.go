@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
@@ -155,7 +156,7 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 	advance := func(to int) (scanned int) {
 		for scanned < to {
 			before := scanned
-			eventually(t, "the job advances", func() error {
+			testkit.Eventually(t, "the job advances", func() error {
 				err := db.QueryRow(t.Context(), "SELECT (job->>'scanned')::int FROM rkcy_job WHERE id = 'bonus'").Scan(&scanned)
 				if err == nil && scanned == before {
 					return fmt.Errorf("it is still at %d", scanned)
@@ -195,7 +196,7 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 	}
 	run("instance", "job", "retry", "bonus", "--reason", "thawed").want(t, 0, fmt.Sprintf("%d applied, 0 failed", accounts+1))
 	run("platform", "audit").want(t, 0, "retry job", "thawed")
-	eventually(t, "each account has one bonus", func() error {
+	testkit.Eventually(t, "each account has one bonus", func() error {
 		var once, sum int
 		err := db.QueryRow(t.Context(),
 			"SELECT count(*) FILTER (WHERE balance % 1000 = 1), sum(balance)::bigint FROM account").Scan(&once, &sum)

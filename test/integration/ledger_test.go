@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -160,7 +161,7 @@ func (l *ledger) during(p *process, fn func()) {
 func (l *ledger) awaitTrades(n int64) {
 	l.t.Helper()
 	want := l.acknowledged.Load() + n
-	eventually(l.t, "trades are acknowledged", func() error {
+	testkit.Eventually(l.t, "trades are acknowledged", func() error {
 		if got := l.acknowledged.Load(); got < want {
 			return fmt.Errorf("%d are missing", want-got)
 		}
@@ -176,7 +177,7 @@ func (l *ledger) check(s *system, p *process) {
 	for _, own := range l.pairs {
 		want[own.payer], want[own.payee], own.stored = fortune-own.trades, fortune+own.trades, own.trades
 	}
-	eventually(l.t, "the database matches the ledger", func() error {
+	testkit.Eventually(l.t, "the database matches the ledger", func() error {
 		rows, err := s.characters()
 		for id, gold := range want {
 			if err == nil && rows[id].gold != gold {
@@ -191,7 +192,7 @@ func (l *ledger) check(s *system, p *process) {
 			l.t.Fatalf("%s has %d gold, want %d (%v)", id, got.GetCurrency().GetGold(), gold, err)
 		}
 	}
-	eventually(l.t, "status reports no problem", func() error {
+	testkit.Eventually(l.t, "status reports no problem", func() error {
 		if r := rpg(l.t, s.env(), "status", "-f", s.file); r.code != 0 {
 			return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/test/browser"
@@ -207,7 +208,7 @@ func (f *fleet) killDuring(method string, at moment, p *gamePage, button string)
 	trap := &trap{method: method, at: at}
 	f.trap.Store(trap)
 	p.click(button)
-	eventually(f.t, "the edge that serves "+method+" is killed", func() error {
+	testkit.Eventually(f.t, "the edge that serves "+method+" is killed", func() error {
 		if trap.sprung.Load() {
 			return nil
 		}
@@ -274,7 +275,7 @@ func (p *gamePage) await(selector string, prefixes ...string) {
 // until repeats check until it succeeds.
 func (p *gamePage) until(what, body string) {
 	p.t.Helper()
-	eventually(p.t, what, func() error {
+	testkit.Eventually(p.t, what, func() error {
 		if text := p.check(body); text != "" {
 			return errors.New(text)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -49,7 +50,7 @@ func TestServersUndecodableRecord(t *testing.T) {
 	create(t, p.client(), key) // this goes to the same partition, and may overtake the bad records
 	await := func(want int) {
 		t.Helper()
-		eventually(t, "records are dead-lettered", func() error {
+		testkit.Eventually(t, "records are dead-lettered", func() error {
 			if found := deadLettersOf(s, "player"); len(found) != want {
 				return fmt.Errorf("%d records in the dead-letter topic, want %d: %v", len(found), want, found)
 			}

@@ -19,11 +19,12 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 // patience is how long a test waits for any expected condition before it fails.
-const patience = 2 * time.Minute
+const patience = testkit.Timeout
 
 // addresses is the content of a ready file.
 type addresses struct {
@@ -141,7 +142,7 @@ func (p *process) ended() bool {
 // awaitReady waits until the process is serving.
 func (p *process) awaitReady() *process {
 	p.t.Helper()
-	eventually(p.t, "rpg is ready", func() error {
+	testkit.Eventually(p.t, "rpg is ready", func() error {
 		raw, err := os.ReadFile(p.readyFile)
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && p.ended():
@@ -254,24 +255,4 @@ func (r result) want(t testing.TB, code int, words ...string) result {
 		}
 	}
 	return r
-}
-
-// eventually calls check repeatedly until it returns nil. It fails the test if that takes longer
-// than the patience timeout.
-func eventually(t testing.TB, what string, check func() error) {
-	t.Helper()
-	end := time.After(patience)
-	for {
-		began := time.Now()
-		err := check()
-		if err == nil {
-			return
-		}
-		// Wait longer after an expensive check, such as a command, so that polling does not occupy a core.
-		select {
-		case <-time.After(min(20*time.Millisecond+2*time.Since(began), time.Second)):
-		case <-end:
-			t.Fatalf("%s: not within %v: %v", what, patience, err)
-		}
-	}
 }

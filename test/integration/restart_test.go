@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
@@ -85,7 +86,7 @@ func TestEmbeddedNoOrphans(t *testing.T) {
 				t.Fatalf("the database (pid %d) does not run: %v", postmaster, err)
 			}
 			end(p)
-			eventually(t, "the database ends", func() error {
+			testkit.Eventually(t, "the database ends", func() error {
 				if !errors.Is(syscall.Kill(postmaster, 0), syscall.ESRCH) {
 					return fmt.Errorf("pid %d is still running", postmaster)
 				}
@@ -132,7 +133,7 @@ func TestServersInterruptDrains(t *testing.T) {
 	s.routeThroughLog()
 	p := s.start()
 	answer := held(t, s, p)
-	eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
+	testkit.Eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
 	p.interrupt()
 	select {
 	case err := <-answer:
@@ -158,10 +159,10 @@ func TestServersInterruptTwice(t *testing.T) {
 	s.routeThroughLog()
 	p := s.start()
 	answer := held(t, s, p)
-	eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
+	testkit.Eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
 	// Keep sending SIGINT, because a second signal is lost if it arrives before the first has been
 	// handled.
-	eventually(t, "it ends", func() error {
+	testkit.Eventually(t, "it ends", func() error {
 		p.interrupt()
 		if !p.ended() {
 			return errors.New("it runs")

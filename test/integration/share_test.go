@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // share returns the number of partitions that the process owns, according to its log.
@@ -33,7 +34,7 @@ func TestServersTakeover(t *testing.T) {
 	n := trades(t, 3_000)
 	first := s.start()
 	all := 0 // partitions of all Concerns
-	eventually(t, "the first process has all", func() error {
+	testkit.Eventually(t, "the first process has all", func() error {
 		if all = first.share(); all < 4*partitions {
 			return fmt.Errorf("it has %d", all)
 		}
@@ -41,7 +42,7 @@ func TestServersTakeover(t *testing.T) {
 	})
 	second := s.start()
 	for _, p := range []*process{first, second} {
-		eventually(t, "both have their share", func() error {
+		testkit.Eventually(t, "both have their share", func() error {
 			if got := p.share(); got <= 0 || got >= all {
 				return fmt.Errorf("it has %d, of %d before", got, all)
 			}

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -206,7 +207,7 @@ func (s *site) startProvider(kid string, tokenLife time.Duration) *process {
 func (s *site) serve(path, program string, args ...string) *process {
 	s.t.Helper()
 	p := spawn(s.t, exec.Command(program, args...))
-	eventually(s.t, program+" serves", func() error {
+	testkit.Eventually(s.t, program+" serves", func() error {
 		if p.ended() {
 			s.t.Fatalf("%s has ended: %v", program, p.cmd.ProcessState)
 		}
@@ -245,7 +246,7 @@ func (s *site) signIn(name string) {
 		`document.querySelector("[value=consent]").form.submit(); true`,
 		`document.querySelector("#recruit").id === "recruit"`,
 	} {
-		eventually(s.t, step, func() error { // a step throws until its page has loaded
+		testkit.Eventually(s.t, step, func() error { // a step throws until its page has loaded
 			_, err := chromedp.Run(s.page.ctx, chromedp.Evaluate[bool](step))
 			return err
 		})
@@ -309,7 +310,7 @@ func (s *site) awaitProviderDown() {
 // awaitStreams waits until the proxy has n WebSockets and streamed responses.
 func (s *site) awaitStreams(n int) {
 	s.t.Helper()
-	eventually(s.t, fmt.Sprint("the proxy has ", n, " streams"), func() error {
+	testkit.Eventually(s.t, fmt.Sprint("the proxy has ", n, " streams"), func() error {
 		text, err := s.get("/connections")
 		if err == nil && !strings.Contains(text, fmt.Sprintf("Writing: %d ", n+1)) { // this request counts too
 			err = errors.New(text)

@@ -21,6 +21,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // One provider hosts two issuers, /a and /b, with a common key set. It is down when the platform starts.
@@ -74,7 +75,7 @@ func TestSignInWithTwoIssuers(t *testing.T) {
 	}
 	awaitStatus := func(code int, text string) {
 		t.Helper()
-		eventually(t, "status shows "+text, func() error {
+		testkit.Eventually(t, "status shows "+text, func() error {
 			r := rpg(t, s.env(), "status", "-f", s.file)
 			if r.code != code || !strings.Contains(strings.Join(strings.Fields(r.stdout), " "), text) {
 				return errors.New(r.stdout + r.stderr)
@@ -117,7 +118,7 @@ func TestSignInWithTwoIssuers(t *testing.T) {
 			t.Errorf("%s reads the player: %v, want %v", who, c.got, c.want)
 		}
 	}
-	eventually(t, "a user reaches its limit", func() error {
+	testkit.Eventually(t, "a user reaches its limit", func() error {
 		if code := read(as(a, "limited", "")); code != codes.NotFound {
 			t.Fatalf("its namesake gets %v", code)
 		}

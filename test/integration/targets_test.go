@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // Both targets receive every row, including rows written while one was down, even across a restart.
@@ -46,7 +47,7 @@ func TestServersTwoTargets(t *testing.T) {
 	}
 	told := func(p *process, words ...string) {
 		t.Helper()
-		eventually(t, "the log", func() error {
+		testkit.Eventually(t, "the log", func() error {
 			text, err := os.ReadFile(p.logFile)
 			if err != nil {
 				return err

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/driver"
 	tpccv1 "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
@@ -66,7 +67,7 @@ func TestServersTPCCSurvivesKills(t *testing.T) {
 	progress := func() {
 		t.Helper()
 		goal := len(acknowledged.facts()) + 200
-		eventually(t, "transactions commit", func() error {
+		testkit.Eventually(t, "transactions commit", func() error {
 			if len(done) > 0 {
 				t.Fatalf("the driver stopped: %v", <-done)
 			}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // balance holds a character's two currencies.
@@ -107,7 +108,7 @@ func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient
 	if want := (balance{n, n}); total != want {
 		t.Errorf("all characters together have %v, want %v", total, want)
 	}
-	eventually(t, "the database matches the model", func() error {
+	testkit.Eventually(t, "the database matches the model", func() error {
 		got, err := s.characters()
 		if err == nil && !maps.Equal(got, rows) {
 			err = fmt.Errorf("%d of %d rows differ, e.g. %s", differences(got, rows), len(rows), example(got, rows))

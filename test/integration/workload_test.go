@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -174,7 +175,7 @@ func classify(err error) (outcome, error) {
 func (w *workload) after(n int) {
 	w.t.Helper()
 	for got := w.done.Load(); got < int64(n); got = w.done.Load() {
-		eventually(w.t, fmt.Sprintf("another trade ends (%d of %d done)", got, n), func() error {
+		testkit.Eventually(w.t, fmt.Sprintf("another trade ends (%d of %d done)", got, n), func() error {
 			if w.done.Load() == got {
 				return errors.New("no progress")
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -91,8 +92,8 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	}
 	fund("c0")
 	fund("c1")
-	eventually(t, "another instance continues", m.has("c1", startGold+1))
-	eventually(t, "the status reports the error", func() bool {
+	testkit.Until(t, "another instance continues", m.has("c1", startGold+1))
+	testkit.Until(t, "the status reports the error", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"),
 			`change handler mails of character: instance "c0" fails, change `)
@@ -100,7 +101,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	m.mu.Lock()
 	m.fault = nil
 	m.mu.Unlock()
-	eventually(t, "the failed change is retried", m.has("c0", startGold+1))
+	testkit.Until(t, "the failed change is retried", m.has("c0", startGold+1))
 
 	pause := &adminv1.PauseRequest{Scope: &adminv1.Scope{Target: "mails"}, Reason: "the provider moves"}
 	if _, err := operators.Pause(t.Context(), pause); err != nil {
@@ -112,7 +113,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	}
 	defer admin.Close()
 	group := topology.NewNames(version.GetConfig()).HandlerGroup("character", "mails")
-	eventually(t, "it has stopped", func() bool {
+	testkit.Until(t, "it has stopped", func() bool {
 		groups, err := admin.DescribeGroups(t.Context(), []string{group})
 		return err == nil && len(groups[group].Members) == 0
 	})
@@ -120,7 +121,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	if _, err := operators.Resume(t.Context(), pause); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "processing continues", m.has("c2", startGold+1))
+	testkit.Until(t, "processing continues", m.has("c2", startGold+1))
 
 	ctx, cancel := context.WithCancel(t.Context())
 	b.run(ctx, t, 3)
@@ -133,10 +134,10 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	cancel()
 	b.wg.Wait()
 	for i := range 4 {
-		eventually(t, "it has all of "+b.id(i), m.has(b.id(i), gold(t, c, b.id(i))))
+		testkit.Until(t, "it has all of "+b.id(i), m.has(b.id(i), gold(t, c, b.id(i))))
 	}
 	p := done.Version.GetConfig()
-	eventually(t, "retired topics are deleted", func() bool {
+	testkit.Until(t, "retired topics are deleted", func() bool {
 		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
 			time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
@@ -162,7 +163,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 		}
 		return failing.FindStringSubmatch(strings.Join(s.GetProblems(), "\n"))
 	}
-	eventually(t, "the status names the change", func() bool {
+	testkit.Until(t, "the status names the change", func() bool {
 		found := find()
 		if found != nil {
 			skip.Id = found[1]
@@ -172,7 +173,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	if _, err := operators.Skip(t.Context(), skip); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the change is skipped", func() bool { return find() == nil })
+	testkit.Until(t, "the change is skipped", func() bool { return find() == nil })
 }
 
 // A published change handler gets committed offsets even before any process runs it. These offsets
@@ -202,7 +203,7 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	names, router := topology.NewNames(version.GetConfig()), topology.NewRouter(version.GetConfig())
 	tps := []record.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
 	worker := n.Probe().Maintenance(admin, router)
-	eventually(t, "the change handler has committed offsets", func() bool {
+	testkit.Until(t, "the change handler has committed offsets", func() bool {
 		worker.Round(t.Context(), 1)
 		at, err := admin.GroupOffsets(t.Context(), names.HandlerGroup("player", "search"), tps)
 		return err == nil && at[tps[0]] == 0 && at[tps[1]] == 0
@@ -236,5 +237,5 @@ func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 	worker.Round(t.Context(), 1) // the first round notices that the handler is idle
 	worker.Round(t.Context(), 1) // the second round renews its offsets
 	w.startApplication(t, app, node.Roles{Storage: true})
-	eventually(t, "the handler gets the change from before the repartitioning", m.has("c0", startGold))
+	testkit.Until(t, "the handler gets the change from before the repartitioning", m.has("c0", startGold))
 }

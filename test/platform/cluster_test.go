@@ -2,9 +2,9 @@ package platform
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -26,23 +27,17 @@ func clusterClient(t *testing.T, n *node.Node) adminv1.ClusterServiceClient {
 	return adminv1.NewClusterServiceClient(conn)
 }
 
-// becomes polls the callback until it returns "". Any other result describes what is still wrong,
-// and becomes the failure message after a minute.
-func becomes(t *testing.T, ok func(context.Context) string) {
+// becomes waits until missing, which describes what is still wrong, returns "".
+func becomes(t *testing.T, missing func(context.Context) string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
-	for {
-		missing := ok(ctx)
-		if missing == "" {
-			return
+	testkit.Eventually(t, "the cluster settles", func() error {
+		if wrong := missing(ctx); wrong != "" {
+			return errors.New(wrong)
 		}
-		select {
-		case <-ctx.Done():
-			t.Fatal(missing)
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+		return nil
+	})
 }
 
 // Nodes find each other through the platform topic alone. Each learns who owns the partitions and

@@ -18,6 +18,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -34,7 +35,7 @@ func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 	w.cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("address:127.0.0.1"), Rate: new(int32(1)), Burst: new(int32(3))}}
 	publish(t, w.stream, w.cfg)
 	for _, p := range []*peer{one, two} {
-		eventually(t, "a caller is limited", func() bool {
+		testkit.Until(t, "a caller is limited", func() bool {
 			_, err := p.FundCharacter(t.Context(), fund(1))
 			return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), `"address:127.0.0.1" of edge.callers`)
 		})
@@ -44,7 +45,7 @@ func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close() }()
-	eventually(t, "both edges are listed", func() bool {
+	testkit.Until(t, "both edges are listed", func() bool {
 		out, err := adminv1.NewClusterServiceClient(conn).ListCallers(t.Context(), &adminv1.ListCallersRequest{})
 		edges := map[string]bool{}
 		for _, u := range out.GetCallers() {
@@ -104,7 +105,7 @@ func floodInstance(t *testing.T, function bool) {
 			}
 		})
 	}
-	eventually(t, "the flood is being rejected", func() bool { return refused.Load() > 200 })
+	testkit.Until(t, "the flood is being rejected", func() bool { return refused.Load() > 200 })
 	began, before := time.Now(), hot.Load()
 	done, shed := 0, 0
 	for done+shed < 40 {

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -73,7 +74,7 @@ func TestFencedNodesStop(t *testing.T) {
 	_, processor := w.launch(t, node.Roles{Processor: true})
 	_, writer := w.launch(t, node.Roles{Storage: true})
 	_, admin := w.launch(t, node.Roles{Admin: true})
-	eventually(t, "the processors share the partitions", func() bool {
+	testkit.Until(t, "the processors share the partitions", func() bool {
 		s, ok := n.ProcessorStatus()
 		return ok && s.Partitions == 4
 	})
@@ -89,7 +90,7 @@ func TestFencedNodesStop(t *testing.T) {
 	fenced(t, "the processor", processor)
 	fenced(t, "the storage process", writer)
 	fenced(t, "the admin", admin)
-	eventually(t, "every partition has an owner", func() bool {
+	testkit.Until(t, "every partition has an owner", func() bool {
 		s, ok := n.ProcessorStatus()
 		return ok && s.Partitions == 8 && s.Restoring == 0
 	})
@@ -138,7 +139,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	defer stop()
 	b.run(load, t, 4)
 	deaf := child(t, childConfig{Platform: w.cfg, Deaf: true})
-	eventually(t, "the processes share the partitions", func() bool {
+	testkit.Until(t, "the processes share the partitions", func() bool {
 		s, ok := n.ProcessorStatus()
 		return ok && s.Partitions == 4
 	})
@@ -157,7 +158,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	eventually(t, "the other one has acknowledged", func() bool { // or AwaitAcks would fence the healthy node too
+	testkit.Until(t, "the other one has acknowledged", func() bool { // or AwaitAcks would fence the healthy node too
 		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 		return err == nil && len(report.Acknowledged) == 1
 	})
@@ -175,7 +176,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	if e, ok := errors.AsType[*exec.ExitError](ended); !ok || e.ExitCode() != deafExit {
 		t.Errorf("the deaf process ended with %v", ended)
 	}
-	eventually(t, "every partition has an owner", func() bool {
+	testkit.Until(t, "every partition has an owner", func() bool {
 		s, ok := n.ProcessorStatus()
 		return ok && s.Partitions == 8 && s.Restoring == 0
 	})
@@ -228,7 +229,7 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	late, _ := w.silent(t, "process")
 	acknowledged := func() {
 		t.Helper()
-		eventually(t, "the node has acknowledged", func() bool {
+		testkit.Until(t, "the node has acknowledged", func() bool {
 			report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 			return err == nil && len(report.Acknowledged) == 1 && len(report.Missing) == 1 && n.Probe().Knows(late, v.GetVersion())
 		})
@@ -261,10 +262,10 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	acknowledged()
 	see("the first round for another version", false)
 	other, leave := w.silent(t, registry.RoleAdmin)
-	eventually(t, "another member is the leader", func() bool { return n.Probe().Knows(other, 0) })
+	testkit.Until(t, "another member is the leader", func() bool { return n.Probe().Knows(other, 0) })
 	see("another member is the leader", false)
 	leave()
-	eventually(t, "the node is the leader again", func() bool { return !n.Probe().Knows(other, 0) })
+	testkit.Until(t, "the node is the leader again", func() bool { return !n.Probe().Knows(other, 0) })
 	see("the first round as leader again", false)
 	see("the second look", true)
 	see("the third look", true)
@@ -282,8 +283,8 @@ func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 	}
 	defer admin.Close()
 	id := w.member(t, "storage").GetId()
-	eventually(t, "the node knows itself", func() bool { return n.Probe().Knows(id, 1) })
-	eventually(t, "a snapshot without the member is applied", func() bool {
+	testkit.Until(t, "the node knows itself", func() bool { return n.Probe().Knows(id, 1) })
+	testkit.Until(t, "a snapshot without the member is applied", func() bool {
 		s, err := registry.Read(t.Context(), w.stream, w.cfg.Names())
 		if err != nil {
 			t.Fatal(err)
@@ -296,7 +297,7 @@ func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 		s, err = registry.Read(t.Context(), w.stream, w.cfg.Names())
 		return err == nil && len(s.Operations) == 1
 	})
-	eventually(t, "the member has rejoined and acknowledged the version", func() bool {
+	testkit.Until(t, "the member has rejoined and acknowledged the version", func() bool {
 		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: 1})
 		return err == nil && len(report.Acknowledged) == 1 && report.Acknowledged[0].GetId() == id
 	})

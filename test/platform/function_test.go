@@ -2,6 +2,7 @@ package platform
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -75,18 +77,17 @@ func (w *scene) subscribe() string {
 	return id.String()
 }
 
-// poll calls done until it returns true. On a timeout, it reports the last value that done has returned.
-func poll[T any](t *testing.T, done func() (T, bool)) T {
+// poll calls done until it returns true, and returns the value that came with it.
+func poll[T any](t *testing.T, done func() (T, bool)) (last T) {
 	t.Helper()
-	for until := time.Now().Add(time.Minute); ; time.Sleep(200 * time.Millisecond) {
-		last, ok := done()
-		if ok {
-			return last
+	testkit.Eventually(t, "the expected value", func() error {
+		var ok bool
+		if last, ok = done(); !ok {
+			return fmt.Errorf("got %v", last)
 		}
-		if time.Now().After(until) {
-			t.Fatalf("timed out with %v", last)
-		}
-	}
+		return nil
+	})
+	return last
 }
 
 // An old saga awaits an instance, gets stuck in a replay, continues, sleeps, and is cancelled.

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // forgetOffsets deletes a group's offsets in a topic, as brokers do after a week without
@@ -32,7 +33,7 @@ func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int3
 		of.Partitions = append(of.Partitions, p)
 	}
 	req.Topics = append(req.Topics, of)
-	eventually(t, "the offsets are forgotten", func() bool {
+	testkit.Until(t, "the offsets are forgotten", func() bool {
 		answer, err := req.RequestWith(t.Context(), c)
 		if err != nil || answer.ErrorCode != 0 {
 			return false
@@ -108,7 +109,7 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 		_, there := topics[names.Of(concern, topology.KindProcess, 1)]
 		return !there
 	}
-	eventually(t, "the target has passed the first generation", func() bool { return known("player") && known("character") })
+	testkit.Until(t, "the target has passed the first generation", func() bool { return known("player") && known("character") })
 	stop()
 	forgetOffsets(t, w.stream.Bootstrap, names.TargetGroup("main"), feed("player"), 2)
 
@@ -126,17 +127,17 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 		t.Fatal("a process topic was removed before its last record was forwarded")
 	}
 	w.start(t, node.Roles{Processor: true})
-	eventually(t, "a generation that must stay does not block another", func() bool { return removed("character") })
+	testkit.Until(t, "a generation that must stay does not block another", func() bool { return removed("character") })
 	if removed("player") {
 		t.Error("topics were deleted although no offsets show that they were passed")
 	}
 
 	// A storage process recommits the offsets when it starts.
 	w.start(t, node.Roles{Storage: true})
-	eventually(t, "a starting worker recommits its offsets", func() bool { return known("player") })
+	testkit.Until(t, "a starting worker recommits its offsets", func() bool { return known("player") })
 
 	// A running storage process recommits them periodically.
 	forgetOffsets(t, w.stream.Bootstrap, names.TargetGroup("main"), feed("player"), 2)
-	eventually(t, "a running worker recommits its offsets", func() bool { return known("player") })
-	eventually(t, "the last topics are removed", func() bool { return removed("player") })
+	testkit.Until(t, "a running worker recommits its offsets", func() bool { return known("player") })
+	testkit.Until(t, "the last topics are removed", func() bool { return removed("player") })
 }

@@ -121,15 +121,3 @@ func dialEdge(t testing.TB, n *node.Node, opts ...grpc.DialOption) *grpc.ClientC
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
-
-// eventually waits until a condition holds, and fails the test after a minute.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	end := time.Now().Add(time.Minute)
-	for !holds() {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting for: %s", what)
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
-}

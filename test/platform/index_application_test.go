@@ -6,11 +6,11 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
-	"time"
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -134,16 +134,14 @@ func wantList(t *testing.T, runner txn.Runner, customer string, ids ...int64) {
 	}
 }
 
-// retry calls try until it succeeds. It fails the test at any error that is not transient, and after a minute.
+// retry calls try until it succeeds. It fails the test at any error that is not transient.
 func retry(t *testing.T, try func() error) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+	testkit.Eventually(t, "the call succeeds", func() error {
 		err := try()
-		if err == nil {
-			return
-		}
-		if code := txn.CodeOf(err); code != errcode.Unavailable && code != errcode.DeadlineExceeded || time.Now().After(end) {
+		if code := txn.CodeOf(err); err != nil && code != errcode.Unavailable && code != errcode.DeadlineExceeded {
 			t.Fatal(err)
 		}
-	}
+		return err
+	})
 }

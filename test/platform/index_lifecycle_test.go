@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -108,7 +109,7 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 	await := func(counter *atomic.Int64) {
 		t.Helper()
 		goal := counter.Load() + 60
-		eventually(t, "the clients make progress", func() bool { return counter.Load() >= goal || t.Failed() })
+		testkit.Until(t, "the clients make progress", func() bool { return counter.Load() >= goal || t.Failed() })
 	}
 
 	current := w.start(newer, node.Roles{Processor: true})

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -48,7 +49,7 @@ func state(t *testing.T, p *peer, id string) adminv1.TransactionStatus_State {
 // awaitState polls until a transaction is in the wanted state.
 func awaitState(t *testing.T, p *peer, id string, want adminv1.TransactionStatus_State) {
 	t.Helper()
-	eventually(t, id+" is "+want.String(), func() bool { return state(t, p, id) == want })
+	testkit.Until(t, id+" is "+want.String(), func() bool { return state(t, p, id) == want })
 }
 
 // A delayed transaction is visible through every edge, survives a takeover, and can be cancelled or
@@ -105,7 +106,7 @@ func TestOutcomeIsAvailableAfterCallerGivesUp(t *testing.T) {
 	}
 	defer admin.Close()
 	topic := w.cfg.Names().ProcessTopic("player")
-	eventually(t, "it is submitted", func() bool {
+	testkit.Until(t, "it is submitted", func() bool {
 		ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}})
 		return err == nil && ends[record.TopicPartition{Topic: topic}]+ends[record.TopicPartition{Topic: topic, Partition: 1}] > 0
 	})
@@ -266,7 +267,7 @@ func testListInstances(t *testing.T, _ *scene, p *peer) {
 	}
 	first := &adminv1.ListInstancesRequest{Concern: "character", Filter: `player_id = "p"`, OrderBy: "currency.gold desc", PageSize: 1}
 	var page *adminv1.ListInstancesResponse
-	eventually(t, "the database has it", func() bool {
+	testkit.Until(t, "the database has it", func() bool {
 		var err error
 		if page, err = o.ListInstances(ctx, first); err != nil {
 			t.Fatal(err)

@@ -19,6 +19,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -175,13 +176,15 @@ func (w *liveWorld) truth() (map[string]*rpgv1.Character, error) {
 	return all, err
 }
 
+// await waits for a condition, unless a watcher has already failed the test.
 func (w *liveWorld) await(what string, ok func() bool) {
 	w.t.Helper()
-	for deadline := time.Now().Add(3 * time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
-		if w.t.Failed() || time.Now().After(deadline) {
+	testkit.Until(w.t, what, func() bool {
+		if w.t.Failed() {
 			w.t.Fatalf("gave up waiting for %s", what)
 		}
-	}
+		return ok()
+	})
 }
 
 func TestLiveListsFollowConcurrentWriters(t *testing.T) {

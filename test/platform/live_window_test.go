@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -170,7 +171,7 @@ func (m *twinMarket) during(t *testing.T, distance int64, fn func()) {
 	})
 	for _, step := range []func(){fn, func() {}} {
 		want := m.commits.Load() + 2*twins
-		eventually(t, "more trades", func() bool { return m.commits.Load() > want })
+		testkit.Until(t, "more trades", func() bool { return m.commits.Load() > want })
 		step()
 	}
 }
@@ -215,14 +216,14 @@ func TestLiveWindowsShowWholeTransactionsAndMatchSQL(t *testing.T) {
 	var windows []*twinWindow
 	compare := func() {
 		t.Helper()
-		eventually(t, "the database", func() bool {
+		testkit.Until(t, "the database", func() bool {
 			_, err := market.client.List(t.Context(), &edgev1.ListRequest{
 				Concern: "character", PageSize: 1, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
 			})
 			return err == nil
 		})
 		for _, v := range windows {
-			eventually(t, "the result of "+v.sql, func() bool {
+			testkit.Until(t, "the result of "+v.sql, func() bool {
 				rows, _ := db.Query(t.Context(), v.sql)
 				want, err := pgx.CollectRows(rows, pgx.RowTo[string])
 				if err != nil || t.Failed() {

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -78,7 +79,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 		_, err := p.FundCharacter(short, fund(1))
 		return err != nil
 	}
-	eventually(t, "paused", func() bool { return refused(p) })
+	testkit.Until(t, "paused", func() bool { return refused(p) })
 	if _, err := p.UpdatePlayer(ctx, activate("p")); err != nil {
 		t.Errorf("another Concern: %v", err)
 	}
@@ -99,7 +100,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 			}
 		}
 	}
-	eventually(t, "the status shows no problems", func() bool { // storage workers join after the node is ready
+	testkit.Until(t, "the status shows no problems", func() bool { // storage workers join after the node is ready
 		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
 		return err == nil && len(s.GetProblems()) == 0
 	})
@@ -139,7 +140,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 // because changes are written only after the response has been sent.
 func awaitChanges(t *testing.T, o adminv1.PlatformServiceClient, concern, key string, n int) {
 	t.Helper()
-	eventually(t, "the log has the changes of "+key, func() bool {
+	testkit.Until(t, "the log has the changes of "+key, func() bool {
 		h, err := o.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: concern, Key: key})
 		return err == nil && len(h.GetChanges()) >= n
 	})
@@ -162,7 +163,7 @@ func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 		}
 		return v
 	}
-	eventually(t, "the workers have left", func() bool {
+	testkit.Until(t, "the workers have left", func() bool {
 		s, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && !slices.ContainsFunc(s.GetStorage(), func(s *adminv1.StorageStatus) bool {
 			return len(s.GetMembers()) > 0 || !s.GetPaused()
@@ -177,7 +178,7 @@ func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 	if _, err := o.Resume(t.Context(), &adminv1.PauseRequest{Scope: scope, Reason: "done"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the database has the current version", func() bool {
+	testkit.Until(t, "the database has the current version", func() bool {
 		return view().GetDatabases()[0].GetVersion() == view().GetVersion()
 	})
 	if _, err := p.FundCharacter(t.Context(), fund(5)); err != nil {
@@ -254,7 +255,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 	if len(report.Fenced) != 1 || report.Fenced[0].GetId() != "sleeper" {
 		t.Fatalf("fenced: %v", report.Fenced)
 	}
-	eventually(t, "refused", func() bool {
+	testkit.Until(t, "refused", func() bool {
 		s := submit()
 		return s.GetState() == adminv1.TransactionStatus_STATE_ABORTED && s.GetError().GetCode() == errcode.Unavailable
 	})
@@ -285,7 +286,7 @@ func TestBulkCancel(t *testing.T) {
 	first, second := later("c1"), later("c1")
 	other := later("c2")
 	filter := &adminv1.ListTransactionsRequest{Concern: "character", Key: "c1", States: []string{"delayed"}}
-	eventually(t, "they wait", func() bool {
+	testkit.Until(t, "they wait", func() bool {
 		all, err := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{PageSize: 2})
 		return err == nil && all.GetTotal() == 3 && len(all.GetTransactions()) == 2 && all.GetNextPageToken() != ""
 	})
@@ -383,7 +384,7 @@ func TestBulkInterrupted(t *testing.T) {
 		}
 	}
 	filter := &adminv1.ListTransactionsRequest{Concern: "character", States: []string{"delayed"}}
-	eventually(t, "they wait", func() bool {
+	testkit.Until(t, "they wait", func() bool {
 		all, err := o.ListTransactions(ctx, filter)
 		return err == nil && all.GetTotal() == 2
 	})
@@ -391,7 +392,7 @@ func TestBulkInterrupted(t *testing.T) {
 	if _, err := o.Pause(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "test"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "paused", func() bool { return !p.reads(ctx, "c1") })
+	testkit.Until(t, "paused", func() bool { return !p.reads(ctx, "c1") })
 	entry := func() *adminv1.AuditEntry {
 		list, err := o.ListAudit(ctx, &adminv1.ListAuditRequest{})
 		if err != nil {
@@ -411,12 +412,12 @@ func TestBulkInterrupted(t *testing.T) {
 		_, err := o.CancelTransactions(short, &adminv1.BulkRequest{Filter: filter, Reason: "wrong amount"})
 		done <- err
 	}()
-	eventually(t, "begun", func() bool { return entry() != nil })
+	testkit.Until(t, "begun", func() bool { return entry() != nil })
 	interrupt()
 	if err := <-done; err == nil {
 		t.Error("it was not interrupted")
 	}
-	eventually(t, "ended", func() bool { return strings.HasPrefix(entry().GetOutcome(), "0 done, ") })
+	testkit.Until(t, "ended", func() bool { return strings.HasPrefix(entry().GetOutcome(), "0 done, ") })
 }
 
 // An edge accepts transactions for a paused Concern until half of its in-flight limit is used, and
@@ -432,7 +433,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 	if _, err := o.Pause(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "bad release"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "paused", func() bool { return !p.reads(ctx, "c1") })
+	testkit.Until(t, "paused", func() bool { return !p.reads(ctx, "c1") })
 	const waiting = 4
 	long, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -449,7 +450,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 			}
 		}()
 	}
-	eventually(t, "refused with the reason", func() bool {
+	testkit.Until(t, "refused with the reason", func() bool {
 		short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 		defer cancel()
 		_, err := p.ReadCharacter(short, &rpgv1.ReadCharacterRequest{Id: "c1"})
@@ -481,9 +482,9 @@ func TestPausedConcernInFunctions(t *testing.T) {
 	if _, err := o.Pause(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "bad release"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "paused", func() bool { return !p.reads(ctx, "c1") })
+	testkit.Until(t, "paused", func() bool { return !p.reads(ctx, "c1") })
 	done, waiting := make(chan error, 100), 0
-	eventually(t, "a trade is rejected", func() bool {
+	testkit.Until(t, "a trade is rejected", func() bool {
 		go func() { _, err := p.Trade(ctx, trade(1, 1)); done <- err }()
 		select {
 		case err := <-done:
@@ -526,7 +527,7 @@ func TestPurgeDeletesDeadLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	var list *adminv1.ListDeadLettersResponse
-	eventually(t, "the record is dead-lettered", func() bool {
+	testkit.Until(t, "the record is dead-lettered", func() bool {
 		var err error
 		list, err = o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{Concern: "player"})
 		return err == nil && len(list.GetDeadLetters()) == 1

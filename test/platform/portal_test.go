@@ -1,7 +1,6 @@
 package platform
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -22,6 +20,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -79,19 +78,13 @@ func fetch(t *testing.T, n *node.Node, path string, code int) []byte {
 // await repeats a request until the response is as expected.
 func await[M proto.Message](t *testing.T, n *node.Node, path string, into M, wanted func(M) bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	for {
+	testkit.Eventually(t, path, func() error {
 		ask(t, n, path, into)
-		if wanted(into) {
-			return
+		if !wanted(into) {
+			return fmt.Errorf("got %v", into)
 		}
-		select {
-		case <-ctx.Done():
-			t.Fatalf("%s: timed out; last response: %v", path, into)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
+		return nil
+	})
 }
 
 // The portal shows each step of a transaction and the location of each of its records.

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -47,7 +48,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	defer admin.Close()
 	names := w.cfg.Names()
 	changes := []record.TopicPartition{{Topic: names.StorageTopic("character")}, {Topic: names.StorageTopic("character"), Partition: 1}}
-	eventually(t, "no change is left for the repartition to copy", func() bool {
+	testkit.Until(t, "no change is left for the repartition to copy", func() bool {
 		ends, err := admin.EndOffsets(t.Context(), changes)
 		if err != nil {
 			return false
@@ -83,7 +84,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 		t.Fatalf("a linearizable list from the incomplete primary: %v and %v, want UNAVAILABLE", page, err)
 	}
 	w.start(t, node.Roles{Storage: true})
-	eventually(t, "the new primary has caught up", func() bool {
+	testkit.Until(t, "the new primary has caught up", func() bool {
 		err := read()
 		if err != nil && status.Code(err) != codes.Unavailable {
 			t.Fatalf("a load while the primary catches up: %v", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -75,7 +76,7 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 	// backlog.
 	_, stop := w.start(t, node.Roles{Processor: true})
 	tp := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
-	eventually(t, "the record is processed", func() bool {
+	testkit.Until(t, "the record is processed", func() bool {
 		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), []record.TopicPartition{tp})
 		return err == nil && at[tp] > 0
 	})

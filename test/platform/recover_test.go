@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -74,7 +75,7 @@ func TestRecoveryKeepsObligations(t *testing.T) {
 	runUntil := func(hours int) {
 		t.Helper()
 		w.ahead.Store(int64(time.Duration(hours-5) * time.Hour))
-		eventually(t, "the due runs have ended", func() bool {
+		testkit.Until(t, "the due runs have ended", func() bool {
 			state, err := registry.Read(ctx, w.stream, w.cfg.Names())
 			must(nil, err)
 			due, _ := state.Due(hourly, time.Now().Add(time.Duration(w.ahead.Load())))
@@ -88,7 +89,7 @@ func TestRecoveryKeepsObligations(t *testing.T) {
 	must(p.operator(t).Pause(ctx, &adminv1.PauseRequest{Scope: &adminv1.Scope{Schedule: "salary"}, Reason: "frozen"}))
 	runUntil(2)
 	target := w.openPrimary()
-	eventually(t, "the database has the runs", func() bool {
+	testkit.Until(t, "the database has the runs", func() bool {
 		saved, err := pg.PlatformCopy{Target: target}.Read(ctx)
 		must(nil, err)
 		return len(saved.GetSchedules()) == 2 && len(saved.GetSchedules()[0].GetRuns()) == 2
@@ -107,7 +108,7 @@ VALUES ('character', 'c2', 'Fund', '{"currency": {"gold": 7}}', now(), now(), 'O
 	w.ahead.Store(0)
 	p = w.start(node.AllRoles())
 	runUntil(5)
-	eventually(t, "the inbox has repeated the command", func() bool {
+	testkit.Until(t, "the inbox has repeated the command", func() bool {
 		c, err := p.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "c2"})
 		return err == nil && c.GetCurrency().GetGold() == 107
 	})

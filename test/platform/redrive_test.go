@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -165,7 +166,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("character"), at, []byte("c1"), []byte("\xff\xffrubbish")); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the invalid record is dead-lettered", func() bool { // poll, because a later transaction may overtake the bad record
+	testkit.Until(t, "the invalid record is dead-lettered", func() bool { // poll, because a later transaction may overtake the bad record
 		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
 		return err == nil && len(list.GetDeadLetters()) == 1
 	})
@@ -261,7 +262,7 @@ func TestConcurrentRedrivesRunOnce(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all are redriven", func() bool {
+	testkit.Until(t, "all are redriven", func() bool {
 		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
 		if err != nil {
 			return false
@@ -358,7 +359,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	}
 	defer reader.Close()
 	at := record.TopicPartition{Topic: names.StateTopic("character"), Partition: record.PartitionFor([]byte("c1"), 3)}
-	eventually(t, "held", func() bool {
+	testkit.Until(t, "held", func() bool {
 		held := false
 		if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
 			s := &rkcyv1.StateRecord{}
@@ -394,7 +395,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	if err := input.Start(process, checkpoint.GetNext()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the record is dead-lettered", func() bool {
+	testkit.Until(t, "the record is dead-lettered", func() bool {
 		records, err := input.Poll(ctx, 100, 50*time.Millisecond)
 		if err != nil {
 			t.Fatal(err)
@@ -454,6 +455,6 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "redriven" {
 		t.Fatal(out, err)
 	}
-	eventually(t, "the hold has ended", func() bool { return !held() })
+	testkit.Until(t, "the hold has ended", func() bool { return !held() })
 	w.wantGold(p, 110, 100)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -72,7 +73,7 @@ func TestConcernSurvivesRollback(t *testing.T) {
 	defer db.Close()
 	awaitBalances := func(want [3]int64) {
 		t.Helper()
-		eventually(t, "the tables have the balances", func() bool {
+		testkit.Until(t, "the tables have the balances", func() bool {
 			var got [3]int64
 			err := db.Pool().QueryRow(t.Context(),
 				"SELECT account.balance, vault.balance, bonus.balance FROM account, vault, bonus").Scan(&got[0], &got[1], &got[2])

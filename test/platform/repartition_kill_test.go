@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -183,7 +184,7 @@ func TestRepartitionProcessorKilled(t *testing.T) {
 	defer stop()
 	b.run(load, t, 4)
 	processor := child(t, childConfig{Platform: w.cfg, Processor: true})
-	eventually(t, "the processes share the partitions", func() bool {
+	testkit.Until(t, "the processes share the partitions", func() bool {
 		s, ok := n.ProcessorStatus()
 		return ok && s.Partitions > 0 && s.Partitions < 6
 	})

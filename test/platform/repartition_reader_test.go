@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -58,7 +59,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	n, _ := w.startApplication(t, app, node.AllRoles())
 	newBank(t, client(t, n), 2)
 	before := w.admin(w.prepare(t, t.Context(), 2).Current.GetConfig())
-	eventually(t, "the database is up to date, so that the new topics get no copies", func() bool {
+	testkit.Until(t, "the database is up to date, so that the new topics get no copies", func() bool {
 		lag, _ := characterLag(t, before, "main")
 		return lag == 0
 	})
@@ -98,7 +99,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	}
 
 	var failing []string
-	eventually(t, "the status shows the handler's error", func() bool {
+	testkit.Until(t, "the status shows the handler's error", func() bool {
 		_, problems := characterLag(t, operators, "mails")
 		failing = regexp.MustCompile(`"c0" fails, change (\S+): no such address`).FindStringSubmatch(problems)
 		return failing != nil
@@ -111,7 +112,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the handler catches up in the new generation", func() bool {
+	testkit.Until(t, "the handler catches up in the new generation", func() bool {
 		lag, problems := characterLag(t, operators, "mails")
 		return mailedLate.Load() && lag == 0 && !strings.Contains(problems, "mails")
 	})
@@ -120,7 +121,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	if _, err := operators.Pause(t.Context(), pause); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the handler stops", func() bool {
+	testkit.Until(t, "the handler stops", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && len(s.GetStorage()[len(s.GetStorage())-1].GetMembers()) == 0
 	})

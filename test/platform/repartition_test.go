@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -196,7 +197,7 @@ func (b *bank) check(t *testing.T, dsn string) {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
-	eventually(t, "the database has caught up", func() bool {
+	testkit.Until(t, "the database has caught up", func() bool {
 		for i := range have {
 			var row string
 			err := conn.QueryRow(t.Context(), `SELECT row_to_json(t)::text FROM "character" t WHERE id = $1`, b.id(i)).Scan(&row)
@@ -296,7 +297,7 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 			t.Errorf("%s was removed, but a target has not passed it", name)
 		}
 	}
-	eventually(t, "the old topics are removed", func() bool { return maps.Equal(exist(2*time.Hour, "main"), old) })
+	testkit.Until(t, "the old topics are removed", func() bool { return maps.Equal(exist(2*time.Hour, "main"), old) })
 
 	// Until then they are trimmed like current ones. Let the retirement appear to be a week later than the changes.
 	week := 7 * 24 * time.Hour
@@ -327,7 +328,7 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 			old[name] = false
 		}
 	}
-	eventually(t, "the old storage topics are removed", func() bool { return maps.Equal(exist(2*week+time.Hour, "main"), old) })
+	testkit.Until(t, "the old storage topics are removed", func() bool { return maps.Equal(exist(2*week+time.Hour, "main"), old) })
 }
 
 // An ordinary update must not change the number of partitions.

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -90,7 +91,7 @@ func TestResolveFollowsEachStepOfSaga(t *testing.T) {
 		{[]any{10}, "committed", "abort", 10}, {[]any{11}, "aborted", "commit", 0},
 	} {
 		id := w.loseInSaga(isMarker, c.amounts...)
-		eventually(t, "the outcome of the step is proven", func() bool {
+		testkit.Until(t, "the outcome of the step is proven", func() bool {
 			out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
 			return err == nil && out.GetResult() != "no outcome is recorded" && (len(c.amounts) == 1 || len(out.GetAt()) == 2)
 		})
@@ -102,7 +103,7 @@ func TestResolveFollowsEachStepOfSaga(t *testing.T) {
 		}
 		paid += c.paid
 		w.wantBalances(100-paid, 100+paid)
-		eventually(t, "the lock is released", func() bool { return len(w.lockHolders()) == 0 })
+		testkit.Until(t, "the lock is released", func() bool { return len(w.lockHolders()) == 0 })
 	}
 }
 
@@ -119,7 +120,7 @@ func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	w := newLossyWorld(t)
 	id := w.loseInSaga(isSecondStepWithLock, 10, 20)
 	// The state topic shows the first step's lock until the next checkpoint, and resolve would release that lock first.
-	eventually(t, "only the second step holds a lock", func() bool {
+	testkit.Until(t, "only the second step holds a lock", func() bool {
 		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
 		return err == nil && out.GetResult() == "no outcome is recorded"
 	})
@@ -148,16 +149,16 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 		return isMarker(r)
 	}, func() {
 		w.submitSaga(10, secondPayer, 100)
-		eventually(t, "the second step is lost", func() bool { return lostAttempt.Load() != 0 })
+		testkit.Until(t, "the second step is lost", func() bool { return lostAttempt.Load() != 0 })
 	})
 	hint := fmt.Sprintf("attempts [%d] also hold locks", lostAttempt.Load())
-	eventually(t, "the evidence names the second step", func() bool {
+	testkit.Until(t, "the evidence names the second step", func() bool {
 		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
 		return err == nil && out.GetResult() == "would be committed" && strings.Contains(strings.Join(out.GetEvidence(), "\n"), hint)
 	})
 	w.resolve(id, "abort", "has a recorded outcome that contradicts")
 	w.resolve(id, "", "committed")
-	eventually(t, "only the second step holds a lock", func() bool { return len(w.lockHolders()) == 1 })
+	testkit.Until(t, "only the second step holds a lock", func() bool { return len(w.lockHolders()) == 1 })
 	w.resolve(id, "abort", "aborted")
 	w.wantBalances(90, 110)
 	if got := gold(t, w.client, secondPayer); got != 100 {

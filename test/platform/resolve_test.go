@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -65,7 +66,7 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 		})
 		nodes = append(nodes, n)
 	}
-	eventually(t, "both processors serve partitions", func() bool {
+	testkit.Until(t, "both processors serve partitions", func() bool {
 		return !slices.ContainsFunc(nodes, func(n *node.Node) bool {
 			s, _ := n.ProcessorStatus()
 			return s.Partitions == 0 || s.Restoring > 0
@@ -120,7 +121,9 @@ func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool
 	})
 	defer failpoint.Drop(topic, nil)
 	request()
-	eventually(w.t, "a lock is left", func() bool { return lost.Load() != nil && slices.Contains(w.lockHolders(), lost.Load().String()) })
+	testkit.Until(w.t, "a lock is left", func() bool {
+		return lost.Load() != nil && slices.Contains(w.lockHolders(), lost.Load().String())
+	})
 	return lost.Load().String()
 }
 
@@ -176,7 +179,7 @@ func (w *lossyWorld) problems() string {
 // overdue and suggests "txn resolve".
 func (w *lossyWorld) awaitOverdue(id string) {
 	w.t.Helper()
-	eventually(w.t, "the status reports the lock", func() bool {
+	testkit.Until(w.t, "the status reports the lock", func() bool {
 		w.skew.Add(int64(time.Minute))
 		problems := w.problems()
 		return strings.Contains(problems, "lock_overdue") && strings.Contains(problems, "txn resolve "+id)
@@ -185,7 +188,7 @@ func (w *lossyWorld) awaitOverdue(id string) {
 
 func (w *lossyWorld) awaitHealthy() {
 	w.t.Helper()
-	eventually(w.t, "the status has no problems", func() bool { return w.problems() == "" })
+	testkit.Until(w.t, "the status has no problems", func() bool { return w.problems() == "" })
 }
 
 func (w *lossyWorld) maintain() {
@@ -226,7 +229,7 @@ func TestMaintenanceResolvesLostMarkers(t *testing.T) {
 	w := newLossyWorld(t)
 	resolveUnattended := func(id string) {
 		w.awaitOverdue(id)
-		eventually(t, "maintenance releases the lock", func() bool {
+		testkit.Until(t, "maintenance releases the lock", func() bool {
 			w.maintain()
 			return len(w.lockHolders()) == 0
 		})
@@ -262,12 +265,12 @@ func TestLostMarkerDoesNotTearDatabase(t *testing.T) {
 		}
 		return sum, highest
 	}
-	eventually(t, "the database has both characters", func() bool {
+	testkit.Until(t, "the database has both characters", func() bool {
 		sum, _ := rows()
 		return sum == 200
 	})
 	id := w.loseCommitMarker()
-	eventually(t, "the status names the remedy", func() bool {
+	testkit.Until(t, "the status names the remedy", func() bool {
 		if sum, _ := rows(); sum != 200 {
 			t.Fatalf("the database has %d gold, want 200", sum)
 		}
@@ -275,7 +278,7 @@ func TestLostMarkerDoesNotTearDatabase(t *testing.T) {
 		return strings.Contains(problems, "lost its marker") && strings.Contains(problems, "txn resolve "+id)
 	})
 	w.resolve(id, "", "committed")
-	eventually(t, "the database has the trade", func() bool {
+	testkit.Until(t, "the database has the trade", func() bool {
 		sum, highest := rows()
 		return sum == 200 && highest == 110
 	})

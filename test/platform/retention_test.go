@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -173,7 +174,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	bounded := func(what string, topics ...string) {
 		t.Helper()
 		var sizes map[string]int64
-		eventually(t, what, func() bool {
+		testkit.Until(t, what, func() bool {
 			// Set this every time, because maintenance reverts it once a minute. It is generous: a response's
 			// age counts from its creation, but on a busy machine it can take seconds to become readable.
 			if err := admin.AlterTopics(t.Context(),
@@ -222,12 +223,12 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 
 	// Once the target has caught up, the changes that were kept for it are deleted.
 	_, stopCopy = start(node.Roles{Storage: true}, "copy")
-	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 1_000 })
-	eventually(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
+	testkit.Until(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 1_000 })
+	testkit.Until(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
 	kept := map[string]int64{}
 	bounded("after a target was stopped", names.ProcessTopic("character"), names.StateTopic("character"),
 		names.ResponseTopic(), names.PlatformTopic())
-	eventually(t, "few records are left", func() bool {
+	testkit.Until(t, "few records are left", func() bool {
 		trim()
 		low, end := lows(), ends()
 		kept = map[string]int64{
@@ -267,7 +268,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the requests are in the log", func() bool {
+	testkit.Until(t, "the requests are in the log", func() bool {
 		n := 0 // counts records, several of which may share an offset
 		for _, tp := range both {
 			if _, err := reader.ReadTo(t.Context(), tp, max(done[tp], 0), func(record.Record) error { n++; return nil }); err != nil {
@@ -319,7 +320,7 @@ func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	}
 	s := admin.New(application().Admin(w.cfg, w.stream, router, targets))
 	for c := range b.characters {
-		eventually(t, "the row of "+b.id(c), func() bool {
+		testkit.Until(t, "the row of "+b.id(c), func() bool {
 			view, err := s.ShowInstance(t.Context(), &adminv1.ShowInstanceRequest{Concern: "character", Key: b.id(c)})
 			if err != nil || view.GetCommitted() == nil || len(view.GetDatabases()) != len(targets) ||
 				len(view.GetHolders())+len(view.GetQueue()) > 0 {
@@ -357,7 +358,7 @@ func TestSettingsAreRestored(t *testing.T) {
 		t.Fatal(err)
 	}
 	drifted := func(want map[string]string) { // poll, because brokers apply a change asynchronously
-		eventually(t, fmt.Sprintf("the drift is %v", want), func() bool {
+		testkit.Until(t, fmt.Sprintf("the drift is %v", want), func() bool {
 			drift, err := rollout.Drift(t.Context(), admin, v.GetConfig())
 			return err == nil && len(drift) == min(len(want), 1) && maps.Equal(drift[topic], want)
 		})
@@ -409,7 +410,7 @@ func TestGroupOffsetsExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, group := range []string{names.ProcessGroup(), names.TargetGroup("main")} {
-		eventually(t, "the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
+		testkit.Until(t, "the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
 	}
 	if _, err := w.repartition(t, t.Context(), 3); err == nil || !strings.Contains(err.Error(), "start the storage worker") {
 		t.Errorf("repartition that cannot determine the unapplied changes: %v", err)

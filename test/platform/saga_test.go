@@ -12,6 +12,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -112,7 +113,7 @@ func TestCancelledSagaIsStuckAfterIrreversibleStep(t *testing.T) {
 		t.Fatal(err)
 	}
 	id := submitted.String()
-	eventually(t, "the saga sleeps", func() bool {
+	testkit.Until(t, "the saga sleeps", func() bool {
 		at, _ := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id})
 		return at.GetState() == adminv1.TransactionStatus_STATE_SLEEPING
 	})
@@ -180,7 +181,7 @@ func TestPauseOfCoordinator(t *testing.T) {
 		return err
 	}
 	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}}
-	eventually(t, "the saga sleeps", func() bool {
+	testkit.Until(t, "the saga sleeps", func() bool {
 		_ = try("sleeper", "gift", txn.Invoke[*rpgv1.Funds](gift, funds).Step)
 		list, _ := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{States: []string{"sleeping"}})
 		return list.GetTotal() > 0
@@ -192,7 +193,7 @@ func TestPauseOfCoordinator(t *testing.T) {
 	if _, err := txn.Do(ctx, p.runner, rpgv1.CharacterCreditFunds("c1", funds)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the database has the change", func() bool {
+	testkit.Until(t, "the database has the change", func() bool {
 		v, err := o.ShowInstance(ctx, &adminv1.ShowInstanceRequest{Concern: "character", Key: "c1"})
 		return err == nil && v.GetVersion() == 3 && v.GetDatabases()[0].GetVersion() == 3
 	})
@@ -202,7 +203,7 @@ func TestPauseOfCoordinator(t *testing.T) {
 	}
 	pause("character")
 	credit := rpgv1.CharacterCreditFunds("c1", funds).Step
-	eventually(t, "a transaction with a key waits for the characters", func() bool {
+	testkit.Until(t, "a transaction with a key waits for the characters", func() bool {
 		key := txn.NewID().String()
 		return try(key, "one", credit) != nil && txn.CodeOf(try(key, "another", credit)) == errcode.InvalidArgument
 	})

@@ -14,6 +14,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -40,20 +41,17 @@ type operator struct {
 }
 
 // await polls until the schedule's status satisfies done.
-func (o operator) await(what string, done func(*adminv1.ScheduleStatus) bool) *adminv1.ScheduleStatus {
+func (o operator) await(what string, done func(*adminv1.ScheduleStatus) bool) (s *adminv1.ScheduleStatus) {
 	o.t.Helper()
-	ctx, cancel := context.WithTimeout(o.t.Context(), 2*time.Minute)
-	defer cancel()
-	for {
-		out, err := o.ListSchedules(ctx, &adminv1.ListSchedulesRequest{})
+	testkit.Until(o.t, what, func() bool {
+		out, err := o.ListSchedules(o.t.Context(), &adminv1.ListSchedulesRequest{})
 		if err != nil {
 			o.t.Fatalf("%s: %v", what, err)
 		}
-		if s := out.GetSchedules()[0]; done(s) {
-			return s
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
+		s = out.GetSchedules()[0]
+		return done(s)
+	})
+	return s
 }
 
 // ended waits until n runs have ended, and returns their scheduled times.

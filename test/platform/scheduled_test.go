@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -94,7 +95,7 @@ func TestScheduledCallsSurviveTakeovers(t *testing.T) {
 	p.Processors[1].Kill()
 	const want = holds/2 + 100*holds/4
 	awaitTotal(t, p, want)
-	eventually(t, "no call is left", func() bool { return len(p.Waiting()) == 0 })
+	testkit.Until(t, "no call is left", func() bool { return len(p.Waiting()) == 0 })
 	awaitTotal(t, p, want)
 }
 

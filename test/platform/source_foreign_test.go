@@ -18,6 +18,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -72,7 +73,7 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 		response, err := request.RequestWith(t.Context(), owner)
 		w.require(err)
 		w.require(kerr.ErrorForCode(response.Topics[0].ErrorCode))
-		w.await("the metadata lists the new partition", func() bool {
+		testkit.Until(w.t, "the metadata lists the new partition", func() bool {
 			topics, err := w.admin.Topics(t.Context())
 			return err == nil && topics[w.tp.Topic] == 2
 		})
@@ -105,7 +106,7 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 	}
 
 	w.require(w.admin.AlterTopics(t.Context(), map[string]map[string]string{w.tp.Topic: {"cleanup.policy": "compact"}}))
-	w.await("the status warns about compaction", func() bool {
+	testkit.Until(w.t, "the status warns about compaction", func() bool {
 		s, err := w.operator.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && strings.Contains(strings.Join(s.GetWarnings(), "\n"), w.tp.Topic+" is compacted")
 	})
@@ -149,13 +150,13 @@ func TestSourceStallsAtReplacedLog(t *testing.T) {
 		}
 		commit(old)
 	})
-	w.await("the status reports the new topic", func() bool { return w.reports("was deleted and recreated") })
+	testkit.Until(w.t, "the status reports the new topic", func() bool { return w.reports("was deleted and recreated") })
 
 	// With the new id, the position looks as it would after the brokers had lost the first two records.
 	w.whilePaused(func() {
 		commit(kafka.Position{Offset: old.Offset, Metadata: strings.Replace(old.Metadata, oldID, newID, 1)})
 	})
-	w.await("the status reports the truncation", func() bool { return w.reports("truncated and rewritten") })
+	testkit.Until(w.t, "the status reports the truncation", func() bool { return w.reports("truncated and rewritten") })
 	w.wantGold(w.game, 102, 100)
 
 	w.whilePaused(func() { kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 0) })
@@ -224,12 +225,12 @@ func TestSourceStallsAtUndecodableBatch(t *testing.T) {
 		}
 		w.payWith(owner, 0, 100)
 	})
-	w.await("the status reports the batch", func() bool { return w.reports("source wages[0] is stalled (undecodable_batch") })
+	testkit.Until(w.t, "the status reports the batch", func() bool { return w.reports("source wages[0] is stalled (undecodable_batch") })
 	w.reaches(w.tp, 2)
 	w.wantGold(w.game, 110, 100)
 
 	w.whilePaused(func() { kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 3) })
 	w.reaches(w.tp, 4)
 	w.wantGold(w.game, 210, 100)
-	w.await("the stall has ended", func() bool { return !w.reports("undecodable_batch") })
+	testkit.Until(w.t, "the stall has ended", func() bool { return !w.reports("undecodable_batch") })
 }

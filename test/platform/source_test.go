@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -308,15 +309,6 @@ func newFilledSourceWorld(t *testing.T, fill func(*sourceWorld)) *sourceWorld {
 	return w
 }
 
-func (w *sourceWorld) await(what string, ok func() bool) {
-	w.t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			w.t.Fatal("timed out waiting until " + what)
-		}
-	}
-}
-
 // payment is a source record that pays c1 one gold.
 const payment = `{"id": "c1", "currency": {"gold": 1}}`
 
@@ -343,7 +335,7 @@ func (w *sourceWorld) position(tp record.TopicPartition) kafka.Position {
 
 func (w *sourceWorld) reaches(tp record.TopicPartition, offset int64) {
 	w.t.Helper()
-	w.await(fmt.Sprint("the source is at offset ", offset), func() bool {
+	testkit.Until(w.t, fmt.Sprint("the source is at offset ", offset), func() bool {
 		at := w.position(tp)
 		return at.Offset == offset && isIdle(at)
 	})
@@ -368,7 +360,7 @@ func (w *sourceWorld) pause(scope *adminv1.Scope) (resume func()) {
 func (w *sourceWorld) whilePaused(do func()) {
 	w.t.Helper()
 	resume := w.pause(&adminv1.Scope{Source: "wages"})
-	w.await("the group is empty", func() bool {
+	testkit.Until(w.t, "the group is empty", func() bool {
 		groups, err := w.admin.DescribeGroups(w.t.Context(), []string{w.group})
 		return err == nil && len(groups[w.group].Members) == 0
 	})
@@ -402,9 +394,9 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 	w.reaches(w.tp, 1)
 	w.whilePaused(func() {
 		w.pay(1)
-		w.await("the group is deleted", func() bool { return w.admin.DeleteGroups(t.Context(), []string{w.group}) == nil })
+		testkit.Until(w.t, "the group is deleted", func() bool { return w.admin.DeleteGroups(t.Context(), []string{w.group}) == nil })
 	})
-	w.await("the status reports the source", func() bool {
+	testkit.Until(w.t, "the status reports the source", func() bool {
 		return w.reports("source wages[0] is stalled (offset_lost") && w.reports("has expired") &&
 			w.reports(`"platform resume --source wages"`)
 	})
@@ -412,13 +404,13 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 	w.whilePaused(func() { kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 1) })
 	w.reaches(w.tp, 2)
 	w.wantGold(w.game, 102, 100)
-	w.await("the stall has ended", func() bool { return !w.reports("offset_lost") })
+	testkit.Until(w.t, "the stall has ended", func() bool { return !w.reports("offset_lost") })
 
 	w.whilePaused(func() {
 		w.pay(1)
 		w.deleteBefore(3)
 	})
-	w.await("the status reports the deleted record", func() bool { return w.reports("must continue at offset 2") })
+	testkit.Until(w.t, "the status reports the deleted record", func() bool { return w.reports("must continue at offset 2") })
 }
 
 // A source that has stopped reading because too many records are in flight does not skip the records
@@ -432,7 +424,9 @@ func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
 	w := newSourceWorld(t)
 	resume := w.pause(&adminv1.Scope{Concern: "character"})
 	w.pay(maxInFlight)
-	w.await("the source is full", func() bool { return strings.HasPrefix(w.position(w.tp).Metadata, fmt.Sprint(maxInFlight, " ")) })
+	testkit.Until(w.t, "the source is full", func() bool {
+		return strings.HasPrefix(w.position(w.tp).Metadata, fmt.Sprint(maxInFlight, " "))
+	})
 	w.pay(2)
 	w.deleteBefore(maxInFlight + 1)
 	resume()
@@ -440,7 +434,7 @@ func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
 	// busy machine, so keep waiting while it makes progress.
 	for offset, stalled := int64(0), false; !stalled; {
 		previous := offset
-		w.await(fmt.Sprintf("the source passes offset %d or reports the deleted record", previous), func() bool {
+		testkit.Until(w.t, fmt.Sprintf("the source passes offset %d or reports the deleted record", previous), func() bool {
 			if offset = w.position(w.tp).Offset; offset > maxInFlight {
 				t.Fatalf("the source has skipped offset %d and is at %d", maxInFlight, offset)
 			}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // With the option preload, a standby that has seen no change takes over without a cache miss.
@@ -21,7 +22,7 @@ func TestStandbyPreloadsFromPostgres(t *testing.T) {
 	b := newBank(t, client(t, edge), characters)
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 	standby, _ := w.start(t, node.Roles{Processor: true})
-	eventually(t, "the standby has all characters", func() bool {
+	testkit.Until(t, "the standby has all characters", func() bool {
 		s, _ := standby.ProcessorStatus()
 		return s.Standby.Instances >= characters && s.Standby.UnflushedBytes == 0 && s.Preloading == 0
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -138,15 +139,15 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 			strings.Replace(a, "(only-here,\"\",t,primary,1,\"1970-01-01 00:00:00+00\",\"\")\n", "", 1) == b
 	}
 	work()
-	eventually(t, "both databases have the same", same)
+	testkit.Until(t, "both databases have the same", same)
 	for _, name := range []string{"copy", "main"} {
 		other := map[string]string{"copy": "main", "main": "copy"}[name]
 		if err := servers[name].Kill(); err != nil {
 			t.Fatal(err)
 		}
 		work()
-		eventually(t, other+" continues while "+name+" is down", func() bool { return has(other) })
-		eventually(t, "the status mentions "+name, func() bool { return failing(name) })
+		testkit.Until(t, other+" continues while "+name+" is down", func() bool { return has(other) })
+		testkit.Until(t, "the status mentions "+name, func() bool { return failing(name) })
 		if failing(other) {
 			t.Errorf("%s also fails: %+v", other, n.StorageStatus())
 		}
@@ -154,11 +155,11 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		if err := servers[name].Restart(ctx); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, name+" has caught up", same)
+		testkit.Until(t, name+" has caught up", same)
 		if !has(name) {
 			t.Errorf("%s lacks the latest change", name)
 		}
-		eventually(t, "both targets have recovered", func() bool { return !failing(name) && !failing(other) })
+		testkit.Until(t, "both targets have recovered", func() bool { return !failing(name) && !failing(other) })
 	}
 	if got := len(n.StorageStatus()); got != 2*4 {
 		t.Errorf("%d storage workers, want one per Concern and target", got)

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // scrape fetches metrics as Prometheus does.
@@ -109,7 +110,7 @@ func TestTelemetry(t *testing.T) {
 			}
 			return out
 		}
-		eventually(t, "all spans", func() bool {
+		testkit.Until(t, "all spans", func() bool {
 			has := names()
 			return !slices.ContainsFunc(want, func(name string) bool { return has[name] == 0 })
 		})
@@ -119,7 +120,7 @@ func TestTelemetry(t *testing.T) {
 	// These metrics appear only after an external call or after a caller is rate-limited, and
 	// neither happens in this test.
 	others := []string{"rkcy.call.duration", "rkcy.edge.limited"}
-	eventually(t, "all metrics", func() bool {
+	testkit.Until(t, "all metrics", func() bool {
 		families = scrape(t, addr)
 		return !slices.ContainsFunc(telemetry.Catalogue(), func(m telemetry.Metric) bool {
 			return families[m.PrometheusName()] == nil && !slices.Contains(others, m.Name)

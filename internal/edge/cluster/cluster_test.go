@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -45,20 +46,6 @@ func mustOpen(t *testing.T, cfg Config) *Cluster {
 		t.Fatal(err)
 	}
 	return c
-}
-
-// eventually waits until the condition returns true.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	for !ok() {
-		select {
-		case <-ctx.Done():
-			t.Fatal(what)
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
 }
 
 // eventLog collects membership events.
@@ -101,14 +88,14 @@ func TestMembership(t *testing.T) {
 	b := mustOpen(t, Config{ID: "b", Role: "process", Join: join, Tunnel: "127.0.0.1:2", ReplicaSets: []string{"process/one", "edge/one"}})
 	c := mustOpen(t, Config{ID: "c", Join: join})
 	for _, n := range []*Cluster{a, b, c} {
-		eventually(t, "three nodes do not know each other", func() bool { return len(n.Nodes()) == 3 })
+		testkit.Until(t, "three nodes do not know each other", func() bool { return len(n.Nodes()) == 3 })
 	}
 	// On a slow machine, a live node may briefly be considered dead.
-	eventually(t, "c has not received the metadata of b", func() bool {
+	testkit.Until(t, "c has not received the metadata of b", func() bool {
 		n, _ := c.Find("b")
 		return n.Role == "process" && n.Tunnel == "127.0.0.1:2"
 	})
-	eventually(t, "c does not know the replica set", func() bool {
+	testkit.Until(t, "c does not know the replica set", func() bool {
 		set := c.ReplicaSet("edge/one")
 		return len(set) == 2 && set[0].ID == "a" && set[1].ID == "b"
 	})
@@ -116,26 +103,26 @@ func TestMembership(t *testing.T) {
 	b.Tell([]byte("first"))
 	b.Tell([]byte("news"))
 	b.Tell(make([]byte, MaxNote+1))
-	eventually(t, "a has not received the note of b", func() bool { return string(a.Told()["b"]) == "news" })
+	testkit.Until(t, "a has not received the note of b", func() bool { return string(a.Told()["b"]) == "news" })
 	// b crashes, and c leaves gracefully.
 	b.Own(map[string][]int32{"topic": {3}})
-	eventually(t, "b owns nothing", func() bool { n, _, ok := a.Owner("topic", 3); return ok && n.ID == "b" })
+	testkit.Until(t, "b owns nothing", func() bool { n, _, ok := a.Owner("topic", 3); return ok && n.ID == "b" })
 	b.mu.Lock()
 	b.closed = true // make Close a no-op
 	b.mu.Unlock()
 	if err := b.list.Shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the dead node is still a member", func() bool { _, found := a.Find("b"); return !found && seen.has("fail b") })
+	testkit.Until(t, "the dead node is still a member", func() bool { _, found := a.Find("b"); return !found && seen.has("fail b") })
 	if _, _, ok := a.Owner("topic", 3); ok || len(a.Told()) > 0 {
 		t.Error("a dead node owns something")
 	}
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "no leave event for c", func() bool { return seen.has("leave c") })
+	testkit.Until(t, "no leave event for c", func() bool { return seen.has("leave c") })
 	close(release)
-	eventually(t, "the slow follower lost events", func() bool {
+	testkit.Until(t, "the slow follower lost events", func() bool {
 		return slow.has("join a") && slow.has("join b") && slow.has("fail b") && slow.has("leave c")
 	})
 }
@@ -151,22 +138,22 @@ func TestOwnershipSpreads(t *testing.T) {
 	owner := func(at *Cluster, topic string, p int32, want string) func() bool {
 		return func() bool { n, _, ok := at.Owner(topic, p); return ok && n.ID == want || !ok && want == "" }
 	}
-	eventually(t, "b does not know of a", owner(b, "large", 4094, "a"))
-	eventually(t, "b does not know of a", owner(b, "small", 1, "a"))
+	testkit.Until(t, "b does not know of a", owner(b, "large", 4094, "a"))
+	testkit.Until(t, "b does not know of a", owner(b, "small", 1, "a"))
 	if !owner(b, "large", 4095, "")() || !owner(b, "small", 2, "")() || !owner(b, "small", -1, "")() || !owner(b, "other", 0, "")() {
 		t.Error("an unannounced partition has an owner")
 	}
 	// b takes over a partition before a releases it. The later announcement wins.
 	b.own.set(map[string][]int32{"small": {1}}, time.Now().Add(time.Minute).UnixMilli())
-	eventually(t, "a does not know of b", owner(a, "small", 1, "b"))
+	testkit.Until(t, "a does not know of b", owner(a, "small", 1, "b"))
 	a.own.set(map[string][]int32{"small": {0}}, time.Now().Add(2*time.Minute).UnixMilli())
-	eventually(t, "a still owns what it gave up", owner(b, "large", 0, ""))
+	testkit.Until(t, "a still owns what it gave up", owner(b, "large", 0, ""))
 	if !owner(b, "small", 0, "a")() && !owner(b, "small", 1, "b")() {
 		t.Error("partitions that were not released have no owner")
 	}
 	// A node that joins later learns the existing announcements.
 	c := mustOpen(t, Config{ID: "c", Join: []string{b.Self().Addr}})
-	eventually(t, "c does not know of a", owner(c, "small", 0, "a"))
+	testkit.Until(t, "c does not know of a", owner(c, "small", 0, "a"))
 }
 
 func TestForgedNodeIsRejected(t *testing.T) {
@@ -194,13 +181,13 @@ func TestForgedNodeIsRejected(t *testing.T) {
 		liar := forge(t, keys, []byte(said))
 		_, _ = liar.Join(join) // the liar learns about a, but a does not admit it
 		mustOpen(t, Config{ID: "witness" + said, Keys: keys, Join: join})
-		eventually(t, "a valid node was not admitted", func() bool { _, ok := a.Find("witness" + said); return ok })
+		testkit.Until(t, "a valid node was not admitted", func() bool { _, ok := a.Find("witness" + said); return ok })
 		if _, ok := a.Find("liar"); ok {
 			t.Errorf("a node with metadata %q was admitted", said)
 		}
 	}
 	mustOpen(t, Config{ID: "b", Keys: keys, Join: join})
-	eventually(t, "a node with the key was not admitted", func() bool { _, ok := a.Find("b"); return ok })
+	testkit.Until(t, "a node with the key was not admitted", func() bool { _, ok := a.Find("b"); return ok })
 }
 
 // forge returns a plain memberlist node that announces the given metadata.
@@ -240,7 +227,7 @@ func TestServeAnnouncesClientAddresses(t *testing.T) {
 	if err := a.Serve("127.0.0.1:1", "127.0.0.1:2"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "b does not know where a serves", func() bool {
+	testkit.Until(t, "b does not know where a serves", func() bool {
 		n, _ := b.Find("a")
 		return n.HTTP == "127.0.0.1:1" && n.GRPC == "127.0.0.1:2"
 	})
@@ -272,7 +259,7 @@ func TestKeysRotate(t *testing.T) {
 	}
 	c := mustOpen(t, Config{ID: "c", Keys: after, Join: []string{b.Self().Addr}})
 	for _, n := range []*Cluster{a, b, c} {
-		eventually(t, "a node was lost with the old key", func() bool { return len(n.Nodes()) == 3 })
+		testkit.Until(t, "a node was lost with the old key", func() bool { return len(n.Nodes()) == 3 })
 	}
 	if _, err := open(t, Config{ID: "late", Keys: before, Join: []string{a.Self().Addr}}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("the old key: %v", err)

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -127,15 +128,17 @@ func (f *feed) run(cfg changehandler.Config) (w *changehandler.Worker, stop func
 	}
 }
 
+// await waits for a condition, and reports the changes that were handled if it never holds.
 func (f *feed) await(what string, ok func() bool) {
 	f.Helper()
-	for end := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			f.Fatalf("never: %s; got %q", what, f.got)
+	testkit.Eventually(f, what, func() error {
+		if ok() {
+			return nil
 		}
-	}
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		return fmt.Errorf("got %q", f.got)
+	})
 }
 
 // gets waits until exactly these changes have been handled since the last call, in order for each

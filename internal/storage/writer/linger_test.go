@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 )
 
@@ -24,7 +25,7 @@ func TestLinger(t *testing.T) {
 		r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
 		r.report()
 	}
-	r.await("two full batches", func() bool { return w.Status(storagetest.First).Batches == 2 })
+	testkit.Until(r, "two full batches", func() bool { return w.Status(storagetest.First).Batches == 2 })
 	stop()
 	r.start(target, func(c *writer.Config) { c.Linger = time.Hour }) // a new writer does not linger
 	r.awaitOffsets()

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -58,7 +59,7 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 			rude("bad", 2)
 			r.random(300)
 			r.awaitOffsets()
-			r.await("the status", func() bool {
+			testkit.Until(r, "the status", func() bool {
 				got := w.Status(storagetest.First).Failing
 				return strings.Contains(got, "6 instances") && strings.Contains(got, "decent")
 			})
@@ -77,7 +78,7 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 			r.awaitOffsets()
 			loaded()
 			mend()
-			r.await("all is written", func() bool {
+			testkit.Until(r, "all is written", func() bool {
 				left, err := target.RejectedRows(t.Context())
 				return err == nil && len(left) == 0 && w.Status(storagetest.First).Failing == ""
 			})

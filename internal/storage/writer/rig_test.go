@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -294,19 +295,6 @@ func (r *rig) start(target sink.Target, change func(*writer.Config)) (w *writer.
 	return w, stop
 }
 
-func (r *rig) await(what string, ok func() bool) {
-	r.Helper()
-	ctx, cancel := context.WithTimeout(r.Context(), 60*time.Second)
-	defer cancel()
-	for !ok() {
-		select {
-		case <-ctx.Done():
-			r.Fatalf("timed out waiting for %s", what)
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
-}
-
 // awaitStopped waits until a writer reports that it cannot follow the log for the given reason.
 func (r *rig) awaitStopped(w *writer.Writer, reason string) {
 	r.Helper()
@@ -315,12 +303,12 @@ func (r *rig) awaitStopped(w *writer.Writer, reason string) {
 			r.Logf("status: %+v", w.Status(storagetest.First))
 		}
 	}()
-	r.await("the status "+reason, func() bool { return strings.Contains(w.Status(storagetest.First).Stopped, reason) })
+	testkit.Until(r, "the status "+reason, func() bool { return strings.Contains(w.Status(storagetest.First).Stopped, reason) })
 }
 
 func (r *rig) awaitHealthy(w *writer.Writer) {
 	r.Helper()
-	r.await("a status without failures", func() bool { return w.Status(storagetest.First).Failing == "" })
+	testkit.Until(r, "a status without failures", func() bool { return w.Status(storagetest.First).Failing == "" })
 }
 
 func (r *rig) position(target sink.Target) sink.Position {
@@ -335,7 +323,7 @@ func (r *rig) position(target sink.Target) sink.Position {
 // awaitCut waits until a target has all complete cut numbers.
 func (r *rig) awaitCut(target sink.Target) {
 	r.Helper()
-	r.await("the cut number", func() bool { return r.position(target).CutNumber == r.cutNumber })
+	testkit.Until(r, "the cut number", func() bool { return r.position(target).CutNumber == r.cutNumber })
 }
 
 // awaitOffsets waits until the group offsets reach the ends of the storage and cut topics.
@@ -351,7 +339,7 @@ func (r *rig) awaitOffsets() {
 			r.Logf("group offsets %v, want %v", got, r.ends)
 		}
 	}()
-	r.await("group offsets", func() bool {
+	testkit.Until(r, "group offsets", func() bool {
 		var err error
 		if got, err = r.admin.GroupOffsets(r.Context(), r.group(), tps); err != nil {
 			r.Fatal(err)

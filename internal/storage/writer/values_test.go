@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -45,7 +46,7 @@ func TestBackfillWaitsForCatchUp(t *testing.T) {
 		t.Errorf("a start with a database that is behind: %v", err)
 	}
 	w, _ := r.start(target, func(c *writer.Config) { c.BatchMax = 50 })
-	r.await("the failure", func() bool { return strings.Contains(w.Status(storagetest.First).Failing, errDuplicate.Error()) })
+	testkit.Until(r, "the failure", func() bool { return strings.Contains(w.Status(storagetest.First).Failing, errDuplicate.Error()) })
 	r.random(100)
 	r.awaitOffsets()
 	r.check(rows)

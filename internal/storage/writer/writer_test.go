@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -168,7 +169,7 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 	r.awaitOffsets()
 	away.Store(true)
 	r.random(5000)
-	r.await("attempts", func() bool { return attempts.Load() > 10 })
+	testkit.Until(r, "attempts", func() bool { return attempts.Load() > 10 })
 	if got := w.Status(storagetest.First); got.Outage == nil || !strings.Contains(got.Failing, "refused") || got.Oldest.IsZero() {
 		t.Errorf("the status is %+v", got)
 	}
@@ -336,7 +337,7 @@ func TestEmptyDatabase(t *testing.T) {
 		return errors.New("the disk is full")
 	}
 	_, stop = r.start(empty, nil)
-	r.await("the offset of an empty database", func() bool {
+	testkit.Until(r, "the offset of an empty database", func() bool {
 		got, err := r.admin.GroupOffsets(t.Context(), r.group(), []record.TopicPartition{r.tp(0)})
 		if err != nil {
 			t.Fatal(err)
@@ -401,7 +402,7 @@ func TestSecondWriterStandsBy(t *testing.T) {
 	target := memory(r)
 	active, stopActive := r.start(target, nil)
 	standby, stopStandby := r.start(target, nil)
-	r.await("two members", func() bool {
+	testkit.Until(r, "two members", func() bool {
 		groups, err := r.admin.DescribeGroups(t.Context(), []string{r.group()})
 		g := groups[r.group()]
 		return err == nil && g.State == "Stable" && len(g.Members) == 2 && len(g.Members[0].Partitions)+len(g.Members[1].Partitions) == 1

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -163,32 +164,18 @@ func TestKafkaDiesWithItsParent(t *testing.T) {
 	parent.Env = append(os.Environ(), "RKCY_DEVBROKER_PARENT="+dir)
 	noError(t, parent.Start())
 	var addr []byte
-	await(ctx, t, "the broker is ready", func() bool {
+	testkit.Until(t, "the broker is ready", func() bool {
 		var err error
 		addr, err = os.ReadFile(filepath.Join(dir, "ready"))
 		return err == nil
 	})
 	noError(t, parent.Process.Signal(syscall.SIGKILL))
 	_ = parent.Wait()
-	await(ctx, t, "the broker is gone", func() bool {
+	testkit.Until(t, "the broker is gone", func() bool {
 		c, err := net.Dial("tcp", string(addr))
 		if err == nil {
 			_ = c.Close()
 		}
 		return err != nil
 	})
-}
-
-// await polls until a condition holds, and fails the test if ctx is done first.
-func await(ctx context.Context, t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for !holds() {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("timed out waiting until: %s", what)
-		case <-tick.C:
-		}
-	}
 }

@@ -2,7 +2,6 @@ package store
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"fmt"
 	"io/fs"
@@ -15,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -60,20 +60,6 @@ func open(t *testing.T, cfg Config) *Store {
 	return s
 }
 
-// await waits until ok returns true.
-func await(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	for !ok() {
-		select {
-		case <-ctx.Done():
-			t.Fatal(what)
-		case <-time.After(time.Millisecond):
-		}
-	}
-}
-
 // fill puts n values, starting at index begin, and waits for the writer to keep up.
 func fill(t *testing.T, s *Store, begin, n int) {
 	t.Helper()
@@ -81,7 +67,7 @@ func fill(t *testing.T, s *Store, begin, n int) {
 		before := s.Stats()
 		s.Put(key(i), value(i))
 		if i%1000 == 999 || i == begin+n-1 {
-			await(t, "nothing is written", func() bool {
+			testkit.Until(t, "nothing is written", func() bool {
 				now := s.Stats()
 				return now.Written+now.Dropped >= uint64(i-begin+1) || now.Dropped > before.Dropped
 			})
@@ -96,7 +82,7 @@ func TestValuesSurviveRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Put([]byte("k"), []byte("old"))
-	await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
+	testkit.Until(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 	s.Put([]byte("k"), []byte("new"))
 	s.Put([]byte("long"), make([]byte, MaxValueBytes))
 	if err := s.Close(); err != nil { // flushes queued writes
@@ -114,7 +100,7 @@ func TestValuesSurviveRestart(t *testing.T) {
 	}
 	again := open(t, Config{Dir: dir})
 	again.Put([]byte("l"), []byte("newer"))
-	await(t, "nothing is written", func() bool { return again.Stats().Written == 1 })
+	testkit.Until(t, "nothing is written", func() bool { return again.Stats().Written == 1 })
 	for k, want := range map[string]string{"k": "new", "l": "newer"} {
 		if v, ok := again.Get([]byte(k)); !ok || string(v) != want {
 			t.Errorf("%s: %q, %v", k, v, ok)
@@ -197,7 +183,7 @@ func TestExpiredValuesLeaveTheDisk(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), MaxAge: 3 * time.Second}
 			s := open(t, cfg)
 			s.Put([]byte("k"), []byte(secret))
-			await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
+			testkit.Until(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 			expiry := time.After(cfg.MaxAge + time.Second)
 			if restart {
 				if err := s.Close(); err != nil {
@@ -211,8 +197,8 @@ func TestExpiredValuesLeaveTheDisk(t *testing.T) {
 				<-expiry
 				s = open(t, cfg)
 			}
-			await(t, "the segment is not dropped", func() bool { return s.Stats().Evicted > 0 })
-			await(t, "the value is still on the disk", func() bool { return !onDisk(t, cfg.Dir, secret) })
+			testkit.Until(t, "the segment is not dropped", func() bool { return s.Stats().Evicted > 0 })
+			testkit.Until(t, "the value is still on the disk", func() bool { return !onDisk(t, cfg.Dir, secret) })
 		})
 	}
 }
@@ -224,7 +210,7 @@ func TestDamagedDatabaseExpires(t *testing.T) {
 		t.Fatal(err)
 	}
 	open(t, Config{Dir: dir, MaxAge: time.Second})
-	await(t, "the damaged database is still there", func() bool { _, err := os.Stat(damaged); return os.IsNotExist(err) })
+	testkit.Until(t, "the damaged database is still there", func() bool { _, err := os.Stat(damaged); return os.IsNotExist(err) })
 }
 
 func TestBoundedByAge(t *testing.T) {
@@ -236,7 +222,7 @@ func TestBoundedByAge(t *testing.T) {
 	s.mu.Unlock()
 	now = now.Add(2 * time.Hour)
 	s.Put([]byte("new"), []byte("v"))
-	await(t, "expired values were not evicted", func() bool { return s.Stats().Evicted > 0 })
+	testkit.Until(t, "expired values were not evicted", func() bool { return s.Stats().Evicted > 0 })
 	if _, ok := s.Get(key(1)); ok {
 		t.Error("Get returned an expired value")
 	}
@@ -254,7 +240,7 @@ func TestBoundedByAge(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := open(t, short)
-	await(t, "expired values were not evicted", func() bool { _, ok := again.Get([]byte("k")); return !ok })
+	testkit.Until(t, "expired values were not evicted", func() bool { _, ok := again.Get([]byte("k")); return !ok })
 }
 
 func TestOpenFailsWhileLocked(t *testing.T) {
@@ -330,7 +316,7 @@ func TestOpenRecoversFromDamagedFiles(t *testing.T) {
 	fill(t, s, 0, 40_000) // more than fits in the memtables
 	// Copy the files of the open store, to get the state that a killed process leaves.
 	var left string
-	await(t, "the files cannot be copied", func() bool { // a file may be deleted during the copy
+	testkit.Until(t, "the files cannot be copied", func() bool { // a file may be deleted during the copy
 		left = t.TempDir()
 		return os.CopyFS(left, os.DirFS(made)) == nil
 	})
@@ -384,7 +370,7 @@ func TestOpenRecoversFromDamagedFiles(t *testing.T) {
 					}
 				}
 				s.Put([]byte("new"), []byte("v"))
-				await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
+				testkit.Until(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 				if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) == 1 {
 					resets++
 					if !strings.Contains(log.String(), "was damaged and has been reset") || !strings.Contains(log.String(), "reason=") {
