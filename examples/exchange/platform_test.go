@@ -28,7 +28,7 @@ func code[R any](_ R, err error) codes.Code { return status.Code(err) }
 
 func TestPlatform(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{
-		Application: application(), DSN: platformtest.Database(t), Processors: 2, SessionTimeout: time.Second,
+		Application: application(), DSN: platformtest.Database(t), Processors: 2, ActiveProcessors: 2,
 	})
 	supply := open(t, p, 1_000_000, 10_000)
 	signIn := func(user string) *client.Client {

@@ -108,7 +108,9 @@ func TestList(t *testing.T) {
 // The total amount of gold stays constant during concurrent trades.
 func TestSnapshotSeesConstantTotalGold(t *testing.T) {
 	const characters = 4
-	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t), Processors: 2})
+	p := platformtest.Start(t, platformtest.Config{
+		Application: application(), DSN: platformtest.Database(t), Processors: 2, ActiveProcessors: 2,
+	})
 	game := rpgv1.NewRpgServiceClient(p.Conn())
 	cast(within(t), t, game, characters)
 	ctx, stop := context.WithCancel(within(t))
@@ -190,7 +192,7 @@ func TestQueryChoosesPoorestCharacter(t *testing.T) {
 // or created.
 func TestTradesSurviveProcessorKill(t *testing.T) {
 	const characters = 4
-	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
+	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, ActiveProcessors: 2})
 	client := rpgv1.NewRpgServiceClient(p.Conn())
 	cast(within(t), t, client, characters)
 	p.Inject(rpgv1.CharacterConcern, "CreditFunds", func(ctx concern.Context) error {
@@ -255,7 +257,7 @@ func TestTradesApplyOnceWhenEdgeFails(t *testing.T) {
 // A client can read its acknowledged writes while an owner is unavailable.
 func TestReadYourWritesWhenOwnerIsUnavailable(t *testing.T) {
 	const characters = 4
-	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
+	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, ActiveProcessors: 2})
 	c := edgetest.Client(t, client.Config{}, p.Clients())
 	game := rpgv1.NewRpgServiceClient(c)
 	cast(within(t), t, game, characters)

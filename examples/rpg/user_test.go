@@ -61,7 +61,9 @@ func (u user) live(t *testing.T, concern, filter string) (keys []string) {
 func code[R any](_ R, err error) codes.Code { return status.Code(err) }
 
 func TestEndUsers(t *testing.T) {
-	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t), Processors: 2})
+	p := platformtest.Start(t, platformtest.Config{
+		Application: application(), DSN: platformtest.Database(t), Processors: 2, ActiveProcessors: 2,
+	})
 	staff, alice, bob, mallory := rpgv1.NewRpgServiceClient(p.Conn()), join(t, p, "alice"), join(t, p, "bob"), join(t, p, "mallory")
 	if _, err := staff.FundCharacter(within(t), &rpgv1.FundCharacterRequest{
 		Id: "alice", Currency: &rpgv1.Currency{Gold: 1000},

@@ -38,7 +38,7 @@ func openWith(t *testing.T, partners http.Handler, paymentTimeout time.Duration)
 	t.Cleanup(server.Close)
 	p := platformtest.Start(t, platformtest.Config{
 		Application: application(partner.Client{URL: server.URL}, paymentTimeout), DSN: platformtest.Database(t),
-		Processors: 2, SessionTimeout: time.Second,
+		Processors: 2, ActiveProcessors: 2,
 	})
 	shop := shopv1.NewShopServiceClient(p.Conn())
 	_, err := shop.CreateProduct(within(t), &shopv1.CreateProductRequest{

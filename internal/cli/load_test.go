@@ -21,7 +21,7 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	if testing.Short() {
 		t.Parallel()
 	}
-	s, c, _ := healthyPlatform(t)
+	s, c, _ := healthyPlatform(t, allActive)
 	ids := []string{"brock", "thora"}
 	for _, id := range ids {
 		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{

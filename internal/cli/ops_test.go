@@ -194,7 +194,7 @@ func anna(t *testing.T, conn *grpc.ClientConn) rpgv1.RpgServiceClient {
 // and databases.
 func TestInspectionCommands(t *testing.T) {
 	t.Parallel()
-	s := newServers(t).rewrite(t, "active_processors:", "routing: log\nactive_processors:")
+	s := newServers(t).with(t, "routing: log", allActive)
 	s.want(t, 3, []string{"platform update"}, "status")
 	s.want(t, 1, []string{"game platform update", "no configuration"}, "doctor")
 	s.want(t, 0, nil, "platform", "update")

@@ -43,7 +43,7 @@ func newServers(t *testing.T) servers {
 		kafka: kafkatest.Broker(t), postgres: devpostgres.Test(t).NewDatabase(t),
 		file: filepath.Join(t.TempDir(), "platform.yaml"),
 	}
-	text := fmt.Sprintf("name: %s\nactive_processors: all\nkafka: {bootstrap: \"%s\"}\n"+
+	text := fmt.Sprintf("name: %s\nkafka: {bootstrap: \"%s\"}\n"+
 		"concerns: [{name: player, partitions: 2}, {name: character, partitions: 2}]\n"+
 		"storage: {targets: [{name: main, dsn: \"%s\"}]}\n", kafkatest.Name(t, "cli"), s.kafka, s.postgres)
 	if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {
@@ -51,6 +51,15 @@ func newServers(t *testing.T) servers {
 	}
 	return s
 }
+
+// with returns s with a copy of its platform file that has further top-level settings.
+func (s servers) with(t *testing.T, settings ...string) servers {
+	t.Helper()
+	return s.rewrite(t, "concerns:", strings.Join(settings, "\n")+"\nconcerns:")
+}
+
+// allActive is the setting with which every processor owns partitions. A second processor is otherwise a standby.
+const allActive = "active_processors: all"
 
 // game is a running process of the test application.
 type game struct {
@@ -315,7 +324,7 @@ func TestRunnerFailsIfRoleCannotStart(t *testing.T) {
 // Each role can run as a separate command, and several processes of a role share the work.
 func TestRolesRunAsSeparateProcesses(t *testing.T) {
 	t.Parallel()
-	s := newServers(t)
+	s := newServers(t).with(t, allActive)
 	for _, args := range [][]string{{"platform", "update", "-f", s.file}, {"db", "migrate", "-f", s.file}} {
 		if out, err := command(t, args...).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %v\n%s", args, err, out)

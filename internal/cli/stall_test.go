@@ -27,9 +27,9 @@ var blockedCharacters sync.Map
 
 // healthyPlatform starts a platform with one node and the player p1, and waits until the status
 // command reports no problems.
-func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Names) {
+func healthyPlatform(t *testing.T, settings ...string) (servers, rpgv1.RpgServiceClient, topology.Names) {
 	t.Helper()
-	s := newServers(t)
+	s := newServers(t).with(t, settings...)
 	s.want(t, 0, nil, "platform", "update")
 	s.want(t, 0, nil, "db", "migrate")
 	n, _ := s.node(t, node.AllRoles())

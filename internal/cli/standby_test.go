@@ -38,8 +38,8 @@ func (s servers) awaitShares(t *testing.T, want ...int) {
 
 func TestUpdateChangesNumberOfActiveProcessors(t *testing.T) {
 	t.Parallel()
-	all := newServers(t)
-	one := all.rewrite(t, "active_processors: all\n", "")
+	one := newServers(t)
+	all := one.with(t, allActive)
 	one.want(t, 0, nil, "platform", "update")
 	one.want(t, 0, nil, "db", "migrate")
 	one.want(t, 2, []string{"active_processors is 1", "remove --concern"}, "run", "--role", "process", "--concern", "player")

@@ -44,7 +44,7 @@ func (s servers) live(t *testing.T, args ...string) *lockedBuffer {
 // duplicates.
 func TestFollowAcrossRepartition(t *testing.T) {
 	t.Parallel()
-	s := newServers(t).rewrite(t, "active_processors:", "routing: log\nactive_processors:")
+	s := newServers(t).with(t, "routing: log")
 	s.want(t, 0, nil, "platform", "update")
 	s.want(t, 0, nil, "db", "migrate")
 	n, _ := s.node(t, node.AllRoles())
@@ -96,7 +96,7 @@ func TestWatchShowsVisitsWithLogRouting(t *testing.T) {
 	n, _ := s.node(t, node.AllRoles())
 	s.want(t, 0, []string{`set "routing: log"`}, "watch", "--since", "1h", "--once")
 
-	s = s.rewrite(t, "active_processors:", "routing: log\nactive_processors:")
+	s = s.with(t, "routing: log")
 	s.want(t, 0, []string{"routing: log instead of direct"}, "platform", "update")
 	if _, err := player(t, n).CreatePlayer(t.Context(),
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {

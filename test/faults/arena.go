@@ -36,12 +36,16 @@ type arena struct {
 	oncall *oncall.Watch
 }
 
-// newArena returns an arena on the given servers, after creating its topics and tables.
-func newArena(t testing.TB, bootstrap, dsn string) *arena {
+// newArena returns an arena on the given servers, after creating its topics and tables. The change functions modify
+// the configuration of all its processes.
+func newArena(t testing.TB, bootstrap, dsn string, change ...func(*site)) *arena {
 	t.Helper()
 	a := &arena{
 		t: t, directKafka: bootstrap, directDSN: dsn,
 		site: site{Bootstrap: bootstrap, DSN: dsn, Name: "chaos-" + strings.ToLower(rand.Text()[:8]), Session: session},
+	}
+	for _, fn := range change {
+		fn(&a.site)
 	}
 	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
 	testkit.Eventually(t, "topics and tables are created", func() error { return a.site.prepare(t.Context()) })
@@ -72,12 +76,12 @@ func (s site) status(ctx context.Context) error {
 	return err
 }
 
-// setActive publishes a number of active processors.
-func (a *arena) setActive(n string) {
-	a.t.Helper()
-	a.site.Active = n
-	testkit.Eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
-}
+// twoActive makes two processors share the partitions, so that transactions take locks and send messages. By default, a
+// second processor is a standby.
+func twoActive(s *site) { s.Active = "2" }
+
+// allActive is like twoActive, but gives each process partition its own partition of the journal topic.
+func allActive(s *site) { s.Active = "all" }
 
 // setRouting publishes a routing.
 func (a *arena) setRouting(routing string) {

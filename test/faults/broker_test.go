@@ -43,7 +43,7 @@ func ownBrokers(t *testing.T, dir string, properties map[string]string) *apachek
 func threeBrokers(t *testing.T, dir string) (*apachekafka.Cluster, *arena, *process, *load) {
 	t.Helper()
 	k := ownBrokers(t, dir, nil)
-	a := newArena(t, k.Bootstrap(), devpostgres.Test(t).NewDatabase(t))
+	a := newArena(t, k.Bootstrap(), devpostgres.Test(t).NewDatabase(t), allActive)
 	edge := a.launch("edge", edger)
 	a.launch("processor-1", both).await()
 	a.launch("processor-2", both).await()

@@ -43,7 +43,7 @@ type site struct {
 	SendTimeout time.Duration
 	// CacheBytes bounds the processor's cache; 0 is the default.
 	CacheBytes int64
-	// Active is the number of active processors, or empty for all.
+	// Active is the number of active processors, or empty for the default.
 	Active string
 	// Routing is the platform file's setting, or empty for the default.
 	Routing string
@@ -81,7 +81,7 @@ const partitions = 2
 func (s site) platform() platformfile.Config {
 	timeout := strconv.FormatInt(cmp.Or(s.SendTimeout, 4*time.Second).Milliseconds(), 10)
 	cfg := platformfile.Config{File: &platformv1.File{
-		ActiveProcessors: new(cmp.Or(s.Active, "all")),
+		ActiveProcessors: new(cmp.Or(s.Active, platformv1.Default_File_ActiveProcessors)),
 		Routing:          new(cmp.Or(s.Routing, platformv1.Default_File_Routing)),
 		Name:             new(s.Name),
 		Kafka: &platformv1.Kafka{Bootstrap: new(s.Bootstrap), Extra: map[string]string{

@@ -69,7 +69,7 @@ func clocksOfProcessors(t *testing.T) {
 // clocksOfProcesses first shifts the clocks of randomly chosen processes under load. It then shifts
 // specific clocks, to check that deadlines and timers behave as docs/faults.md describes.
 func clocksOfProcesses(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	var all []*clock
 	start := func(name string, change func(*site)) *process {
 		switch name {

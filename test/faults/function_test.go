@@ -37,7 +37,7 @@ import (
 // function and the saga function. Some sagas sleep, wait for an instance or make an external call throughout, and
 // others are in a function step while the processors disagree about that function.
 func functionUpgrade(t *testing.T) {
-	b := openBank(t, shared(t))
+	b := openBank(t, shared(t, allActive))
 	held := b.hold("end", sleeping, awaiting, calling)
 	var crossing []*bankRequest // their function steps cover all pairs of partitions
 	for i := range perConcern {
@@ -119,7 +119,7 @@ func functionUpgrade(t *testing.T) {
 // unversionedUpgrade deploys a release that changes the saga function without increasing its version. The sagas in
 // flight must become stuck without any further effect, name the call that differs, and finish after the rollback.
 func unversionedUpgrade(t *testing.T) {
-	b := openBank(t, shared(t))
+	b := openBank(t, shared(t, allActive))
 	held := b.hold("end", sleeping, awaiting, calling)
 	b.awaitPaused(held)
 	b.replace("processor-1", carelessRelease, (*process).stop)

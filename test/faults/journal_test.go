@@ -20,7 +20,7 @@ import (
 // lateAppend kills a processor while a journal append is in transit, and delivers that append after
 // the takeover. The late batch must have no effect.
 func lateAppend(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	edge := a.launch("edge", edger)
 	steady := a.launch("steady", both).await()
 	proxy, through := a.throughKafka()
@@ -93,7 +93,7 @@ func unguarded(t *testing.T) {
 		{failpoint.MessageSequence, failpoint.CommitSent, false},
 	} {
 		t.Run("without-"+string(c.off), func(t *testing.T) {
-			a := shared(t)
+			a := shared(t, allActive)
 			without := func(s *site) { s.Off = []failpoint.Switch{c.off} }
 			edge := a.launch("edge", edger)
 			steady := a.launch("steady", processor, without).await()
@@ -146,7 +146,7 @@ func embeddedBroker(t *testing.T) {
 	at := site{Embedded: t.TempDir(), Bootstrap: "127.0.0.1:0"}
 	broker := launch(t, exe, "broker", at).await()
 	at.Bootstrap = broker.at.Kafka
-	a := newArena(t, at.Bootstrap, devpostgres.Test(t).NewDatabase(t))
+	a := newArena(t, at.Bootstrap, devpostgres.Test(t).NewDatabase(t), allActive)
 	edge := a.launch("edge", edger)
 	a.launch("processor-1", both).await()
 	a.launch("processor-2", both).await()

@@ -19,7 +19,7 @@ import (
 
 // killRoles kills and restarts the processes of every role in turn.
 func killRoles(t *testing.T) {
-	a := shared(t)
+	a := shared(t, twoActive)
 	roles := []struct {
 		name  string
 		roles node.Roles
@@ -60,7 +60,6 @@ func killRoles(t *testing.T) {
 // SIGINT. Each time, a new standby joins, which must not disturb the new active processor.
 func standbys(t *testing.T) {
 	a := shared(t)
-	a.setActive("1")
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	running := []*process{a.launch("first", processor).await(), a.launch("second", processor).await()}
@@ -97,7 +96,7 @@ func standbys(t *testing.T) {
 // killAtPoints tests every failpoint in turn, with a process that kills itself after reaching the
 // failpoint a random number of times.
 func killAtPoints(t *testing.T) {
-	a := shared(t)
+	a := shared(t, twoActive)
 	steady := a.launch("processor", processor)
 	edge := a.launch("edge", edger)
 	writer := a.launch("storage", storer)
@@ -138,7 +137,7 @@ func killAtPoints(t *testing.T) {
 // zombie freezes a process at each failpoint, in the middle of a journal commit or a database
 // transaction. It resumes the process after another one has taken over.
 func zombie(t *testing.T) {
-	a := shared(t)
+	a := shared(t, twoActive)
 	steady := a.launch("steady", processor)
 	edge := a.launch("edge", edger)
 	writer := a.launch("storage", storer)

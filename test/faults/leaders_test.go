@@ -26,7 +26,7 @@ func replicated(t *testing.T) (*arena, cluster) {
 	if onEmbeddedBroker() {
 		t.Skip("the embedded broker has no replicas")
 	}
-	a := shared(t)
+	a := shared(t, allActive)
 	c := a.cluster()
 	var all []placement
 	testkit.Eventually(t, "the topics are known", func() (err error) {

@@ -78,7 +78,7 @@ func brokerDiskFull(t *testing.T) {
 
 // memoryLimit makes the kernel kill a busy processor for exceeding its memory limit.
 func memoryLimit(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	victim := a.launch("victim", processor).await()

@@ -126,9 +126,9 @@ func TestChaos(t *testing.T) {
 }
 
 // shared returns a new arena on the shared servers.
-func shared(t testing.TB) *arena {
+func shared(t testing.TB, change ...func(*site)) *arena {
 	t.Helper()
-	a := newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t))
+	a := newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t), change...)
 	c := a.cluster()
 	// Delete the topics afterwards. Otherwise the brokers would keep replicating them, which slows
 	// down later scenarios.

@@ -28,7 +28,7 @@ func linkFaults() []linkFault {
 // networks disconnects processes from the brokers and the database, in one or both directions, for
 // longer than the session timeout.
 func networks(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	type way struct {
 		name string
 		link *link

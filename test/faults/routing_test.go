@@ -13,7 +13,7 @@ import (
 // logRouting kills processors with "routing: log", and checks that every transaction has travelled through the process
 // topics, although an edge shares its process with a processor. It then keeps killing while it changes the routing.
 func logRouting(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	a.setRouting(topology.RoutingLog)
 	steady, victim := a.launch("steady", node.AllRoles()), a.launch("victim", processor)
 	victim.await()

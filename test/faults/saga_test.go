@@ -100,7 +100,7 @@ type order struct {
 
 func openMarket(t *testing.T) *market {
 	t.Helper()
-	a := shared(t)
+	a := shared(t, twoActive)
 	database, through := a.throughPostgres()
 	through(&a.site)
 	a.site.TokenKey = filepath.Join(t.TempDir(), "key")

@@ -157,12 +157,11 @@ func newSoakRun(t *testing.T) *soakRun {
 		"controller.quorum.request.timeout.ms":  "6000",
 	})
 	database := devpostgres.Own(t)
-	a := newArena(t, brokers.Bootstrap(), database.DSN())
+	a := newArena(t, brokers.Bootstrap(), database.DSN(), twoActive)
 	a.site.Session, a.site.SendTimeout = soakSession, 20*time.Second // see leaders for the timeout
 	if *soakWithout != "" {
 		a.site.Off = []failpoint.Switch{failpoint.Switch(*soakWithout)}
 	}
-	a.setActive("2")
 	s := &soakRun{
 		arena: a, brokers: brokers, cluster: a.cluster(), admin: a.admin(),
 		rng: source(40), injected: map[string]int{}, ledger: newLedger(), began: time.Now(),

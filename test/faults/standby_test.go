@@ -25,7 +25,7 @@ func failOver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := newArena(t, broker(t), dsn)
+	a := newArena(t, broker(t), dsn, allActive)
 	edge := a.launch("edge", edger)
 	a.launch("processor", processor).await()
 	a.launch("storage", storer).await()

@@ -27,10 +27,9 @@ import (
 )
 
 // storm is the scenario that causes constant rebalances: every 2 s it starts a processor, stops one
-// gracefully, or kills one. The argument is the number of active processors.
-func storm(t *testing.T, active string) {
-	a := shared(t)
-	a.setActive(active)
+// gracefully, or kills one. The argument selects the number of active processors.
+func storm(t *testing.T, active func(*site)) {
+	a := shared(t, active)
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	a.launch("steady", processor).await()
@@ -136,7 +135,7 @@ func poison(t *testing.T) {
 // blocked handler, and the other worker must keep running. After the transaction's deadline has
 // passed, a new process takes over.
 func blocked(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	a.launch("processor-1", processor).await()
@@ -171,7 +170,7 @@ func blocked(t *testing.T) {
 // duplicates sends every operation three times concurrently, through two edges and with the same
 // idempotency key, while a processor is killed.
 func duplicates(t *testing.T) {
-	a := shared(t)
+	a := shared(t, allActive)
 	edges := []*process{a.launch("edge-1", edger), a.launch("edge-2", edger)}
 	a.launch("storage", storer)
 	victim := a.launch("processor-1", processor).await()

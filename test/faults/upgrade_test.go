@@ -73,7 +73,7 @@ func previousProgram(t *testing.T) string {
 // support it.
 func upgrade(t *testing.T) {
 	old := previousProgram(t)
-	a := shared(t)
+	a := shared(t, allActive)
 	before := func(s *site) { s.Program = old }
 	names := []string{"processor-1", "processor-2", "storage", "edge"}
 	roles := map[string]node.Roles{"processor-1": processor, "processor-2": processor, "storage": storer, "edge": edger}

@@ -109,7 +109,7 @@ func TestDrillDeleteRecordsDenied(t *testing.T) {
 func TestDrillPartitionsAdded(t *testing.T) {
 	longDrill(t)
 	const added = 2
-	d, first := newDrill(t, "")
+	d, first := newDrill(t, "", allActive)
 	admin, before := d.kafkaAdmin(), d.topics()
 	var p *process
 	d.ledger.during(first, func() {

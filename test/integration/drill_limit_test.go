@@ -103,7 +103,7 @@ func (p *couriers) pass(ctx context.Context, c rpgv1.RpgServiceClient, n int) er
 // next to ordinary trades, also across a takeover. The limit can then be raised without a restart.
 func TestDrillSmallMessageLimit(t *testing.T) {
 	longDrill(t)
-	s := newBareServers(t)
+	s := newBareServers(t, allActive)
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
 	s.setMessageLimit("1MiB")
 	s.prepare()

@@ -39,15 +39,15 @@ type drill struct {
 
 // newDrill returns a drill whose broker keeps its data in dir, and a running process. The database
 // has some trades and their idempotency records.
-func newDrill(t *testing.T, dir string) (*drill, *process) {
+func newDrill(t *testing.T, dir string, settings ...string) (*drill, *process) {
 	t.Helper()
-	return newDrillWithBroker(t, dir, nil)
+	return newDrillWithBroker(t, dir, nil, settings...)
 }
 
 // newDrillWithBroker is like newDrill, but overrides settings of the broker.
-func newDrillWithBroker(t *testing.T, dir string, properties map[string]string) (*drill, *process) {
+func newDrillWithBroker(t *testing.T, dir string, properties map[string]string, settings ...string) (*drill, *process) {
 	t.Helper()
-	d := &drill{system: newSystem(t), brokerProperties: properties}
+	d := &drill{system: newSystem(t, settings...), brokerProperties: properties}
 	d.startBroker(dir)
 	d.dsn = devpostgres.Test(t).NewDatabase(t)
 	d.prepare()
@@ -378,7 +378,7 @@ func TestDrillRecoverInterrupted(t *testing.T) {
 // Plain SQL sees only whole trades while three processes work, and while one is killed and replaced.
 func TestDrillPlainSumsAreExact(t *testing.T) {
 	longDrill(t)
-	d, victim := newDrill(t, "")
+	d, victim := newDrill(t, "", allActive)
 	edge, third := d.start(), d.start()
 	for _, p := range []*process{victim, edge, third} {
 		testkit.Eventually(t, "every process has partitions", func() error {

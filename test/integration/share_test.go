@@ -30,7 +30,7 @@ func (p *process) share() (share int) {
 // and the other takes over.
 func TestServersTakeover(t *testing.T) {
 	t.Parallel()
-	s := newServers(t)
+	s := newServers(t, allActive)
 	n := trades(t, 3_000)
 	first := s.start()
 	all := 0 // partitions of all Concerns
@@ -83,7 +83,7 @@ func TestServersZombie(t *testing.T) {
 		t.Skip("waits under load for a session to expire")
 	}
 	t.Parallel()
-	s := newServers(t)
+	s := newServers(t, allActive)
 	n := trades(t, 3_000)
 	owner := s.start() // owns everything
 	w := newWorkload(t, owner.client(), 40, n)

@@ -47,12 +47,17 @@ type system struct {
 	oncall *oncall.Watch
 }
 
-func newSystem(t testing.TB) *system {
+// allActive is the setting with which every process owns partitions. A second process is otherwise a standby.
+const allActive = "active_processors: all"
+
+// newSystem returns a system whose platform file has the given top-level settings. A process has two workers, so that
+// transactions take locks and send messages even with one active processor.
+func newSystem(t testing.TB, settings ...string) *system {
 	t.Helper()
 	s := &system{t: t, name: kafkatest.Name(t, "it")}
 	s.file = filepath.Join(t.TempDir(), "platform.yaml")
 	s.write(fmt.Sprintf(`name: %s
-active_processors: all
+%s
 concerns:
   - name: player
     partitions: %d
@@ -65,7 +70,7 @@ storage:
     - name: main
 processor:
   workers: 2
-`, s.name, partitions, partitions, partitions))
+`, s.name, strings.Join(settings, "\n"), partitions, partitions, partitions))
 	if strings.HasPrefix(t.Name(), "TestDrill") {
 		s.oncall = oncall.Start(t)
 	}
@@ -98,9 +103,9 @@ func reachableDir(t testing.TB) string {
 }
 
 // newServers returns a system on external servers, with its topics and tables created.
-func newServers(t testing.TB) *system {
+func newServers(t testing.TB, settings ...string) *system {
 	t.Helper()
-	s := newBareServers(t)
+	s := newBareServers(t, settings...)
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
 	s.prepare()
 	return s
@@ -118,9 +123,9 @@ func newServersOwnDatabase(t testing.TB) *system {
 }
 
 // newBareServers returns a system with an external broker, but no topics and no database.
-func newBareServers(t testing.TB) *system {
+func newBareServers(t testing.TB, settings ...string) *system {
 	t.Helper()
-	s := newSystem(t)
+	s := newSystem(t, settings...)
 	s.kafka = kafkatest.Broker(t)
 	return s
 }

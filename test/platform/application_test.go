@@ -70,16 +70,19 @@ func (w *world) admin(p *rkcyv1.PlatformConfig) *admin.Service {
 	return admin.New(admin.Config{Log: w.stream, Router: topology.NewRouter(p), Author: func(context.Context) string { return "test" }})
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t *testing.T, options ...fileOption) *world {
 	t.Helper()
-	return newWorldOn(t, kafkatest.Config(t))
+	return newWorldOn(t, kafkatest.Config(t), options...)
 }
 
 // newWorldOn is like newWorld, but uses the given broker.
-func newWorldOn(t *testing.T, log kafka.Config) *world {
+func newWorldOn(t *testing.T, log kafka.Config, options ...fileOption) *world {
 	t.Helper()
 	file := newFile(t, log, db.Migrations(), partitioned("player", 2), partitioned("character", 2))
 	file.Edge.AdminApi = new(true)
+	for _, option := range options {
+		option(file)
+	}
 	w := &world{stream: log, cfg: application().Complete(file)}
 	publish(t, log, w.cfg)
 	return w

@@ -19,7 +19,7 @@ import (
 // the client falls back to its edge.
 func TestClientReadsDirectlyFromOwners(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	_, stopOwner := w.start(t, node.AllRoles())
 	defer stopOwner()
 	near, stopNear := w.start(t, node.Roles{Edge: true})

@@ -202,7 +202,7 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 // reach the new owners.
 func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	first, stopFirst := w.start(t, node.Roles{Processor: true, Storage: true})
 	defer stopFirst()
 	edge, stopEdge := w.start(t, node.Roles{Edge: true})

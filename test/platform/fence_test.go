@@ -69,7 +69,7 @@ func fenced(t *testing.T, what string, ended <-chan error) {
 // lost.
 func TestFencedNodesStop(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	n, _ := w.start(t, node.Roles{Processor: true, Edge: true})
 	_, processor := w.launch(t, node.Roles{Processor: true})
 	_, writer := w.launch(t, node.Roles{Storage: true})
@@ -132,7 +132,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 		t.Skip("waits under load until a processor is fenced")
 	}
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	n, _ := w.start(t, node.AllRoles())
 	b := newBank(t, client(t, n), 20)
 	load, stop := context.WithCancel(t.Context())

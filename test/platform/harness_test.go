@@ -34,13 +34,20 @@ func newFile(t testing.TB, log kafka.Config, migrations fs.FS, concerns ...*plat
 		t.Fatal(err)
 	}
 	return platformfile.Config{File: &platformv1.File{
-		Name: new(kafkatest.Name(t, "platform")), Environment: new("test"), ActiveProcessors: new("all"),
+		Name: new(kafkatest.Name(t, "platform")), Environment: new("test"),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
 		Concerns: concerns,
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
 	}}
 }
+
+// fileOption changes a platform file before it is first published.
+type fileOption func(platformfile.Config)
+
+// allActive makes every processor own partitions. Tests of locks, messages and takeovers between workers need it,
+// because a second processor is otherwise a standby.
+func allActive(file platformfile.Config) { file.ActiveProcessors = new("all") }
 
 // partitioned returns a Concern's entry in a platform file.
 func partitioned(name string, partitions int32) *platformv1.Concern {

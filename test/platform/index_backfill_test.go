@@ -51,6 +51,13 @@ func newDepot(t *testing.T, app platform.Application, concerns ...*platformv1.Co
 	return w
 }
 
+// activateAll publishes app again, with every processor active; see allActive.
+func (w *depot) activateAll(app platform.Application) {
+	w.t.Helper()
+	allActive(w.file)
+	w.must(w.publish(app))
+}
+
 func (w *depot) must(err error) {
 	w.t.Helper()
 	if err != nil {
@@ -163,6 +170,7 @@ DELETE FROM rkcy_shipment_by_customer WHERE (value, entries) IN (TABLE backfille
 func TestScanFromProcessorOfAnotherConcern(t *testing.T) {
 	app := depotApplication()
 	w := newDepot(t, app)
+	w.activateAll(app)
 	w.start(app, node.Roles{Processor: true}, indexed.ShipmentConcern)
 	p := w.start(app, node.AllRoles(), indexed.TicketConcern)
 	wantList(t, p, "ann")
@@ -178,8 +186,6 @@ func TestIndexIsAddedWithStandby(t *testing.T) {
 	older, newer := depotApplication(), depotApplication()
 	older.Concerns[0].Indexes = nil
 	w := newDepot(t, older)
-	w.file.ActiveProcessors = nil
-	w.must(w.publish(older))
 	old := w.start(older, node.Roles{Processor: true, Edge: true})
 	w.must(w.publish(newer))
 	standby := w.start(newer, node.AllRoles())

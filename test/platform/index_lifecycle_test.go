@@ -66,6 +66,7 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 	older, newer := depotApplication(), depotApplication(rows)
 	older.Concerns[0].Indexes, older.Migrations = nil, newer.Migrations
 	w := newDepot(t, older)
+	w.activateAll(older)
 	old := w.start(older, node.Roles{Processor: true, Storage: true})
 	w.must(w.publish(newer))
 	front := w.start(newer, node.Roles{Edge: true, Storage: true})

@@ -54,7 +54,9 @@ func upTo(n int64) (out []int64) {
 // lists survive the loss of their processors, and are read from memory while the database is down.
 func TestScansSeeNoPhantoms(t *testing.T) {
 	const n = 60
-	p := platformtest.Start(t, platformtest.Config{Application: depotApplication(), Processors: 2, DSN: platformtest.Database(t)})
+	p := platformtest.Start(t, platformtest.Config{
+		Application: depotApplication(), Processors: 2, ActiveProcessors: 2, DSN: platformtest.Database(t),
+	})
 	counts := concurrently(t, n, func(i int64) (int64, error) {
 		count, err := txn.Do(t.Context(), p, txn.Invoke[*wrapperspb.Int64Value](book(), shipment(i, "ann")))
 		return count.GetValue(), err

@@ -56,7 +56,7 @@ func awaitState(t *testing.T, p *peer, id string, want adminv1.TransactionStatus
 // awaited.
 func TestDelayedStart(t *testing.T) {
 	t.Parallel()
-	w := newScene(t)
+	w := newScene(t, allActive)
 	one := w.start(node.AllRoles())
 	w.cast(one)
 	two := w.start(node.Roles{Edge: true})

@@ -187,7 +187,7 @@ func TestLiveWindowsShowWholeTransactionsAndMatchSQL(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(broker.Close)
-	w := newWorldOn(t, kafka.Config{Bootstrap: broker.Bootstrap()})
+	w := newWorldOn(t, kafka.Config{Bootstrap: broker.Bootstrap()}, allActive)
 	main, _ := w.start(t, node.Roles{Edge: true})
 	other, stopOther := w.start(t, node.Roles{Edge: true})
 	_, stopStorage := w.start(t, node.Roles{Storage: true})

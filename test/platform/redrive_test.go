@@ -323,7 +323,7 @@ func TestRedriveInterrupted(t *testing.T) {
 // releases the lock and applies its write intent.
 func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	t.Parallel()
-	w := newScene(t)
+	w := newScene(t, allActive)
 	p := w.start(node.Roles{Edge: true, Storage: true, Processor: true}, "player")
 	characters := w.start(node.Roles{Processor: true}, "character")
 	w.cast(p)

@@ -73,7 +73,7 @@ func (w *world) rows(t *testing.T, want, sql string) {
 // the processors have been restarted.
 func TestUniqueUsernames(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	one, stopOne := w.start(t, node.AllRoles())
 	two, stopTwo := w.start(t, node.AllRoles())
 	clients := []rpgv1.RpgServiceClient{client(t, one), client(t, two)}
@@ -162,7 +162,7 @@ func seen(t *testing.T, c rpgv1.RpgServiceClient, player string) string {
 
 func TestPlayerListsAndLimitsItsCharacters(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	limits := rpgv1.NewLimitsConfig(logic.ValidateLimits)
 	app := application()
 	app.ConfigConcerns = []concern.ConfigDefinition{limits}

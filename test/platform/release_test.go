@@ -57,6 +57,7 @@ func TestConcernSurvivesRollback(t *testing.T) {
 	})
 	newer.Functions = []txn.Function{award}
 	w := newDepot(t, older, partitioned("account", 1), partitioned("vault", 1))
+	w.activateAll(older)
 	do := func(p *process, s txn.TypedStep[*account.Account]) {
 		t.Helper()
 		_, err := txn.Do(t.Context(), p, s)

@@ -177,7 +177,7 @@ func TestRepartitionProcessorKilled(t *testing.T) {
 		t.Skip("waits under load for a session to expire")
 	}
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	n, _ := w.start(t, node.AllRoles())
 	b := newBank(t, client(t, n), 20)
 	load, stop := context.WithCancel(t.Context())

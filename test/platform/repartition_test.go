@@ -220,7 +220,7 @@ func (b *bank) check(t *testing.T, dsn string) {
 // response, and the database receives every change.
 func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	n, _ := w.start(t, node.AllRoles())
 	other, stopOther := w.start(t, node.Roles{Processor: true})
 	_ = other

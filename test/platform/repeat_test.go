@@ -17,7 +17,7 @@ import (
 // takeover.
 func TestRepeats(t *testing.T) {
 	t.Parallel()
-	w := newScene(t)
+	w := newScene(t, allActive)
 	one := w.start(node.AllRoles())
 	w.cast(one)
 	two := w.start(node.Roles{Edge: true})

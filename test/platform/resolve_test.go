@@ -47,7 +47,7 @@ type lossyWorld struct {
 
 func newLossyWorld(t *testing.T) *lossyWorld {
 	t.Helper()
-	w := &lossyWorld{world: newWorld(t), t: t}
+	w := &lossyWorld{world: newWorld(t, allActive), t: t}
 	version, err := registry.Current(t.Context(), w.stream, w.cfg.Names())
 	if err != nil {
 		t.Fatal(err)

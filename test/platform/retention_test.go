@@ -97,7 +97,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	w := newWorldOn(t, kafka.Config{
 		Bootstrap: cleaningBroker(t),
 		Logger:    slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
-	})
+	}, allActive)
 	w.concerns(func(c *platformv1.Concern) {
 		c.Retention = &platformv1.Retention{Process: new("1h"), Storage: new("1d"), DeadLetter: new("1h")}
 	})
@@ -425,7 +425,7 @@ func TestGroupOffsetsExpire(t *testing.T) {
 // the partitions.
 func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	edge, _ := w.start(t, node.Roles{Edge: true, Storage: true})
 	first, stopFirst := w.start(t, node.Roles{Processor: true})
 	b := newBank(t, client(t, edge), 8)

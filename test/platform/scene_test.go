@@ -79,7 +79,7 @@ func (g gate) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) (*
 	return g.Character.Fund(ctx, to, in)
 }
 
-func newScene(t testing.TB) *scene {
+func newScene(t testing.TB, options ...fileOption) *scene {
 	t.Helper()
 	w := &scene{t: t, stream: kafkatest.Config(t)}
 	gold, err := structpb.NewStruct(map[string]any{"id": "c1", "currency": map[string]any{"gold": 1}})
@@ -88,6 +88,9 @@ func newScene(t testing.TB) *scene {
 	}
 	file := newFile(t, w.stream, db.Migrations(), partitioned("player", 2), partitioned("character", 3))
 	file.Edge.AdminApi = new(true)
+	for _, option := range options {
+		option(file)
+	}
 	// The schedule runs only when a test triggers it, and pays c1 one gold.
 	file.Schedules = []*platformv1.Schedule{
 		{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold},

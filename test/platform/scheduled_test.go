@@ -86,7 +86,9 @@ func TestScheduledCallsSurviveTakeovers(t *testing.T) {
 	}
 	t.Parallel()
 	clock := platformtest.NewClock(time.Now())
-	p := platformtest.Start(t, platformtest.Config{Application: holdApplication(), Partitions: 6, Processors: 3, Clock: clock})
+	p := platformtest.Start(t, platformtest.Config{
+		Application: holdApplication(), Partitions: 6, Processors: 3, ActiveProcessors: 3, Clock: clock,
+	})
 	promise(t, p, 1, 1)
 	p.Processors[0].Kill()
 	promise(t, p, 2, 100)

@@ -16,7 +16,7 @@ import (
 // transaction can span such nodes.
 func TestNodesServeDisjointConcerns(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	start := func(roles node.Roles, concerns ...string) (*node.Node, func()) {
 		return startNode(t, node.Config{Application: application(), Platform: w.cfg, Roles: roles, Concerns: concerns})
 	}

@@ -73,7 +73,7 @@ func newSite(t *testing.T, authenticated bool) *site {
 		Services: append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { w.runner = r }}),
 	}
 	file := newFile(t, log, db.Migrations(), partitioned("player", 2), partitioned("character", 4))
-	file.ActiveProcessors, file.Routing = nil, new("log") // the pages show visits
+	file.Routing = new("log") // the pages show visits
 	file.Storage.TraceCalls = new(true)
 	// The schedule runs only when a test triggers it, and then fails because it names no character.
 	file.Schedules = []*platformv1.Schedule{

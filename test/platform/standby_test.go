@@ -15,7 +15,6 @@ func TestStandbyPreloadsFromPostgres(t *testing.T) {
 	for _, c := range w.cfg.GetConcerns() {
 		c.Preload = new(c.GetName() == "character")
 	}
-	w.cfg.ActiveProcessors = new("1")
 	publish(t, w.stream, w.cfg)
 	edge, _ := w.start(t, node.Roles{Edge: true, Storage: true})
 	_, stop := w.start(t, node.Roles{Processor: true})

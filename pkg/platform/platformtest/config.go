@@ -19,10 +19,13 @@ type Config struct {
 	Application platform.Application
 	// Partitions is the number of partitions per Concern. Default 2.
 	Partitions int
-	// Processors is the number of separate processor nodes, which the test can freeze and kill. All
-	// of them are active, whatever the platform file says. By default, a single node runs the edge,
-	// storage and processor, as in "run --embedded".
+	// Processors is the number of separate processor nodes, which the test can freeze and kill. By
+	// default, a single node runs the edge, storage and processor, as in "run --embedded".
 	Processors int
+	// ActiveProcessors is the number of processors that own partitions, whatever the platform file says.
+	// They come first in Platform.Processors, and the others are standbys. Only with several do
+	// transactions move between processors and leave locks. Default 1, at most Partitions.
+	ActiveProcessors int
 	// DSN identifies an empty PostgreSQL database, in which the application's migrations create the
 	// tables. By default, storage is in memory.
 	DSN string
@@ -48,6 +51,9 @@ func (c Config) WithDefaults() Config {
 	if c.Partitions == 0 {
 		c.Partitions = 2
 	}
+	if c.ActiveProcessors == 0 {
+		c.ActiveProcessors = 1
+	}
 	if c.SessionTimeout == 0 {
 		c.SessionTimeout = 2 * time.Second
 	}
@@ -62,6 +68,9 @@ func (c Config) Validate() error {
 	errs := []error{c.Application.Validate()}
 	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Timeout < 0 {
 		errs = append(errs, errors.New("none of Partitions, Processors, SessionTimeout and Timeout may be negative"))
+	}
+	if c.ActiveProcessors < 0 || c.ActiveProcessors > c.Partitions {
+		errs = append(errs, fmt.Errorf("ActiveProcessors is %d, but must be between 1 and Partitions (%d)", c.ActiveProcessors, c.Partitions))
 	}
 	if c.DSN != "" && c.Application.Migrations == nil {
 		errs = append(errs, errors.New("DSN is set, but the application has no migrations to create its tables"))

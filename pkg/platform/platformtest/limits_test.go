@@ -36,7 +36,7 @@ func TestTransactionWithTooManyEventsIsRejected(t *testing.T) {
 	}
 	tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
-	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: platform.Application{
+	p := platformtest.Start(t, platformtest.Config{Processors: 2, ActiveProcessors: 2, Application: platform.Application{
 		Name: "billing", Concerns: []platform.Concern{event.NewBill(noisyBills{})},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: append([]byte("-- +goose Up\n"), tables...)}},
 	}})

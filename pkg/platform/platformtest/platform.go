@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -119,7 +120,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		dsn = "postgres://in.memory/nothing" // never dialed
 	}
 	cfg := platformfile.Config{File: &platformv1.File{
-		Name: new("test"), Environment: new("test"), ActiveProcessors: new("all"),
+		Name: new("test"), Environment: new("test"), ActiveProcessors: new(strconv.Itoa(p.cfg.ActiveProcessors)),
 		Kafka:   &platformv1.Kafka{Bootstrap: new(bootstrap)},
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new(target), Dsn: &dsn}}},
 		Edge: &platformv1.Edge{
@@ -248,14 +249,13 @@ func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 func (p *Platform) run() {
 	p.t.Helper()
 	app := p.edgeApplication(&p.runner)
+	p.startProcessors()
 	// Start the edge last, so that the test's cleanup stops it first.
-	for range p.cfg.Processors {
-		p.newProcessor()
-	}
 	p.edge = p.start("edge", node.Roles{Edge: true, Storage: true, Processor: p.cfg.Processors == 0}, app)
 	for _, x := range p.Processors {
 		x.m.await()
 	}
+	p.awaitOwners()
 	p.edge.await()
 	var err error
 	p.conn, err = grpc.NewClient(p.edge.node.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))

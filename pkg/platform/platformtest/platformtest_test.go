@@ -316,10 +316,28 @@ func load(t *testing.T, p *platformtest.Platform, accounts int) (stop func() (su
 	}
 }
 
+// Transactions move between processors only if the test asks for several active ones.
+func TestSecondProcessorIsStandbyByDefault(t *testing.T) {
+	for _, active := range []int{0, 2} {
+		t.Run(fmt.Sprint("ActiveProcessors=", active), func(t *testing.T) {
+			p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, ActiveProcessors: active})
+			const accounts = 5
+			open(t, p, accounts)
+			for i := 1; i < accounts; i++ {
+				must(t, transfer(within(t), p, "0", fmt.Sprint(i), 1))
+			}
+			p.Idle()
+			if hops := p.Hops(); (hops > 0) != (active == 2) {
+				t.Errorf("%d visits have moved between the processors", hops)
+			}
+		})
+	}
+}
+
 // Under load, one processor is killed, another is frozen and thawed, and the broker and database
 // are briefly unavailable. The total balance must not change.
 func TestFailuresConserveBalance(t *testing.T) {
-	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
+	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, ActiveProcessors: 2})
 	const accounts = 5
 	open(t, p, accounts)
 	step := func(name string, fault func()) {
@@ -452,7 +470,7 @@ func TestClock(t *testing.T) {
 // A saga that waits continues after a signal and after the clock has advanced, although its processor is killed.
 func TestSagaAwaitsSignalAndSleeps(t *testing.T) {
 	clock := platformtest.NewClock(time.Time{})
-	p := platformtest.Start(t, platformtest.Config{Application: application(), Clock: clock, Processors: 2, SessionTimeout: time.Second})
+	p := platformtest.Start(t, platformtest.Config{Application: application(), Clock: clock, Processors: 2, ActiveProcessors: 2})
 	open(t, p, 2)
 	_, err := txn.Submit(within(t), p, txn.Invoke[*saga.Stock](delivery, &account.Account{Id: "1", Balance: 150}))
 	must(t, err)
@@ -521,7 +539,7 @@ func (bills) Show(_ concern.Context, b *event.Bill, _ *event.Payment) (*event.Bi
 func TestEvents(t *testing.T) {
 	tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
-	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: platform.Application{
+	p := platformtest.Start(t, platformtest.Config{Processors: 2, ActiveProcessors: 2, Application: platform.Application{
 		Name: "billing", Concerns: []platform.Concern{event.NewBill(bills{})},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: append([]byte("-- +goose Up\n"), tables...)}},
 	}})

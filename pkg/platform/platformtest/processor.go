@@ -2,6 +2,7 @@ package platformtest
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -80,8 +81,39 @@ func (m *member) stop() {
 // goroutine.
 type Processor struct{ m *member }
 
-// StartProcessor starts an additional processor, which takes over some partitions, and waits until
-// it is ready.
+// startProcessors starts the processors of the configuration.
+func (p *Platform) startProcessors() {
+	p.t.Helper()
+	for i := range p.cfg.Processors {
+		if i == p.cfg.ActiveProcessors {
+			p.awaitOwners() // a standby that joined the group earlier could become active instead
+		}
+		p.newProcessor()
+	}
+}
+
+// awaitOwners waits until each of the first processors owns partitions. A processor can be ready before the group has
+// moved its share to it, and a test that killed it then would test nothing.
+func (p *Platform) awaitOwners() {
+	p.t.Helper()
+	p.await("start", func(context.Context) (string, error) {
+		for _, x := range p.Processors[:min(len(p.Processors), p.cfg.ActiveProcessors)] {
+			select {
+			case err := <-x.m.done:
+				x.m.ended = true
+				return "", fmt.Errorf("%s has exited: %w", x.m.client, err)
+			default:
+			}
+			if status, _ := x.m.node.ProcessorStatus(); status.Partitions == 0 {
+				return x.m.client + " owns no partitions", nil
+			}
+		}
+		return "", nil
+	})
+}
+
+// StartProcessor starts an additional processor, and waits until it is ready. It takes over partitions if fewer than
+// Config.ActiveProcessors are running, and is a standby otherwise.
 func (p *Platform) StartProcessor() *Processor {
 	p.t.Helper()
 	x := p.newProcessor()

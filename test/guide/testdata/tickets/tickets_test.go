@@ -77,7 +77,7 @@ func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 
 func TestSaleSurvivesCrash(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{
-		Application: application(), DSN: platformtest.Database(t), Processors: 2, SessionTimeout: time.Second,
+		Application: application(), DSN: platformtest.Database(t), Processors: 2,
 	})
 	tickets := pb.NewTicketsServiceClient(edgetest.Client(t, client.Config{}, p.Clients()))
 	createSeats(t, tickets)
