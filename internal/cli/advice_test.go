@@ -72,12 +72,12 @@ func TestStatusNamesMissingColumn(t *testing.T) {
 	c := anna(t, connect(t, n))
 	// Once the character is cached, only the storage worker needs the column.
 	in := &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c1", PlayerId: "p1", Fullname: "Ann"}}
-	if _, err := audit.Call(t.Context(), c.CreateCharacter, in); err != nil {
+	if _, err := c.CreateCharacter(t.Context(), in); err != nil {
 		t.Fatal(err)
 	}
 	s.want(t, 0, nil, "db", "sql", "--write", "ALTER TABLE character RENAME fullname TO name")
 	fund := &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 1}}
-	if _, err := audit.Call(t.Context(), c.FundCharacter, fund); err != nil {
+	if _, err := c.FundCharacter(t.Context(), fund); err != nil {
 		t.Fatal(err)
 	}
 	testkit.Eventually(t, "status names the column", func() error {

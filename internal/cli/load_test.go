@@ -24,7 +24,7 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	s, c, _ := healthyPlatform(t, allActive)
 	ids := []string{"brock", "thora"}
 	for _, id := range ids {
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{
 			Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: id, Active: true, Currency: &rpgv1.Currency{Gold: 100}},
 		}); err != nil {
 			t.Fatal(err)

@@ -106,7 +106,7 @@ func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *no
 	cfg.Edge.AdminApi = new(true)
 	n, err = node.New(node.Config{
 		Application: clumsyApp(), Platform: cfg, Roles: roles, Concerns: concerns, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
-	})
+	}.WithTestTimeouts())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func connect(t *testing.T, n *node.Node) *grpc.ClientConn {
 func anna(t *testing.T, conn *grpc.ClientConn) rpgv1.RpgServiceClient {
 	t.Helper()
 	c := rpgv1.NewRpgServiceClient(conn)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer,
+	if _, err := c.CreatePlayer(t.Context(),
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -207,7 +207,7 @@ func TestInspectionCommands(t *testing.T) {
 	_, stopCharacters := s.node(t, node.Roles{Processor: true}, "character")
 	n, stopEdge := s.node(t, node.Roles{Edge: true})
 	c := anna(t, connect(t, n))
-	if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+	if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 		Id: "c1", PlayerId: "p1", Fullname: "Brock", Currency: &rpgv1.Currency{Gold: 100},
 	}}); err != nil {
 		t.Fatal(err)

@@ -39,7 +39,7 @@ func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 	c := anna(t, edge)
 	create := func(id, name string) {
 		t.Helper()
-		if _, err := audit.Call(t.Context(), c.CreateCharacter,
+		if _, err := c.CreateCharacter(t.Context(),
 			&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: name}}); err != nil {
 			t.Fatal(err)
 		}

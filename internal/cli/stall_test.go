@@ -64,7 +64,7 @@ func TestStatusReportsBlockedHandler(t *testing.T) {
 	t.Parallel()
 	s, c, _ := healthyPlatform(t)
 	id, blocked := "blocked-"+txn.NewID().String(), make(chan struct{})
-	if _, err := audit.Call(t.Context(), c.CreateCharacter,
+	if _, err := c.CreateCharacter(t.Context(),
 		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: "Brock"}}); err != nil {
 		t.Fatal(err)
 	}

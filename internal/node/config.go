@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,6 +63,8 @@ type Config struct {
 	// SendTimeout bounds the wait for the acknowledgement of a record. The default is 30 s. A
 	// commit waits for at most 10 s.
 	SendTimeout time.Duration
+	// LoadTimeout bounds a read of instances from the database. The default is 2 s.
+	LoadTimeout time.Duration
 	// OpenTarget opens a storage target. The default opens PostgreSQL at the target's DSN.
 	OpenTarget func(*platformv1.Target) (Target, error)
 	// Now returns the current time as transactions see it. Tests can replace it. The default is
@@ -96,6 +99,15 @@ func (c Config) WithDefaults() Config {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
+	return c
+}
+
+// WithTestTimeouts returns the configuration with generous values for those timeouts that are not set, and that a busy
+// machine could otherwise exceed. A test of a timeout sets a short one.
+func (c Config) WithTestTimeouts() Config {
+	c.StartTimeout = cmp.Or(c.StartTimeout, time.Minute)
+	// A load that does time out must still be reported before the default deadline of its transaction.
+	c.LoadTimeout = cmp.Or(c.LoadTimeout, 20*time.Second)
 	return c
 }
 
@@ -157,6 +169,6 @@ type Target interface {
 
 func (c Config) openPostgres(t *platformv1.Target) (Target, error) {
 	return pg.Open(pg.Config{
-		DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Logger: c.Logger.With("target", t.GetName()),
+		DSN: t.GetDsn(), Mappings: c.Application.Mappings(), LoadTimeout: c.LoadTimeout, Logger: c.Logger.With("target", t.GetName()),
 	})
 }

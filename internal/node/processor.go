@@ -223,6 +223,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		TraceCalls:     r.cfg.Platform.GetStorage().GetTraceCalls(),
 		Router:         router,
 		Loader:         r.targets[primary.GetName()],
+		LoadTimeout:    r.cfg.LoadTimeout,
 		Tables:         r.targets[primary.GetName()],
 		Relay:          submit.Relay(r.peers),
 		LogRouting:     func() bool { return m.State().Current.GetConfig().GetLogRouting() },

@@ -92,7 +92,7 @@ func serve() error {
 	n, err := node.New(node.Config{
 		Application: application(), Platform: platform(os.Getenv(envBootstrap), os.Getenv(envDSN)), Roles: node.AllRoles(),
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
-	})
+	}.WithTestTimeouts())
 	if err != nil {
 		return err
 	}

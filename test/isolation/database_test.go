@@ -50,7 +50,7 @@ func newRegisters(t *testing.T) *registers {
 			},
 		},
 		// The clients do not retry, and authentication can take seconds under the race detector.
-		DSN: platformtest.Database(t) + "&connect_timeout=30", Processors: 2, ActiveProcessors: 2,
+		DSN: platformtest.Database(t), Processors: 2, ActiveProcessors: 2,
 	})}
 	if _, err := txn.Do(t.Context(), r, rpgv1.PlayerCreate(&rpgv1.Player{Id: "anna", Username: "anna"})); err != nil {
 		t.Fatal(err)

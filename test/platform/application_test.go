@@ -99,21 +99,8 @@ func (w *world) startApplication(t *testing.T, app node.Application, roles node.
 	return startNode(t, node.Config{Application: app, Platform: w.cfg, Roles: roles})
 }
 
-// client returns a client of the node's edge. It retries a request that was aborted because a load
-// from the database timed out, which can happen to any request on a busy machine.
-func client(t *testing.T, n *node.Node) rpgv1.RpgServiceClient {
-	t.Helper()
-	retry := func(
-		ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
-		opts ...grpc.CallOption,
-	) error {
-		return audit.Retry(func() error { return invoke(ctx, method, in, out, conn, opts...) })
-	}
-	return clientWith(t, n, grpc.WithUnaryInterceptor(retry))
-}
-
-// clientWith returns a client of the node's edge that uses the given options instead of retrying.
-func clientWith(t *testing.T, n *node.Node, opts ...grpc.DialOption) rpgv1.RpgServiceClient {
+// client returns a client of the node's edge.
+func client(t *testing.T, n *node.Node, opts ...grpc.DialOption) rpgv1.RpgServiceClient {
 	t.Helper()
 	return rpgv1.NewRpgServiceClient(dialEdge(t, n, opts...))
 }

@@ -6,7 +6,6 @@ import (
 	"github.com/chromedp/chromedp/kb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
 // Support staff can find a trade from the player's name alone. In this scenario, a player reports
@@ -15,12 +14,12 @@ func TestBrowserHistoryFindsTradeByPlayerName(t *testing.T) {
 	w := newSite(t, false)
 	heroes := ids(10)
 	w.characters(heroes...)
-	if _, err := audit.Call(t.Context(), w.game.CreatePlayer,
+	if _, err := w.game.CreatePlayer(t.Context(),
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "0199f3a0", Username: "siegfried"}}); err != nil {
 		t.Fatal(err)
 	}
 	own := "0199f3a1"
-	if _, err := audit.Call(t.Context(), w.game.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+	if _, err := w.game.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 		Id: own, PlayerId: "0199f3a0", Fullname: "Siegfried", Currency: coins(100),
 		Items: []*rpgv1.Item{{Id: "i7", Description: "Balmung, a sword"}, {Id: "i8", Description: "a horn"}},
 	}}); err != nil {

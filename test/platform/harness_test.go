@@ -79,7 +79,7 @@ func launchNode(t testing.TB, cfg node.Config) (n *node.Node, stop func(), ended
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	}
-	if n, err = node.New(cfg); err != nil {
+	if n, err = node.New(cfg.WithTestTimeouts()); err != nil {
 		return nil, nil, nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -66,7 +66,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	w.cfg = w.cfg.Clone()
 	w.cfg.Storage.Targets[0].Role, w.cfg.Storage.Targets[1].Role = new("secondary"), new("primary")
 	next, _ := w.start(t, node.Roles{Processor: true, Edge: true})
-	b.client = clientWith(t, next)
+	b.client = client(t, next)
 	read := func() error {
 		_, err := b.client.ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: b.id(0)})
 		return err

@@ -146,9 +146,7 @@ func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 					b.unknown.Add(1)
 					t.Errorf("unknown outcome: %v", err)
 				default:
-					if !audit.IsSlowLoad(err) {
-						t.Errorf("load: %v", err)
-					}
+					t.Errorf("load: %v", err)
 				}
 			}
 		})

@@ -161,12 +161,12 @@ func (w *scene) startConfig(cfg node.Config) *peer {
 // cast creates two characters with 100 gold each.
 func (w *scene) cast(p *peer) {
 	w.t.Helper()
-	if _, err := audit.Call(w.t.Context(), p.CreatePlayer,
+	if _, err := p.CreatePlayer(w.t.Context(),
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		w.t.Fatal(err)
 	}
 	for _, id := range []string{"c1", "c2"} {
-		if _, err := audit.Call(w.t.Context(), p.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := p.CreateCharacter(w.t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
 		}}); err != nil {
 			w.t.Fatal(err)

@@ -115,7 +115,7 @@ func TestSchedule(t *testing.T) {
 	if err := run("salery"); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "salary") {
 		t.Errorf("unknown schedule: %v", err)
 	}
-	c, err := audit.Call(t.Context(), game.ReadCharacter, &rpgv1.ReadCharacterRequest{Id: "c1"})
+	c, err := game.ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "c1"})
 	if err != nil || c.GetCurrency().GetGold() != 105 {
 		t.Errorf("after five runs: %v, %v", c, err)
 	}

@@ -42,9 +42,9 @@ func TestSharedPlatform(t *testing.T) {
 func (w *scene) resetGold(p *peer) {
 	w.t.Helper()
 	for _, id := range []string{"c1", "c2"} {
-		c, err := audit.Call(w.t.Context(), p.ReadCharacter, &rpgv1.ReadCharacterRequest{Id: id})
+		c, err := p.ReadCharacter(w.t.Context(), &rpgv1.ReadCharacterRequest{Id: id})
 		if err == nil && c.GetCurrency().GetGold() != 100 {
-			_, err = audit.Call(w.t.Context(), p.UpdateCharacter, &rpgv1.UpdateCharacterRequest{
+			_, err = p.UpdateCharacter(w.t.Context(), &rpgv1.UpdateCharacterRequest{
 				Character:  &rpgv1.Character{Id: id, Currency: &rpgv1.Currency{Gold: 100}},
 				UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"currency"}},
 			})

@@ -138,12 +138,12 @@ func (w *site) characters(ids ...string) {
 	for i, id := range ids {
 		player := fmt.Sprintf("brock-%02d", i/5)
 		if i%5 == 0 {
-			if _, err := audit.Call(w.t.Context(), w.game.CreatePlayer,
+			if _, err := w.game.CreatePlayer(w.t.Context(),
 				&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: player, Username: player}}); err != nil {
 				w.t.Fatal(err)
 			}
 		}
-		if _, err := audit.Call(w.t.Context(), w.game.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := w.game.CreateCharacter(w.t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: player, Fullname: "Character " + id, Active: true, Currency: coins(1000),
 			Items: []*rpgv1.Item{{Id: id + "-1", Description: "a rusty sword"}},
 		}}); err != nil {

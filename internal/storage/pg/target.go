@@ -22,8 +22,6 @@ import (
 )
 
 const (
-	// defaultConnectTimeout limits one connection attempt, unless the DSN has a positive connect_timeout.
-	defaultConnectTimeout = 2 * time.Second
 	// pingTimeout limits the check of an idle connection before it is reused.
 	pingTimeout = 2 * time.Second
 )
@@ -76,7 +74,7 @@ func Open(cfg Config) (*Target, error) {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	pc.MaxConns, pc.MinConns, pc.MinIdleConns = cfg.MaxConns, 0, 0
-	pc.ConnConfig.ConnectTimeout = cmp.Or(pc.ConnConfig.ConnectTimeout, defaultConnectTimeout)
+	pc.ConnConfig.ConnectTimeout = cmp.Or(pc.ConnConfig.ConnectTimeout, cfg.LoadTimeout)
 	pc.PingTimeout, pc.AfterConnect = pingTimeout, registerArrays
 	pool, err := pgxpool.NewWithConfig(context.Background(), pc)
 	if err != nil {
@@ -125,7 +123,8 @@ type Config struct {
 	Mappings []storage.Mapping
 	// MaxConns is the maximum number of connections. The default is 8.
 	MaxConns int32
-	// LoadTimeout limits the duration of one Load. The default is 2 s.
+	// LoadTimeout limits the duration of one Load, and of one connection attempt unless the DSN has a positive
+	// connect_timeout. The default is 2 s.
 	LoadTimeout time.Duration
 	// BreakerPause is the time for which Load fails immediately after finding the database
 	// unresponsive. The default is 500 ms.

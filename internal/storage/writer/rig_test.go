@@ -416,7 +416,7 @@ func database(r *rig, dsn string) *pg.Target {
 	if _, err := pg.Migrate(r.Context(), dsn, app, nil); err != nil {
 		r.Fatal(err)
 	}
-	target, err := pg.Open(pg.Config{DSN: dsn + "&connect_timeout=30", Mappings: mappings, LoadTimeout: time.Minute})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings, LoadTimeout: time.Minute})
 	if err != nil {
 		r.Fatal(err)
 	}

@@ -238,7 +238,7 @@ func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 	if p.memory != nil {
 		return outage{memory{p.memory}, &p.unavailable}, nil
 	}
-	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: p.cfg.Application.Mappings(), Logger: p.logger})
+	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: p.cfg.Application.Mappings(), LoadTimeout: p.cfg.Timeout, Logger: p.logger})
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +251,7 @@ func (p *Platform) run() {
 	app := p.edgeApplication(&p.runner)
 	p.startProcessors()
 	// Start the edge last, so that the test's cleanup stops it first.
-	p.edge = p.start("edge", node.Roles{Edge: true, Storage: true, Processor: p.cfg.Processors == 0}, app)
+	p.edge = p.start(firstEdge, node.Roles{Edge: true, Storage: true, Processor: p.cfg.Processors == 0}, app)
 	for _, x := range p.Processors {
 		x.m.await()
 	}

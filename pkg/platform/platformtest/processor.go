@@ -11,6 +11,9 @@ import (
 // sendTimeout is the time after which a processor that cannot reach the broker abandons a commit.
 const sendTimeout = 3 * time.Second
 
+// firstEdge is the Kafka client ID of the node that has the storage role and serves Platform.Conn.
+const firstEdge = "edge"
+
 // member is a running node.
 type member struct {
 	p      *Platform
@@ -28,9 +31,12 @@ func (p *Platform) start(client string, roles node.Roles, app node.Application) 
 	cfg := p.platform.Clone()
 	cfg.Kafka.Extra = map[string]string{"client.id": client}
 	settings := node.Config{
-		Application: app, Platform: cfg, Roles: roles, SessionTimeout: p.cfg.SessionTimeout,
-		SendTimeout: sendTimeout, StartTimeout: p.cfg.Timeout,
+		Application: app, Platform: cfg, Roles: roles, StartTimeout: p.cfg.Timeout,
 		OpenTarget: p.openTarget, DevTokens: p.tokens, Logger: p.logger.With("node", client),
+	}.WithTestTimeouts()
+	// Only a node that the test can freeze or kill needs short timeouts, which a busy machine may exceed too.
+	if client != firstEdge {
+		settings.SessionTimeout, settings.SendTimeout = p.cfg.SessionTimeout, sendTimeout
 	}
 	if p.cfg.Clock != nil {
 		settings.Now = p.cfg.Clock.Now
