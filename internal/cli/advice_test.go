@@ -12,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
 // The advice of status and doctor fits the cause, if the database is running or the brokers have lost the platform.

@@ -63,7 +63,7 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	other := s.rewrite(t, "name: character", "name: charakter")
 	for _, args := range [][]string{{"platform", "update"}, {"platform", "update", "--dry-run"}, {"platform", "replace", "--yes"}} {
 		other.want(t, 2, []string{
-			`platform.yaml:4: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); available Concerns:`,
+			`platform.yaml:3: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); available Concerns:`,
 			"character is missing; game defines that Concern",
 		}, args...)
 	}

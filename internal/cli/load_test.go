@@ -11,7 +11,6 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
 // Every trade is between a character of each partition. It crosses workers once there are two.

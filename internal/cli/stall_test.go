@@ -17,7 +17,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -62,7 +61,7 @@ func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 
 func TestStatusReportsBlockedHandler(t *testing.T) {
 	t.Parallel()
-	s, c, _ := healthyPlatform(t)
+	s, c, _ := healthyPlatform(t, "processor: {handler_timeout: 4m}") // the timeout would end the stall
 	id, blocked := "blocked-"+txn.NewID().String(), make(chan struct{})
 	if _, err := c.CreateCharacter(t.Context(),
 		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: "Brock"}}); err != nil {

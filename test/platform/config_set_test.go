@@ -65,7 +65,7 @@ func (w *world) replaceQuotas(t *testing.T, value int32) *rkcyv1.ConfigVersion {
 // new processor waits until it has loaded the latest version.
 func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	seen := &observant{}
 	app := application()
 	app.Concerns[1] = rpgv1.NewCharacter(seen).WithMapping(app.Concerns[1].Mapping)

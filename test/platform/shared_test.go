@@ -7,7 +7,6 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
 
 // These tests inject no faults and change no configuration, so they take turns on one platform. Each finds the
