@@ -40,6 +40,13 @@ check: lint verify ## run what "make test" leaves out: lint, generated code, Typ
 	$(GO) build -C test -o ../build/tools/testrun ./run
 	build/tools/testrun check
 
+.PHONY: gate
+gate: ## run what continuous integration runs: build, test, check, 1,000 simulated seeds, and short scenarios on three brokers
+	CI=true $(MAKE) build
+	CI=true $(MAKE) test
+	CI=true $(MAKE) check
+	build/tools/testrun scenarios
+
 SLICE ?= all
 
 .PHONY: test-all
@@ -72,10 +79,6 @@ fuzz: ## run each fuzz target for FUZZTIME (20s); FUZZ=Restore selects targets b
 .PHONY: chaos
 chaos: ## run the fault suite on three Apache Kafka brokers (or BROKER=embedded); CHAOSFLAGS='-run TestChaos/zombie' selects a scenario; see docs/faults.md for SEED and SEEDS
 	RKCY_CHAOS=$(or $(BROKER),all) $(GO) test -C test ./faults -run 'TestChaos$$' -v -count=1 -vet=off -ldflags=-w -timeout $(or $(SEEDS),1)h $(if $(SEED),-seed $(SEED)) $(if $(SEEDS),-seeds $(SEEDS)) $(CHAOSFLAGS)
-
-.PHONY: chaos-short
-chaos-short: ## run one seed of the fault suite's leaders scenario, as every CI run does
-	$(MAKE) chaos CHAOSFLAGS='-run TestChaos/leaders -duration 0'
 
 SOAK ?= 15m
 

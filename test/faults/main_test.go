@@ -78,17 +78,7 @@ func startBroker(ctx context.Context) (at string, stop func() error, err error) 
 	if at := os.Getenv(apachekafka.EnvKafka); at != "" {
 		return at, nil, nil
 	}
-	k, err := apachekafka.Start(ctx, apachekafka.Config{Brokers: 3, HeapMB: 384, Properties: map[string]string{
-		// No scenario injects faults into these brokers. Use long timeouts, so that they do not
-		// declare each other dead when the machine is busy.
-		"broker.session.timeout.ms":            "60000",
-		"broker.heartbeat.interval.ms":         "2000",
-		"controller.quorum.fetch.timeout.ms":   "30000",
-		"controller.quorum.request.timeout.ms": "15000",
-		// A follower that fetches from a new leader before that leader is ready backs off for this
-		// long, which delays every write.
-		"replica.fetch.backoff.ms": "100",
-	}})
+	k, err := apachekafka.Start(ctx, apachekafka.Replicated())
 	if err != nil {
 		return "", nil, err
 	}

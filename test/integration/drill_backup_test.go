@@ -192,7 +192,7 @@ func TestDrillEverythingLost(t *testing.T) {
 // A lost primary is restored from a backup and catches up, so nothing is lost.
 func TestDrillPrimaryLost(t *testing.T) {
 	longDrill(t)
-	d, p := newDrill(t, "")
+	d, p := newDatabaseDrill(t)
 	var dir string
 	d.ledger.during(p, func() { dir = d.backup() })
 	d.ledger.trade(p)

@@ -147,10 +147,9 @@ type deployment struct {
 func newDeployment(t *testing.T, first release, active string, diffs []string) *deployment {
 	t.Helper()
 	first = first.edited(t) // a copy, because the drill leaves a backup in it
-	d := &deployment{drill: &drill{system: newSystem(t)}, t: t, active: active, next: first}
+	d := &deployment{drill: &drill{system: newBareServers(t)}, t: t, active: active, next: first}
 	api := first.api(t)
 	d.books = &books{t: t, oncall: d.oncall, first: api, transfers: api, accounts: map[string]accountRow{}, fees: map[string]int64{}}
-	d.startBroker("")
 	d.dsn = devpostgres.Test(t).NewDatabase(t)
 	d.run(first, "ledger platform update && ledger db migrate").want(t, 0)
 	d.prepare(diffs...)
@@ -164,7 +163,7 @@ func newDeployment(t *testing.T, first release, active string, diffs []string) *
 }
 
 func (d *deployment) env() []string {
-	return append(d.system.env(), "RKCY_ACTIVE_PROCESSORS="+d.active)
+	return append(d.system.env(), "RKCY_NAME="+d.name, "RKCY_ACTIVE_PROCESSORS="+d.active)
 }
 
 // run runs a shell command with the program of a release.

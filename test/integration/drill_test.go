@@ -49,13 +49,26 @@ func newDrillWithBroker(t *testing.T, dir string, properties map[string]string, 
 	t.Helper()
 	d := &drill{system: newSystem(t, settings...), brokerProperties: properties}
 	d.startBroker(dir)
-	d.dsn = devpostgres.Test(t).NewDatabase(t)
+	return d, d.begin()
+}
+
+// newDatabaseDrill is like newDrill, for a disaster that spares the broker. It can therefore use a shared one.
+func newDatabaseDrill(t *testing.T) (*drill, *process) {
+	t.Helper()
+	d := &drill{system: newBareServers(t)}
+	return d, d.begin()
+}
+
+// begin creates the database, starts a process and makes the first trades.
+func (d *drill) begin() *process {
+	d.t.Helper()
+	d.dsn = devpostgres.Test(d.t).NewDatabase(d.t)
 	d.prepare()
 	p := d.start()
-	d.ledger = newLedger(t, p.client())
+	d.ledger = newLedger(d.t, p.client())
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
-	return d, p
+	return p
 }
 
 // longDrill marks a test as parallel, and skips it with -short.

@@ -96,7 +96,7 @@ func (l *ledger) duringOthers(p *process, fn func()) {
 func (d *drill) checkAcrossRestart(p *process) {
 	d.t.Helper()
 	// Finish the pending trades, but leave the repaired rows as they are.
-	if err := (&ledger{t: d.t, pairs: d.ledger.pairs[2:]}).run(d.t.Context(), p.client(), 1, 0); err != nil {
+	if err := (&ledger{t: d.t, pairs: d.ledger.pairs[2:]}).run(d.t.Context(), p.client(), 1); err != nil {
 		d.t.Fatal(err)
 	}
 	d.ledger.check(d.system, p)
@@ -489,7 +489,7 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 	cold := &ledger{t: t, pairs: d.ledger.pairs[:2]}
 	d.ledger.duringOthers(p, func() {
 		d.restoreInPlace(backup)
-		if err := cold.run(t.Context(), p.client(), 10, 0); err != nil {
+		if err := cold.run(t.Context(), p.client(), 10); err != nil {
 			t.Error(err)
 		}
 	})

@@ -252,8 +252,7 @@ func TestServersBadInput(t *testing.T) {
 func TestServersRequestSize(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	// With the race detector, each of these requests takes seconds of CPU time, and much longer on a busy machine.
-	p := s.start("--set", "edge.default_timeout="+patience.String())
+	p := s.start()
 	create(t, p.client(), "p1")
 	// character returns a request of exactly size bytes.
 	character := func(id string, size int) *rpgv1.CreateCharacterRequest {

@@ -75,9 +75,6 @@ func TestJobSurvivesKill(t *testing.T) {
 
 func TestDrillJobOverAMillionSurvivesKill(t *testing.T) {
 	longDrill(t)
-	if raceEnabled {
-		t.Skip("too slow with the race detector, which TestJobSurvivesKill covers")
-	}
 	jobSurvivesKill(t, 1_000_000, 50_000)
 }
 

@@ -96,8 +96,8 @@ func (p *pair) send(ctx context.Context, c rpgv1.RpgServiceClient, key string) e
 	}
 }
 
-// run makes n trades in every pair, beginning with the pending one, and pauses after each.
-func (l *ledger) run(ctx context.Context, c rpgv1.RpgServiceClient, n int, pause time.Duration) error {
+// run makes n trades in every pair, beginning with the pending one.
+func (l *ledger) run(ctx context.Context, c rpgv1.RpgServiceClient, n int) error {
 	var group errgroup.Group
 	for i, p := range l.pairs {
 		group.Go(func() error {
@@ -121,7 +121,6 @@ func (l *ledger) run(ctx context.Context, c rpgv1.RpgServiceClient, n int, pause
 				}
 				p.trades, p.pending, p.times = p.trades+1, "", append(p.times, time.Now())
 				l.acknowledged.Add(1)
-				time.Sleep(pause)
 			}
 			return nil
 		})
@@ -132,7 +131,7 @@ func (l *ledger) run(ctx context.Context, c rpgv1.RpgServiceClient, n int, pause
 // trade makes some trades in every pair. Afterwards, no trade is pending.
 func (l *ledger) trade(p *process) {
 	l.t.Helper()
-	if err := l.run(l.t.Context(), p.client(), 10, 0); err != nil {
+	if err := l.run(l.t.Context(), p.client(), 10); err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -142,11 +141,7 @@ func (l *ledger) during(p *process, fn func()) {
 	l.t.Helper()
 	ctx, cancel := context.WithCancel(l.t.Context())
 	c, done := p.client(), make(chan error, 1)
-	var pause time.Duration
-	if raceEnabled { // an endless load at full speed would starve the broker and the commands
-		pause = 100 * time.Millisecond
-	}
-	go func() { done <- l.run(ctx, c, fortune, pause) }()
+	go func() { done <- l.run(ctx, c, fortune) }()
 	defer func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -236,7 +231,7 @@ func (l *ledger) resume(s *system) *process {
 	l.t.Helper()
 	began := time.Now()
 	p := s.start()
-	if err := l.run(l.t.Context(), p.client(), 1, 0); err != nil {
+	if err := l.run(l.t.Context(), p.client(), 1); err != nil {
 		l.t.Fatal(err)
 	}
 	restart := time.Since(began)

@@ -1,13 +1,14 @@
-// Command run is the test runner for "make test", "make check" and "make test-all".
+// Command run is the test runner for "make test", "make check", "make gate" and "make test-all".
 //
 //	make test                   the quick tests
 //	make check                  what "make test" leaves out, the race detector and Apache Kafka
+//	make gate                   both, and short runs of the long tests
 //	make test-all               the full suite, slice by slice
 //	make test-all SLICE=NAME    one slice
 //	make test-all SLICE=list    names of the slices
 //
 // All packages share one PostgreSQL server, and the packages that need Apache Kafka share one
-// broker. Tests that use the embedded broker each start their own, which takes only 0.1 ms. If a
+// cluster. Tests that use the embedded broker each start their own, which takes only 0.1 ms. If a
 // required program or server is missing, the tests that need it are skipped with a one-line notice.
 // In continuous integration (when CI is set) and under "make test-all", the run fails instead.
 package main

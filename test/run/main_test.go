@@ -1,7 +1,10 @@
 package main
 
 import (
+	"os"
 	"path"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -23,13 +26,13 @@ FAIL
 `
 	var out strings.Builder
 	r := runner{out: &out}
-	if err := r.read(strings.NewReader(said), call{flags: []string{"-race"}, env: []string{"A=1"}, kafka: true}); err != nil {
+	if err := r.read(strings.NewReader(said), call{flags: []string{"-race"}, env: []string{"A=1"}, brokers: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if out.String() != said {
 		t.Errorf("the output of go test was altered:\n%s", out.String())
 	}
-	const do = "A=1 go run -C test ./kafka run -- go test -C .. -count=1 ./"
+	const do = "A=1 go run -C test ./kafka run --brokers 1 -- go test -C .. -count=1 ./"
 	want := []string{
 		do + "pkg/concern -race -sim.seed=42 -run '^TestWhole$'",
 		do + `pkg/concern -race -sim.seed=42 -run '^TestParts$/^a_\(b\)$/^c$'`, do + "internal/kafka -race",
@@ -61,37 +64,91 @@ func TestPackagesComeFirst(t *testing.T) {
 	}
 }
 
-// Every test must be run by push or check, as continuous integration does, and also by at least one
-// slice of the full suite, which runs the tests that -short skips.
-func TestSlicesCoverEveryPackage(t *testing.T) {
-	t.Chdir("../..")
-	want, err := packages()
+// source returns the text of a package's test files.
+func source(t *testing.T, pkg string) string {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(pkg, "*_test.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tier := range [][]slice{{push, check}, all} {
-		got := map[string][]string{} // the -run and -skip flags of each package's calls
-		for _, s := range tier {
-			for _, c := range s.calls {
-				for _, a := range c.command(want, 1) {
-					got[a] = append(got[a], strings.Join(c.choice, " "))
+	var all strings.Builder
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all.Write(text)
+	}
+	return all.String()
+}
+
+// pattern returns the value of the call's flag -run or -skip, split into the parts for tests and for subtests.
+func (c call) pattern(flag string) (tests, subtests string) {
+	if i := slices.Index(c.choice, flag); i >= 0 {
+		tests, subtests, _ = strings.Cut(c.choice[i+1], "/")
+	}
+	return tests, subtests
+}
+
+// runs reports whether the call runs a test, or some of its subtests.
+func (c call) runs(pkg, test string) bool {
+	if !matches(pkg, c.packages) || matches(pkg, c.but) {
+		return false
+	}
+	skip, subtests := c.pattern("-skip")
+	if skip != "" && subtests == "" && regexp.MustCompile(skip).MatchString(test) {
+		return false
+	}
+	run, _ := c.pattern("-run")
+	return regexp.MustCompile(run).MatchString(test)
+}
+
+// The gate must compile every test, and run it with -short. The full suite must run it once without that flag. A call
+// that selects a renamed test would pass without running anything.
+func TestSlicesRunEveryTest(t *testing.T) {
+	t.Chdir("../..")
+	names, err := packages()
+	if err != nil {
+		t.Fatal(err)
+	}
+	short := slices.Concat(push.calls, check.calls)
+	var full []call
+	for _, s := range all {
+		full = append(full, s.calls...)
+	}
+	calls, used := slices.Concat(short, scenarios.calls, full), map[string]bool{}
+	full = slices.DeleteFunc(full, func(c call) bool { return c.versions != versions{} })
+	declaration := regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)\w*)\(\w+ \*testing\.[TF]\)`)
+	for _, pkg := range names {
+		text := source(t, pkg)
+		for _, match := range declaration.FindAllStringSubmatch(text, -1) {
+			test := match[1]
+			running := func(calls []call) []call {
+				return slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return !c.runs(pkg, test) })
+			}
+			if len(running(short)) == 0 {
+				t.Errorf("%s: neither push nor check runs %s", pkg, test)
+			}
+			// The fault slices divide the subtests of TestChaos among them.
+			if n := len(running(full)); n != 1 && test != "TestChaos" {
+				t.Errorf("%s: the full suite runs %s %d times, want once", pkg, test, n)
+			}
+			for _, c := range running(calls) {
+				used[c.title()] = true
+				_, subtests := c.pattern("-run")
+				for _, name := range regexp.MustCompile(`[\w-]+`).FindAllString(subtests, -1) {
+					if !strings.Contains(text, `{"`+name+`", `) {
+						t.Errorf("%s: %s has no subtest %s", c.title(), test, name)
+					}
 				}
 			}
 		}
-		for _, name := range want {
-			if !covers(got[module+name], "") {
-				t.Errorf("%s is not fully tested by the slices %s…", name, tier[0].name)
-			}
+	}
+	for _, c := range calls {
+		if len(c.targets) == 0 && !used[c.title()] {
+			t.Errorf("%s runs no test", c.title())
 		}
 	}
-}
-
-// covers reports whether one of the choices is the given -run flag, and the others include whatever it skips.
-func covers(choices []string, run string) bool {
-	return slices.ContainsFunc(choices, func(choice string) bool {
-		chosen, skipped, skips := strings.Cut(choice, "-skip ")
-		return strings.TrimSpace(chosen) == run && (!skips || covers(choices, "-run "+skipped))
-	})
 }
 
 // A call without packages would test the current directory, and a repeated package wastes time.

@@ -29,8 +29,9 @@ type call struct {
 	// env and flags are passed to go test, and are also included in the command that reruns a
 	// failed test. choice holds the -run and -skip flags, which that command omits.
 	env, flags, choice []string
-	// If kafka is true, the tests run on Apache Kafka instead of the embedded broker.
-	kafka bool
+	// If brokers is not zero, the tests run on an Apache Kafka cluster of that size, 1 or 3, instead of the embedded
+	// broker. The calls of a slice share the cluster, so they must agree on its size.
+	brokers int
 	// If alone is true, all calls of the slice run one at a time. Otherwise, tests that compile
 	// programs and start brokers would not get enough CPU time.
 	alone bool
@@ -39,12 +40,6 @@ type call struct {
 	keep bool
 	// versions, if not zero, gives the call servers of these versions instead of the default ones.
 	versions versions
-}
-
-// platformPackages lists the packages that the test slice named "race-platform" runs with the race detector.
-var platformPackages = []string{
-	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...",
-	"internal/admin", "internal/control/configset", "internal/portal/...",
 }
 
 // push and check together test every package with small workloads (-short). Long calls come first
@@ -83,8 +78,8 @@ var check = slice{"check", "programs, browsers, random workloads, the race detec
 	short("test/platform").only(browserTests),
 	short("test/guide").only(consoleTests),
 	short("internal/tool/scaffold").only(projectTests),
-	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
-	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
+	short("internal/kafka").onKafka(),
+	short("test/integration").only("^TestServersCommandLine$").onKafka(),
 	// The tests of these packages need no servers, and so are fast even with the race detector. The
 	// engine starts no goroutines, so it needs none.
 	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
@@ -131,13 +126,19 @@ func (c call) without(patterns ...string) call {
 
 // only returns c with just the tests that match a regular expression.
 func (c call) only(tests string) call {
-	c.choice = []string{"-run", tests}
+	c.choice = slices.Concat(c.choice, []string{"-run", tests})
 	return c
 }
 
 // skip returns c without the tests that match a regular expression.
 func (c call) skip(tests string) call {
-	c.choice = []string{"-skip", tests}
+	c.choice = slices.Concat(c.choice, []string{"-skip", tests})
+	return c
+}
+
+// onKafka returns c on one Apache Kafka broker.
+func (c call) onKafka() call {
+	c.brokers = 1
 	return c
 }
 
@@ -145,101 +146,105 @@ func (c call) skip(tests string) call {
 // the cost of memory.
 var lessGC = []string{"GOGC=400"}
 
-// all is the full suite, in slices of up to half an hour. Each continuous integration run includes one
-// of them.
+// scenarios is the part of "make gate" that follows push and check. It has one short run of each kind of long test.
+var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, a restore and a rollback on three brokers", []call{
+	simulation("^TestSimulation$", 1000),
+	{
+		packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=all"}, flags: []string{"-duration=0"},
+		choice: []string{"-run", subtests("leaders", "kill", "zombie", "sagas")}, brokers: 3, alone: true,
+	},
+	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestDrillPrimaryLost$"}, brokers: 3},
+	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestDrillRelease$/^field$"}, brokers: 3},
+}}
+
+// sequential lists the packages of the main module that the full suite tests without the race detector. Their code
+// starts no goroutines and shares no state between them, or else runs under the detector in other packages' tests.
+var sequential = []string{
+	"internal/engine/...", "internal/model", "internal/record/...", "internal/saga", "internal/tool/...",
+	"internal/storage/pg", "internal/storage/pgtype", "pkg/concern/...", "pkg/storage", "pkg/storage/column",
+	"examples/...",
+}
+
+// brokerClients lists the packages that depend most on a broker's behavior. The full suite tests them on Apache Kafka,
+// and push tests them on the embedded broker.
+var brokerClients = []string{
+	"internal/kafka/...", "internal/processor", "internal/storage/writer", "internal/storage/recovery",
+	"internal/storage/verify", "examples/rpg/sim",
+}
+
+// The tests that the full suite runs apart from the rest of their package.
+const (
+	edgeFailureTests = "^TestOutcomesSurviveEdgeFailures$" // in internal/cli
+	workloadTests    = "^TestWorkload$"                    // in test/isolation
+	chaosTests       = "^TestChaos$"                       // in test/faults
+	drills           = "^TestDrill"                        // in test/integration
+	releases         = "^TestDrill(Release|Job)"           // the drills that change a running application
+	// These simulations run many more seeds than the others, which have the default number.
+	longSimulations = "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting|Retries)?$"
+)
+
+// all is the full suite. It runs each test once and without -short: with the race detector if its code has goroutines of
+// its own, and on Apache Kafka if it depends on a broker's behavior. Only the slices oldest and newest repeat tests, on
+// other versions of the servers.
 var all = []slice{
-	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector", []call{{
-		packages: []string{
-			"pkg/txn/...", "pkg/concern/...", "pkg/job", "pkg/rkcyimpl", "internal/engine/...", "internal/processor",
-			"pkg/storage/...", "internal/storage/...", "internal/kafka/...",
-		},
-		but: []string{"internal/engine"}, flags: []string{"-race"},
-	}, {packages: []string{"internal/engine"}}}}, // it starts no goroutines, and the detector would add a quarter of an hour
-	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "pkg/service", "internal/edge/...")},
-	{"race-platform", "command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-nodes", "platforms that run in the process of the test, with the race detector", []call{
-		{packages: []string{"test/platform"}, choice: []string{"-skip", browserTests}, flags: []string{"-race"}},
-		{packages: []string{"test/platform"}, choice: []string{"-run", browserTests}, flags: []string{"-race"}},
+	{"packages", "the packages that need no race detector, the guides and the browser tests", []call{
+		plain(sequential...).without(brokerClients...).skip(longSimulations),
+		plain("test/...").without("test/integration", "test/isolation", "test/platform").skip(chaosTests),
+		plain("test/platform").only(browserTests),
 	}},
-	{"race-other", "the other packages of the main module, with the race detector", []call{{
-		packages: []string{"..."}, but: slices.Concat([]string{
-			"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...",
-			"internal/storage/...",
-		}, platformPackages),
-		flags: []string{"-race"},
-	}}},
-	{"race-suites", "the guides and the other suites in test/, with the race detector", []call{{
-		packages: []string{"test/..."}, but: []string{"test/access", "test/differential", "test/integration", "test/platform"},
-		flags: []string{"-race"},
-	}, {
-		packages: []string{"test/differential"}, // with the race detector, its values of 1 MiB take most of an hour
-	}}},
-	{"race-programs", "the example programs, with the race detector",
-		[]call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
-	{"race-drill", "the slice drill, with the race detector", []call{
-		{packages: []string{"test/integration"}, choice: []string{"-run", drills, "-skip", releases}, flags: []string{"-race"}},
+	{"race", "the packages that have goroutines, with the race detector", []call{
+		raced("...").without(sequential...).without(brokerClients...).skip(edgeFailureTests),
 	}},
-	{"race-releases", "the slice releases, with the race detector", []call{
-		{packages: []string{"test/integration"}, choice: []string{"-run", releases}, flags: []string{"-race"}},
+	{"kafka-core", "the clients of the brokers, on Apache Kafka with the race detector", []call{
+		raced(brokerClients...).onKafka(),
+		raced("test/isolation").skip(workloadTests).onKafka(),
+		raced("internal/cli").only(edgeFailureTests).onKafka(),
 	}},
-	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
-		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
-		flags:    []string{"-race"}, kafka: true,
-	}, {packages: []string{"test/isolation/..."}, flags: []string{"-race"}, kafka: true}}},
-	{"kafka-nodes", "platforms that run in the process of the test, on Apache Kafka", []call{
-		{packages: []string{"test/platform"}, choice: []string{"-skip", browserTests}, flags: []string{"-race"}, kafka: true},
+	{"kafka-nodes", "platforms that run in the process of the test, on Apache Kafka with the race detector", []call{
+		raced("test/platform").skip(browserTests).onKafka(),
 	}},
-	{"kafka-programs", "the example programs, on Apache Kafka", []call{
-		{
-			packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"},
-			flags: []string{"-race"}, kafka: true, alone: true,
-		},
-		{packages: []string{"examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
-		{
-			packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"},
-			flags: []string{"-race"}, kafka: true,
-		},
+	{"kafka-programs", "the example programs, on Apache Kafka", []call{plain("test/integration").skip(drills).onKafka()}},
+	{"oldest", "the tests that depend on the servers, on their oldest supported versions",
+		slices.Concat(oldest.kafkaCalls(), oldest.postgresCalls(), oldest.backups())},
+	// The other slices already run on the newest Apache Kafka.
+	{"newest", "the tests that depend on PostgreSQL, on its newest supported version",
+		slices.Concat(newest.postgresCalls(), newestDump.backups())},
+	{"simulation", "10,000 seeds of the simulation, and 2,000 of its variants", []call{
+		simulation("^TestSimulation$", 10_000),
+		simulation(longSimulations, 2000).skip("^TestSimulation$"),
 	}},
-	{"oldest", "the tests that depend on the servers, on their oldest supported versions", slices.Concat(oldest.calls(), oldest.backups())},
-	{"newest", "the tests that depend on the servers, on their newest supported versions",
-		slices.Concat(newest.calls(), newestDump.backups())},
-	{"simulation", "10,000 seeds of the simulation, and its negative controls", []call{{
-		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
-	}, {
-		packages: []string{"internal/engine"},
-		choice:   []string{"-run", "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting|Retries)$"},
-		flags:    []string{"-sim.seeds=2000"},
-	}, {
-		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation.*Find"},
-	}}},
 	{"isolation", "a minute of the isolation checker with each routing, on processors that move and die", []call{{
-		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
+		packages: []string{"test/isolation"}, choice: []string{"-run", workloadTests}, flags: []string{"-duration=60s"}, brokers: 1,
 	}}},
-	{"access", "every method on every protocol, as every kind of caller", []call{{packages: []string{"test/access"}}}},
-	{"faults-leaders", "partition leaders move while processes are replaced, with 3 seeds", chaos("all", "-run", leaders, "-seeds=3")},
-	{"faults-processes", "processes are killed and frozen", chaos("all", "-run", processes)},
-	{"faults-members", "processes join, leave and are upgraded, and clocks jump", chaos("all", "-run", members)},
-	{"faults-embedded", "the two previous slices on the embedded broker", chaos("embedded", "-run", processes+"|"+members)},
-	{"faults-functions", "sagas move money through outages, and functions change in a rolling upgrade", chaos("all", "-run", functions)},
-	{"faults-brokers", "brokers fail", chaos("all", "-run", brokers)},
-	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
-	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
-	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", chaos("embedded", "-run", alerts)},
-	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip",
-		strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded, alerts}, "|"))},
-	{"drill", "disasters and operator mistakes, with their remedies",
-		[]call{{packages: []string{"test/integration"}, choice: []string{"-run", drills, "-skip", releases}}}},
-	{"releases", "upgrades and rollbacks under load, and a job over a million instances",
-		[]call{{packages: []string{"test/integration"}, choice: []string{"-run", releases}}}},
+	{"faults-leaders", "partition leaders move while processes are replaced, with 3 seeds", faults("all", leaders, "-seeds=3")},
+	{"faults-processes", "processes are killed and frozen", faults("all", processes)},
+	{"faults-members", "processes join, leave and are upgraded, and clocks jump", faults("all", members)},
+	{"faults-functions", "sagas move money through outages, and functions change in a rolling upgrade", faults("all", functions)},
+	{"faults-brokers", "brokers fail", faults("all", brokers)},
+	{"faults-networks", "networks fail, and records arrive late or twice", faults("all", networks)},
+	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", faults("all", unguarded)},
+	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", faults("embedded", alerts)},
+	{"faults-load", "databases fail, memory and disks are full, input is bad", []call{
+		chaos("all").only(chaosTests).skip(subtests(leaders, processes, members, functions, brokers, networks, unguarded, alerts)),
+	}},
+	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/integration").only(drills).skip(releases)}},
+	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/integration").only(releases)}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units",
 		[]call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
 }
 
-func raced(packages ...string) []call { return []call{{packages: packages, flags: []string{"-race"}}} }
+func plain(packages ...string) call { return call{packages: packages, env: lessGC} }
 
-// drills matches the names of the drills in test/integration, and releases those that change a running application.
-const drills, releases = "^TestDrill", "^TestDrill(Release|Job)"
+func raced(packages ...string) call { return call{packages: packages, flags: []string{"-race"}} }
+
+// simulation returns a call of the engine's simulations. They allocate quickly but keep little, so rare garbage
+// collections save a quarter of their time.
+func simulation(tests string, seeds int) call {
+	return call{
+		packages: []string{"internal/engine"}, env: []string{"GOGC=1600"}, flags: []string{fmt.Sprint("-sim.seeds=", seeds)},
+	}.only(tests)
+}
 
 // Groups of fault scenarios. Each is a regular expression that matches subtest names of TestChaos in test/faults.
 const (
@@ -253,19 +258,23 @@ const (
 	alerts    = "outages|hostile"
 )
 
-func chaos(mode, flag, scenarios string, more ...string) []call {
-	return []call{
-		{
-			packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode},
-			flags: append([]string{"-duration=6s"}, more...), choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"},
-		},
-	}
+// subtests returns the expression that matches the named fault scenarios.
+func subtests(names ...string) string { return chaosTests + "/^(" + strings.Join(names, "|") + ")$" }
+
+// chaos returns a call of fault scenarios. The mode is "all" for three Apache Kafka brokers, or "embedded".
+func chaos(mode string, flags ...string) call {
+	return call{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode}, flags: append([]string{"-duration=6s"}, flags...)}
+}
+
+// faults returns the calls of a slice that runs a group of scenarios.
+func faults(mode, group string, flags ...string) []call {
+	return []call{chaos(mode, flags...).only(subtests(group))}
 }
 
 // title describes the call in progress output.
 func (c call) title() string {
 	words := slices.Concat(c.targets, c.packages, c.flags, c.choice)
-	if c.kafka {
+	if c.brokers > 0 {
 		words = append(words, "on Apache Kafka")
 	}
 	return strings.Join(words, " ")
@@ -283,6 +292,8 @@ func choose(names []string) (chosen []slice, err error) {
 			chosen = append(chosen, all...)
 		case name == check.name:
 			chosen = append(chosen, check)
+		case name == scenarios.name:
+			chosen = append(chosen, scenarios)
 		case i >= 0:
 			chosen = append(chosen, all[i])
 		default:
@@ -384,12 +395,13 @@ var seedFlag = regexp.MustCompile(`-(sim\.)?seed=\d+`)
 // again returns the commands that rerun only the failed tests of a package.
 func (c call) again(name string, failed []string, seed string) (commands []string) {
 	words := slices.Clone(c.env)
+	onKafka := fmt.Sprintf("go run -C test ./kafka run --brokers %d --", c.brokers)
 	name, inTestModule := strings.CutPrefix(name, "test/")
 	switch {
-	case c.kafka && inTestModule:
-		words = append(words, "go run -C test ./kafka run -- go test")
-	case c.kafka:
-		words = append(words, "go run -C test ./kafka run -- go test -C ..")
+	case c.brokers > 0 && inTestModule:
+		words = append(words, onKafka, "go test")
+	case c.brokers > 0:
+		words = append(words, onKafka, "go test -C ..")
 	case inTestModule:
 		words = append(words, "go test -C test")
 	default:

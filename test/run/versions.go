@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,23 +29,20 @@ var (
 // dumpTests matches the tests of internal/storage/pg that run pg_dump.
 const dumpTests = "^TestDump"
 
-// calls returns the tests whose results depend on the versions of the servers.
-func (v versions) calls() []call {
+// kafkaCalls returns the tests whose results depend on the version of Kafka.
+func (v versions) kafkaCalls() []call {
 	return v.require(
-		call{
-			packages: []string{"internal/kafka/...", "internal/processor"},
-			choice:   []string{"-skip", "^Test(Simulation|Embedded)"}, kafka: true, alone: true,
-		},
-		call{
-			packages: []string{"internal/storage/...", "pkg/storage/...", "internal/tool/importer"},
-			flags:    []string{"-short"}, choice: []string{"-skip", dumpTests}, kafka: true,
-		},
-		call{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestACLs$"}, kafka: true},
-		call{packages: []string{"test/platform"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSource"}, kafka: true},
-		call{
-			packages: []string{"test/integration"},
-			choice:   []string{"-run", "^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$"}, kafka: true,
-		},
+		plain("internal/kafka/...", "internal/processor").skip("^Test(Simulation|Embedded)").onKafka(),
+		plain("internal/cli").only("^TestACLs$").onKafka(),
+		short("test/platform").only("^TestSource").onKafka(),
+	)
+}
+
+// postgresCalls returns the tests whose results depend on the version of PostgreSQL, or of both servers.
+func (v versions) postgresCalls() []call {
+	return v.require(
+		short("internal/storage/...", "pkg/storage/...", "internal/tool/importer").skip(dumpTests).onKafka(),
+		plain("test/integration").only("^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$").onKafka(),
 	)
 }
 
@@ -62,11 +60,11 @@ func (v versions) backups() []call {
 func (v versions) require(calls ...call) []call {
 	for i := range calls {
 		c := &calls[i]
-		c.env = append(c.env, devpostgres.EnvVersion+"="+v.postgres)
+		c.env = slices.Concat(c.env, []string{devpostgres.EnvVersion + "=" + v.postgres})
 		if v.kafka != "" {
 			c.env = append(c.env, apachekafka.EnvVersion+"="+v.kafka)
 		}
-		c.versions = v
+		c.versions, c.alone = v, true
 	}
 	return calls
 }
@@ -101,9 +99,9 @@ func (r *runner) startServers(ctx context.Context, c call) (env []string, err er
 		env = append(env, devpostgres.EnvPostgres+"="+s.postgres.DSN())
 	}
 	switch {
-	case c.kafka:
+	case c.brokers > 0:
 		if s.kafka == nil {
-			if err := r.startKafka(ctx, s, v.kafka); err != nil {
+			if err := r.startKafka(ctx, s, v.kafka, c.brokers); err != nil {
 				return nil, fmt.Errorf("%w: %w", errNoKafka, err)
 			}
 		}
@@ -138,9 +136,13 @@ func (r *runner) startPostgres(ctx context.Context, s *servers, version string) 
 }
 
 // startKafka sets s.kafka. If version is not empty, the broker must report that version.
-func (r *runner) startKafka(ctx context.Context, s *servers, version string) (err error) {
+func (r *runner) startKafka(ctx context.Context, s *servers, version string, brokers int) (err error) {
 	// Tests delete their topics, but those that run at the same time can still fill the default heap.
-	cfg := apachekafka.Config{Version: version, HeapMB: 1536}
+	cfg := apachekafka.Config{HeapMB: 1536}
+	if brokers > 1 {
+		cfg = apachekafka.Replicated()
+	}
+	cfg.Version = version
 	s.kafka, err = apachekafka.Start(ctx, cfg)
 	if err != nil || version == "" {
 		return err

@@ -56,6 +56,20 @@ type Config struct {
 	detached bool
 }
 
+// Replicated returns the configuration of three brokers for tests that move leaders, but never stop a broker.
+func Replicated() Config {
+	return Config{Brokers: 3, HeapMB: 384, Properties: map[string]string{
+		// Use long timeouts, so that the brokers do not declare each other dead when the machine is busy.
+		"broker.session.timeout.ms":            "60000",
+		"broker.heartbeat.interval.ms":         "2000",
+		"controller.quorum.fetch.timeout.ms":   "30000",
+		"controller.quorum.request.timeout.ms": "15000",
+		// A follower that fetches from a new leader before that leader is ready backs off for this
+		// long, which delays every write.
+		"replica.fetch.backoff.ms": "100",
+	}}
+}
+
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
 	c.Version = kafkaVersion(c.Version)
