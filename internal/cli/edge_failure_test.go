@@ -87,7 +87,7 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 		t.Skip("kills and freezes five processes in turn")
 	}
 	t.Parallel()
-	s := newServers(t)
+	s := newServers(t).with(t, allActive)
 	all := start(t, "run", "-f", s.file, "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	edge := func(args ...string) *game {
 		return start(t, append([]string{

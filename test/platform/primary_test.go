@@ -27,7 +27,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 		t.Skip("repartitions a platform for one rare case")
 	}
 	t.Parallel()
-	w := newWorld(t)
+	w := newWorld(t, allActive)
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{
 		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
