@@ -92,6 +92,46 @@ func TestScanSeesOwnWrites(t *testing.T) {
 	}
 }
 
+// Transactions that take one entry after the other from a cold list do not each wait for a load.
+func TestScanThatMissesLoadsTheFollowingEntries(t *testing.T) {
+	const entries = 400 // several leaves
+	for _, descending := range []bool{false, true} {
+		k := newRelationRig(t, true)
+		k.withIndex()
+		k.run(0, create("parent", "p", "", ""))
+		for i := range entries {
+			k.run(0, create("child", fmt.Sprint("c", i), fmt.Sprintf("name-%04d", i), "p"))
+		}
+		k.persist()
+		k.cacheBytes = 1 << 20
+		k.takeOver()
+		cold, missed := k.part("child").instances, 0
+		for i := range uint64(entries) {
+			key := fmt.Sprint("c", i)
+			if descending {
+				key = fmt.Sprint("c", entries-1-i)
+			}
+			if !cold.Has(key) {
+				missed++
+			}
+			k.wantKeys(k.submit(func(tx txn.Tx) (proto.Message, error) {
+				scan := &rkcyv1.IndexScan{Skip: i, Limit: 1, Descending: descending}
+				keys, err := txn.Call(tx, indextree.Scan(childIndex, "p", scan)).Get()
+				if err == nil {
+					_, err = txn.Call(tx, do("child", keys.GetKeys()[0], txn.CommandRead, &person{})).Get()
+				}
+				return &list{Paths: keys.GetKeys()}, err
+			}), key)
+			if loaded := cold.Len(); i == 0 && loaded > 33 {
+				t.Errorf("the first scan has loaded %d instances", loaded)
+			}
+		}
+		if missed == 0 || missed > entries/16 {
+			t.Errorf("descending: %v: %d of %d transactions have missed the cache", descending, missed, entries)
+		}
+	}
+}
+
 // An insert waits for a transaction that has scanned its value, even if the list was empty.
 func TestScanSeesNoPhantoms(t *testing.T) {
 	k := newRelationRig(t, false)

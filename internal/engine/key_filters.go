@@ -2,7 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -18,8 +18,8 @@ const (
 	largeScanRetryMs = 6 * 3_600_000
 )
 
-// keyFilters decides when the partitions' filters of existing keys are built and discarded. With such a filter, a new
-// instance is created without a load. See docs/design/cache.md#loads.
+// keyFilters decides when the partitions' filters of existing keys are built and discarded. With such a filter, a key
+// that does not exist needs no load. See docs/design/cache.md#the-filter-of-existing-keys.
 type keyFilters struct {
 	env *environment
 	// stamps is the last Input.Stamps.
@@ -35,12 +35,11 @@ func newKeyFilters(env *environment) *keyFilters {
 }
 
 // cacheAbsence caches that the instance of a call does not exist, if the filter proves that, and reports whether it has
-// done so. The filter is used only to create an instance and for the lists of indexes. Any other call asks the database,
-// so it also finds a row that was inserted by hand.
+// done so.
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
-	key, command := s.GetKey(), s.GetCommand()
-	creates := command == txn.CommandCreate || command == txn.CommandUpsert || command == txn.CommandEnsure
-	if !creates && p.concern.Model.Traits().Source == "" || !p.instances.IsAbsent(key) {
+	key := s.GetKey()
+	// A repair is for rows that the platform has not written, so it must find one that the stamp has yet to reveal.
+	if s.GetCommand() == protocol.CommandRepair || !p.instances.IsAbsent(key) {
 		return false
 	}
 	p.instances.Load(key, p.loads.deleted.Absent(key))
@@ -67,8 +66,12 @@ func (k *keyFilters) contradict(concern string) {
 // discard discards the filters of a Concern, and the result of its running scan.
 func (k *keyFilters) discard(concern string) {
 	for _, p := range k.env.sorted {
-		if p.concern.Name() == concern {
-			p.instances.DiscardFilter()
+		if p.concern.Name() != concern {
+			continue
+		}
+		p.instances.DiscardFilter()
+		for _, f := range p.loads.instances { // their queries may have preceded the insert
+			f.filtered = false
 		}
 	}
 }
@@ -111,7 +114,7 @@ func (k *keyFilters) nextScan() *KeyScan {
 func (k *keyFilters) endScan(s *KeyScan) {
 	k.scanningTable, k.dueMs[s.Concern] = false, k.env.nowMs+scanRetryMs
 	if s.room < 0 {
-		k.env.cfg.Logger.Warn("a table has too many keys for the cache, so creating an instance needs the database; "+
+		k.env.cfg.Logger.Warn("a table has too many keys for the cache, so each new key needs the database; "+
 			"raise processor.cache_bytes to avoid that", "concern", s.Concern)
 		k.discard(s.Concern)
 		k.dueMs[s.Concern] = k.env.nowMs + largeScanRetryMs

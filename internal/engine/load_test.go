@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -197,7 +199,7 @@ func TestShedVisitsLeaveNoLoads(t *testing.T) {
 	}
 }
 
-func TestFilterSparesOnlyTheLoadsOfNewInstances(t *testing.T) {
+func TestFilterSparesTheLoadsOfMissingInstances(t *testing.T) {
 	s := newStepperWithCache(t, 0, 0)
 	want := func(why, command, key string, load bool) {
 		t.Helper()
@@ -213,7 +215,19 @@ func TestFilterSparesOnlyTheLoadsOfNewInstances(t *testing.T) {
 		want("the row exists", "create", key, true)
 	}
 	want("a new key", "create", "new2", false)
-	want("the row may have been inserted by hand", "Look", "by-hand", true)
+	for _, command := range []string{"Look", "Append", "read", "delete"} {
+		want("a missing key", command, "missing", false)
+	}
+	view := s.View(s.tp)
+	if !view.Lookup("missing", false, nil).Absent || view.Lookup("scanned", false, nil).Absent {
+		t.Error("direct reads must query the database exactly for the keys that the filter has")
+	}
+	if s.env.partitions[s.tp].cacheAbsence(&rkcyv1.Step{Key: "by-hand", Command: protocol.CommandRepair}) {
+		t.Error("a repair trusts the filter")
+	}
+	s.Step(Input{Now: stepTime, Offers: []Offer{
+		{View: view, Key: "by-hand", Instance: &rkcyv1.Instance{Version: 1}, Version: view.Lookup("by-hand", false, nil).Version},
+	}})
 	want("a row has contradicted the filter", "create", "new3", true)
 
 	s.endScan(s.scanKeys("2"))
@@ -225,6 +239,77 @@ func TestFilterSparesOnlyTheLoadsOfNewInstances(t *testing.T) {
 	want("the guard was removed during the scan", "create", "new6", true)
 	if s.NextKeyScan() != nil {
 		t.Error("a table without a stamp is scanned")
+	}
+}
+
+// loadsOf runs a command in a batch of its own, in a database without rows, and returns the number of loads.
+func (s *stepper) loadsOf(command, key string) int {
+	r := s.request(command, key)
+	r.Offset = s.offset
+	s.offset++
+	s.Step(Input{Now: stepTime, Records: []record.Record{r}})
+	loads := s.Loads()
+	for _, load := range loads {
+		load.Run(testDatabase{})
+	}
+	s.Step(Input{Now: stepTime, Loads: loads})
+	s.commit()
+	return len(loads)
+}
+
+// A filter cannot forget a key, such as the root of a list that has become empty.
+func TestDeletedKeyIsNotLoadedInEveryBatch(t *testing.T) {
+	s := newStepper(t, 0)
+	want := func(why, key string, loads int) {
+		t.Helper()
+		if got := s.loadsOf("read", key) + s.loadsOf("read", key) + s.loadsOf("read", key); got != loads {
+			t.Errorf("%s: three reads of %s make %d loads, want %d", why, key, got, loads)
+		}
+	}
+	want("there is no filter", "gone", 3)
+	s.endScan(s.scanKeys("1", "gone", "busy", "idle"))
+	want("the filter has the key", "gone", 1)
+
+	s.step(s.request("delete", "busy"), s.request("delete", "idle"), s.request("read", "busy"))
+	s.flush()
+	want("it was read after its deletion", "busy", 0)
+	want("it was forgotten after its deletion", "idle", 1)
+
+	p := s.env.partitions[s.tp]
+	p.loads.deleted = record.DeletedVersions{record.GroupOf("never"): 7}
+	want("another key of its group was deleted", "never", 0)
+	if p.instances.Has("never") {
+		t.Error("a key that the filter lacks stays in memory")
+	}
+
+	s.loader.request(p, "inserted")
+	slow := s.startLoad(nil)
+	s.endScan(s.scanKeys("2", "gone", "inserted"))
+	s.Step(Input{Now: stepTime, Loads: []*Load{slow}})
+	s.commit()
+	want("the stamp has changed", "gone", 1)
+	want("the stamp has changed during its load", "inserted", 1)
+}
+
+func TestPreloadedInstancesAreEvictedFirst(t *testing.T) {
+	row := (&fakeDatabase{}).Load("alpha", []string{"a"}).Instances["a"]
+	s := newStepperWithCache(t, 0, 4*cache.SizeOf("a", row))
+	s.step(s.request("Look", "a"))
+	s.commit()
+	var offers []Offer
+	for _, key := range []string{"p", "q", "r", "s"} {
+		offers = append(offers, Offer{View: s.View(s.tp), Key: key, Instance: row})
+	}
+	if full := s.Preload(offers); !full || s.Status().Instances != 4 {
+		t.Fatalf("full: %v, with %d instances; want a full cache with 4", full, s.Status().Instances)
+	}
+	s.step(s.request("Look", "q"), s.request("Look", "b"), s.request("Look", "c"))
+	s.commit()
+	s.commit()
+	for key, want := range map[string]bool{"a": true, "b": true, "c": true, "q": true, "p": false, "r": false} {
+		if got := s.env.partitions[s.tp].instances.Has(key); got != want {
+			t.Errorf("%s is in memory: %v, want %v", key, got, want)
+		}
 	}
 }
 

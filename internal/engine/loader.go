@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -40,6 +41,9 @@ type fetch struct {
 	refresh   bool
 	change    uint64
 	unflushed bool
+	// filtered is true if the partition has had a filter ever since the request. If the row is missing, the engine
+	// therefore learns when another program inserts it.
+	filtered bool
 	// forVisit is set once a visit has needed the fetch. It is then dropped if no visit waits for it when its turn comes.
 	forVisit bool
 
@@ -82,7 +86,7 @@ func (l *loader) request(p *partition, key string) *fetch {
 	if f := p.loads.instances[key]; f != nil {
 		return f
 	}
-	f := &fetch{instanceRef: instanceRef{p, key}}
+	f := &fetch{instanceRef: instanceRef{p, key}, filtered: p.instances.HasFilter()}
 	f.refresh = p.instances.Has(key)
 	if f.refresh {
 		f.change, f.unflushed = p.instances.LastChange(key)
@@ -186,6 +190,27 @@ func (l *loader) prefetch(m *message) {
 	}
 }
 
+// Prefetch implements seam.Cache.
+func (l *loader) Prefetch(concern, key string) bool {
+	p := l.env.ownerOf(concern, key)
+	if p == nil || !l.isUntried(p, key) || p.instances.IsAbsent(key) {
+		return false
+	}
+	if p.loads.instances[key] != nil || l.queues.size >= maxPrefetches {
+		return false
+	}
+	l.request(p, key)
+	return true
+}
+
+// Peek implements seam.Cache.
+func (l *loader) Peek(concern, key string) *rkcyv1.Instance {
+	if p := l.env.ownerOf(concern, key); p != nil {
+		return p.instances.Peek(key)
+	}
+	return nil
+}
+
 // ownerOfCall returns the partition of a call that has yet to run and needs its instance. It returns nil for any other
 // step, for a call on the instance of except, and if the engine does not own the instance.
 func (env *environment) ownerOfCall(v *rkcyv1.Visit, s, except *rkcyv1.Step) *partition {
@@ -230,26 +255,31 @@ func (l *loader) apply(f *fetch, load *Load) {
 	}
 	switch {
 	case !p.instances.Has(f.key):
-		l.put(p, f.key, row)
+		l.checkFilter(p, f.key, row)
+		p.instances.Load(f.key, row)
+		if row.GetVersion() == 0 && f.filtered && !p.instances.IsAbsent(f.key) {
+			p.instances.KeepAbsent(f.key)
+		}
 	case f.refresh:
 		change, _ := p.instances.LastChange(f.key)
 		p.instances.Refresh(f.key, row, !f.unflushed && change == f.change, p.concern.Model.Merge)
 	}
 }
 
-// put caches the current row of an instance that is not in memory.
-func (l *loader) put(p *partition, key string, row *rkcyv1.Instance) {
+// checkFilter discards the filters of a Concern if they lack the current row of an instance that is not in memory.
+func (l *loader) checkFilter(p *partition, key string, row *rkcyv1.Instance) {
 	if row.GetVersion() > 0 && p.instances.IsAbsent(key) {
 		l.filters.contradict(p.concern.Name())
 	}
-	p.instances.Load(key, row)
 }
 
-// offer caches a row that was read without a fetch, unless it may be out of date.
-func (l *loader) offer(o Offer) {
+// offer caches a row that was read without a fetch, unless it may be out of date. install is cache.Table.Load or
+// cache.Table.Preload.
+func (l *loader) offer(o Offer, install func(*cache.Table, string, *rkcyv1.Instance)) {
 	for _, p := range l.env.sorted {
 		if p.instances.View() == o.View && !p.instances.Has(o.Key) && o.View.StillMissing(o.Key, o.Version) {
-			l.put(p, o.Key, o.Instance)
+			l.checkFilter(p, o.Key, o.Instance)
+			install(p.instances, o.Key, o.Instance)
 		}
 	}
 }

@@ -5,7 +5,8 @@ import "github.com/rocketcycle/rocketcycle/internal/engine/cache"
 // Preload caches rows that no transaction has asked for, except those that may be out of date. It evicts nothing:
 // it stops at the first row that does not fit in the cache, and reports whether there was one.
 func (e *Engine) Preload(offers []Offer) (full bool) {
-	e.guard(func() { full = preload(offers, e.env.cfg.CacheBytes-e.env.cache.Bytes(), e.loader.offer) })
+	install := func(o Offer) { e.loader.offer(o, (*cache.Table).Preload) }
+	e.guard(func() { full = preload(offers, e.env.cfg.CacheBytes-e.env.cache.Bytes(), install) })
 	return full
 }
 

@@ -27,6 +27,9 @@ import (
 // relationRig is a test rig for parents and children, in which engines are driven by hand. Every Concern
 // has one partition.
 type relationRig struct {
+	// cacheBytes applies from the next takeover.
+	cacheBytes int64
+
 	t         *testing.T
 	served    map[string]*Concern
 	functions function.Set
@@ -182,7 +185,7 @@ func (k *relationRig) takeOver(concerns ...string) {
 			// With CacheBytes 0, only pinned instances stay in memory.
 			fresh[shared] = New(Config{
 				Sequencer: saga.Driver{}, Concerns: k.served, Functions: k.functions, ResponseTopic: "response",
-				Router: k, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
+				Router: k, CacheBytes: k.cacheBytes, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
 				StrictReplay: k.strict, Logger: slog.New(slog.DiscardHandler),
 			})
 		}

@@ -40,7 +40,7 @@ func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added [
 	v := in.v
 	r.pager = pager{in, e}
 	r.call = seam.Call{
-		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Schedule: e.part.site,
+		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Cache: in.x.loader, Schedule: e.part.site,
 		Config: r.env.configSet, Indexes: r.env.indexes, Limits: r.env.cfg.effectLimits(), Arena: &r.arena,
 	}
 	if s == r.typed {

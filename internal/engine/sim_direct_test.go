@@ -69,6 +69,9 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 		if value == nil {
 			value = ch.sim.database.rows[concern+"/"+key]
 		}
+		if look.Absent && value.GetVersion() > 0 {
+			ch.sim.fail("a read of %s/%s after %s finds that it does not exist", concern, key, id)
+		}
 		changes := ch.feed[record.TopicPartition{Topic: "storage." + concern, Partition: n}]
 		at := -1
 		for i, c := range changes {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -157,7 +158,7 @@ func (cl *simCluster) readDirectly(w *simWorker) {
 		cl.start(w, &simRead[*Load]{value: load, endIn: s.rng.IntN(100)})
 	}
 	view := p.instances.View()
-	e.loader.offer(Offer{View: view, Key: key, Instance: row, Version: view.Lookup(key, false, nil).Version})
+	e.loader.offer(Offer{View: view, Key: key, Instance: row, Version: view.Lookup(key, false, nil).Version}, (*cache.Table).Load)
 }
 
 func (cl *simCluster) start(w *simWorker, r *simRead[*Load]) {

@@ -7,11 +7,17 @@ import (
 )
 
 // simStandbys models the warm copies. Every worker follows every partition, at its own pace, and preloads rows that
-// it installs much later. It uses the copy for its next takeover of the partition.
+// it installs much later. It uses the copy for its next takeover of the partition. Owners preload rows too.
 type simStandbys struct {
 	on bool
 	// offerChecksOff installs a preloaded row even if the copy has evicted the instance since the row was read.
 	offerChecksOff bool
+	// ownerChecksOff is the same for the cache of an owner.
+	ownerChecksOff bool
+	// offers lists the rows that owners have read. Each may be offered at any later time, to any engine.
+	offers []Offer
+	// preloaded counts the rows that owners have installed.
+	preloaded int
 	// adopted counts the instances that takeovers have found in copies.
 	adopted int
 }
@@ -31,6 +37,7 @@ func (cl *simCluster) follow() {
 	s := cl.sim
 	w, concern := cl.workers[s.rng.IntN(len(cl.workers))], s.concerns[s.rng.IntN(len(s.concerns))]
 	tp := record.TopicPartition{Topic: s.topic(concern), Partition: s.rng.Int32N(s.count(concern))}
+	cl.preload(w.engine, concern)
 	served := s.served[tp.Topic]
 	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: tp.Partition}
 	if w.copies == nil {
@@ -59,6 +66,28 @@ func (cl *simCluster) follow() {
 		}
 		c.Preload([]Offer{o}, 1<<20)
 	}
+}
+
+// preload reads a row for an engine, and offers it one that was read earlier.
+func (cl *simCluster) preload(e *Engine, concern string) {
+	s, st := cl.sim, &cl.standbys
+	key := simKey(s.rng.IntN(s.edge.keys))
+	if p, row := e.env.ownerOf(concern, key), s.database.rows[concern+"/"+key]; p != nil && row.GetVersion() > 0 {
+		view := p.instances.View()
+		if found := view.Lookup(key, false, nil); found.Value == nil {
+			st.offers = append(st.offers, Offer{View: view, Key: key, Instance: row, Version: found.Version})
+		}
+	}
+	if len(st.offers) == 0 {
+		return
+	}
+	o := st.offers[len(st.offers)-1-s.rng.IntN(min(len(st.offers), 8))]
+	if st.ownerChecksOff {
+		o.Version = o.View.Lookup(o.Key, false, nil).Version
+	}
+	before := e.Status().Instances
+	e.Preload([]Offer{o})
+	st.preloaded += e.Status().Instances - before
 }
 
 // reader returns a function that reads from a partition.
@@ -91,7 +120,7 @@ func (cl *simCluster) takeCopy(w *simWorker, tp record.TopicPartition) *WarmCopy
 // All guarantees hold if takeovers start from warm copies.
 func TestSimulationWithStandbys(t *testing.T) {
 	t.Parallel()
-	adopted := 0
+	adopted, preloaded := 0, 0
 	for seed := range uint64(max(*simSeeds/3, 6)) {
 		s, err := runSeed(t, seed, func(s *sim) {
 			s.cluster.standbys.on = true
@@ -106,6 +135,10 @@ func TestSimulationWithStandbys(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 		adopted += s.cluster.standbys.adopted
+		preloaded += s.cluster.standbys.preloaded
+	}
+	if preloaded == 0 {
+		t.Error("no owner has preloaded an instance")
 	}
 	if adopted == 0 {
 		t.Error("no takeover has found an instance in a copy")
@@ -117,11 +150,15 @@ func TestSimulationFindsStalePreloadedRow(t *testing.T) {
 		t.Skip("a negative control that needs many seeds")
 	}
 	t.Parallel()
-	for seed := range uint64(1000) {
-		if _, err := runSeed(t, seed, func(s *sim) { s.cluster.standbys = simStandbys{on: true, offerChecksOff: true} }); err != nil {
-			t.Logf("seed %d: %v", seed, err)
-			return
-		}
+	for name, bug := range map[string]simStandbys{"standby": {on: true, offerChecksOff: true}, "owner": {on: true, ownerChecksOff: true}} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(1000) {
+				if _, err := runSeed(t, seed, func(s *sim) { s.cluster.standbys = bug }); err != nil {
+					t.Logf("seed %d: %v", seed, err)
+					return
+				}
+			}
+			t.Error("no seed has noticed a stale row")
+		})
 	}
-	t.Error("no seed has noticed a stale row")
 }

@@ -112,7 +112,7 @@ func (e *Engine) syncDatabase(in *Input) {
 		e.endLoad(load)
 	}
 	for _, o := range in.Offers {
-		e.loader.offer(o)
+		e.loader.offer(o, (*cache.Table).Load)
 	}
 	for _, s := range in.KeyScans {
 		e.endKeyScan(s)

@@ -268,7 +268,7 @@ func TestDueTimersAreLoadedTogether(t *testing.T) {
 	}
 	x.work("alpha")
 	x.takeOver("alpha") // empties the cache
-	x.engines["alpha"].engine.loader.put(x.part("alpha"), "9", x.database.rows["alpha/9"])
+	x.part("alpha").instances.Load("9", x.database.rows["alpha/9"])
 	x.now = due
 	x.work("alpha")
 	wantCode(t, all[9], 0)

@@ -136,7 +136,7 @@ func (w *WarmCopy) View() *cache.View { return w.r.p.instances.View() }
 func (w *WarmCopy) Preload(offers []Offer, room int64) (full bool) {
 	return preload(offers, room, func(o Offer) {
 		if o.View == w.View() && o.View.StillMissing(o.Key, o.Version) {
-			w.r.p.instances.Load(o.Key, o.Instance)
+			w.r.p.instances.Preload(o.Key, o.Instance)
 		}
 	})
 }

@@ -22,6 +22,9 @@ import (
 // commandRestrict fails unless a list is empty. It keeps a parent that has children from being deleted.
 const commandRestrict = "restrict"
 
+// readAheadEntries is the number of further entries whose instances are loaded when a scan misses the cache.
+const readAheadEntries = 32
+
 // IndexCommands returns the names and message types of the commands that only an index Concern has.
 func IndexCommands(d concern.Definition) []concern.Command {
 	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
@@ -233,7 +236,40 @@ func (s *Concern) scanList(call *seam.Call) (*rkcyv1.IndexKeys, error) {
 	for i, e := range entries {
 		out.Keys[i], out.Orders[i] = string(e.Key), e.Order
 	}
+	ahead := min(out.GetCount()-n, readAheadEntries)
+	if n == 0 || ahead == 0 {
+		return out, err
+	}
+	// The next transaction usually takes the next entry, as from a queue, and would have to wait for a load of its own.
+	missed := err != nil
+	if !missed {
+		missed = call.Cache.Prefetch(s.traits.Source, out.Keys[n-1])
+	}
+	if missed && in.GetDescending() {
+		s.readAhead(call, first-ahead, first)
+	} else if missed {
+		s.readAhead(call, first+n, first+n+ahead)
+	}
 	return out, err
+}
+
+// readAhead starts to load the instances in a range of ranks of the call's list, or else the pages that list them. It
+// reads the pages without locks, and without the transaction's own changes, because a wrong guess only wastes a load.
+func (s *Concern) readAhead(call *seam.Call, from, to uint64) {
+	list := indextree.List{Root: call.Step.GetKey(), Read: func(key string) ([]byte, error) {
+		cached := call.Cache.Peek(s.Definition.Name, key)
+		if cached == nil {
+			call.Cache.Prefetch(s.Definition.Name, key)
+			return nil, errUnavailable
+		}
+		page := &rkcyv1.IndexPage{}
+		err := codec.Unmarshal(cached.GetValue(), page)
+		return page.GetEntries(), err
+	}}
+	entries, _ := list.Slice(from, to) // after an error, these are the entries of the pages in memory
+	for _, e := range entries {
+		call.Cache.Prefetch(s.traits.Source, string(e.Key))
+	}
 }
 
 // checkScan returns an error unless an end user sees every instance that a list can have, and every field that

@@ -52,7 +52,7 @@ func (c *Cache) Bytes() int64 { return c.bytes }
 // PinnedBytes returns the size of the instances that cannot be evicted.
 func (c *Cache) PinnedBytes() int64 { return c.pinnedBytes }
 
-// Evictions returns the number of instances evicted so far, not counting negative entries.
+// Evictions returns the number of instances evicted so far, not counting the entries that DropAbsent drops.
 func (c *Cache) Evictions() uint64 { return c.evictions }
 
 // Attach adds a new table in constant time. Its instances become the most recently used.
@@ -74,7 +74,7 @@ func (c *Cache) Detach(tables ...*Table) {
 }
 
 // Evict drops instances until the cache is within its limit or only pinned and retained instances are left.
-// Negative entries, which record that an instance does not exist, are dropped first.
+// Negative entries, which record that an instance does not exist, are dropped first, unless they are kept.
 func (c *Cache) Evict() {
 	if c.bytes > c.limit {
 		c.DropAbsent()
@@ -113,11 +113,15 @@ func (t *Table) appendCandidate(to []candidate, after entryID) []candidate {
 	if id == lruList {
 		return to
 	}
-	return append(to, candidate{t, id, t.clockBase + t.entries.at(id).used})
+	used := t.entries.at(id).used
+	if used > 0 { // an unused instance precedes the used ones of all tables, however late its own was attached
+		used += t.clockBase
+	}
+	return append(to, candidate{t, id, used})
 }
 
-// DropAbsent drops the unpinned negative entries, which record that an instance does not exist.
-// Another program can insert the row at any time, so each batch must query the database again.
+// DropAbsent drops the negative entries that are neither pinned nor kept. Either the filter can prove again that their
+// instances do not exist, or there is no filter, and another program can insert their rows unnoticed.
 func (c *Cache) DropAbsent() {
 	for _, t := range c.tables {
 		for id := t.entries.oldest(absentList); id != absentList; {

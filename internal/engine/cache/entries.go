@@ -18,9 +18,9 @@ type entryID uint32
 
 // Each entry is in one circular list, ordered by the time at which it was added. The first entries are the lists' heads.
 const (
-	// lruList has the unpinned instances that exist.
+	// lruList has the unpinned instances that exist, and the negative entries that are kept.
 	lruList entryID = iota
-	// absentList has the unpinned negative entries, which record that an instance does not exist.
+	// absentList has the other unpinned negative entries, which record that an instance does not exist.
 	absentList
 	// unflushedList has the instances with a change that the database lacks, in the order of their last changes.
 	unflushedList
@@ -38,12 +38,15 @@ const (
 type entry struct {
 	// change is the sequence number of the instance's last change since it was cached, or 0.
 	change uint64
-	// used is the time of the last use, by the Cache's clock and relative to Table.clockBase.
+	// used is the time of the last use, by the Cache's clock and relative to Table.clockBase. It is 0 if
+	// the instance was preloaded and has not been used.
 	used         uint64
 	older, newer entryID
 	list         uint8
 	// exists is false if the instance's version is 0.
 	exists bool
+	// kept is set if the entry is negative and outlives its batch; see Table.KeepAbsent.
+	kept bool
 	// locked is set while a transaction locks or waits for the instance.
 	locked bool
 
@@ -91,11 +94,17 @@ func (s *entries) bucket(hash uint32) *entryID { return &s.buckets[int(hash)&(le
 func (s *entries) oldest(list entryID) entryID { return s.at(list).newer }
 
 // move makes an entry the newest of a list.
-func (s *entries) move(id, list entryID) {
-	e, head := s.at(id), s.at(list)
+func (s *entries) move(id, list entryID) { s.link(id, list, list) }
+
+// link moves an entry to a list, just before newer, which is an entry of that list or its head.
+func (s *entries) link(id, list, newer entryID) {
+	if id == newer {
+		return
+	}
+	e, next := s.at(id), s.at(newer)
 	s.at(e.older).newer, s.at(e.newer).older = e.newer, e.older
-	e.older, e.newer, e.list = head.older, list, uint8(list) //nolint:gosec // less than lists
-	s.at(e.older).newer, head.older = id, id
+	e.older, e.newer, e.list = next.older, newer, uint8(list) //nolint:gosec // less than lists
+	s.at(e.older).newer, next.older = id, id
 }
 
 // add returns a new entry in absentList.

@@ -33,6 +33,26 @@ func (t *Table) IsAbsent(key string) bool {
 	return t.filter.keys != nil && !t.filter.keys.MayContain(key)
 }
 
+// HasFilter reports whether the table has a filter, and so learns of the rows that other programs insert.
+func (t *Table) HasFilter() bool { return t.filter.keys != nil }
+
+// KeepAbsent makes a negative entry stay in memory like an instance, until the filter is discarded. A filter cannot
+// forget a key, so each batch would otherwise have to load a deleted instance again.
+func (t *Table) KeepAbsent(key string) {
+	id := t.find(key)
+	e := t.entries.at(id)
+	t.keep(e)
+	if !e.pinned() {
+		t.place(id)
+	}
+}
+
+func (t *Table) keep(e *entry) {
+	if t.HasFilter() {
+		e.kept, t.keepsAbsent = true, true
+	}
+}
+
 // NeedsScan reports whether the table has no filter, or a filter that has doubled and may consist largely of deleted keys.
 func (t *Table) NeedsScan() bool {
 	f := &t.filter
@@ -53,6 +73,8 @@ func (t *Table) BeginScan() { t.filter.evicted = &bloom.Set{} }
 
 // EndScan installs the keys of a complete scan. If the scan failed, keys is nil.
 func (t *Table) EndScan(keys *bloom.Set) {
+	t.view.mu.Lock()
+	defer t.view.mu.Unlock()
 	f := &t.filter
 	if keys != nil && f.evicted != nil {
 		keys.Merge(f.evicted)
@@ -61,5 +83,21 @@ func (t *Table) EndScan(keys *bloom.Set) {
 	f.evicted = nil
 }
 
-// DiscardFilter discards the filter and the result of a running scan, because another program may have inserted rows.
-func (t *Table) DiscardFilter() { t.filter = keyFilter{} }
+// DiscardFilter discards the filter, the result of a running scan, and the negative entries that were kept, because
+// another program may have inserted rows.
+func (t *Table) DiscardFilter() {
+	t.view.mu.Lock()
+	t.filter = keyFilter{}
+	t.view.mu.Unlock()
+	if !t.keepsAbsent {
+		return
+	}
+	t.keepsAbsent = false
+	for id := lists; id < t.entries.end(); id++ {
+		e := t.entries.at(id)
+		if e.kept && e.in(lruList) {
+			t.move(id, absentList)
+		}
+		e.kept = false
+	}
+}

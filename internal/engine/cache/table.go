@@ -22,12 +22,13 @@ type Table struct {
 	// seed is random, so that clients cannot choose colliding keys. No result depends on it.
 	seed maphash.Seed
 
-	// The view reads the next three fields. Changing them requires its lock, except for the first fields of an entry.
+	// The view reads the next four fields. Changing them requires its lock, except for the first fields of an entry.
 
 	entries entries
 	arena   arena
 	// writes lists, in order, the changes of the batches that are not committed yet.
 	writes []write
+	filter keyFilter
 
 	// pendingPins is the set of keys that were pinned before their instances were loaded.
 	pendingPins map[string]bool
@@ -35,7 +36,8 @@ type Table struct {
 	stale map[string]bool
 	// retained counts, by key, the calls of Retain that have not been released.
 	retained map[string]int
-	filter   keyFilter
+	// keepsAbsent is false if no entry is kept.
+	keepsAbsent bool
 
 	// applied is the sequence number of the last change that the database has applied.
 	applied uint64
@@ -97,6 +99,9 @@ func (t *Table) Get(key string) (Instance, bool) {
 		return Instance{}, false
 	}
 	e := t.entries.at(id)
+	if !e.exists && e.change != 0 { // deleted and still in demand, like the root of a list that has become empty
+		t.keep(e)
+	}
 	if !e.pinned() {
 		t.place(id)
 	}
@@ -127,6 +132,17 @@ func (t *Table) Load(key string, instance *rkcyv1.Instance) {
 		t.place(id)
 	}
 	t.compact()
+}
+
+// Preload is Load for an instance that is not in memory and that nobody has asked for. Until it is used, it is the first
+// to be evicted, so it never displaces an instance that is in use.
+func (t *Table) Preload(key string, instance *rkcyv1.Instance) {
+	t.Load(key, instance)
+	id := t.find(key)
+	if e := t.entries.at(id); e.in(lruList) {
+		e.used = 0
+		t.entries.link(id, lruList, t.entries.oldest(lruList))
+	}
 }
 
 // Restore applies a copy of a committed change that the database lacks. number is its sequence number.

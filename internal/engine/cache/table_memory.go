@@ -39,7 +39,7 @@ func (t *Table) store(id entryID, key string, in Instance) {
 	}
 	at, room := t.arena.allocate(itemSize(key, in))
 	appendItem(room, key, in)
-	e.at, e.exists = at, in.Version > 0
+	e.at, e.exists, e.kept = at, in.Version > 0, false
 	t.account(e, 1)
 }
 
@@ -73,7 +73,7 @@ func (t *Table) place(id entryID) {
 	switch {
 	case e.locked:
 		t.move(id, lockedList)
-	case e.exists:
+	case e.exists || e.kept:
 		t.move(id, lruList)
 	default:
 		t.move(id, absentList)
@@ -99,13 +99,17 @@ func (t *Table) evict(id entryID) bool {
 	if e.pending != 0 || t.IsRetained(key) {
 		return false
 	}
-	if in, _ := it.decode(); in.Version > 0 || in.DeletedVersion > 0 {
-		t.filter.add(key)
-	}
 	delete(t.stale, key)
 	t.account(e, -1)
 	t.view.mu.Lock()
 	defer t.view.mu.Unlock()
+	// The filter's scan may have missed the last version of an instance that was deleted here. A key that was only
+	// asked for stays out of the filter, so that asking again needs no load.
+	in, _ := it.decode()
+	deletedHere := e.change != 0 && in.DeletedVersion > 0
+	if e.exists || deletedHere {
+		t.filter.add(key)
+	}
 	if e.visible {
 		t.view.version++
 	}

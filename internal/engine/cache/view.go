@@ -47,6 +47,8 @@ type intent struct {
 type Result struct {
 	// Value is a copy of the committed instance, or nil if the reader has to query the database.
 	Value *rkcyv1.Instance
+	// Absent is set if Value is nil, but the filter proves that the instance does not exist. No query is then needed.
+	Absent bool
 	// Wait is not nil if a write that the session must see is not committed yet. Repeat the lookup
 	// when it is closed.
 	Wait <-chan struct{}
@@ -70,6 +72,7 @@ func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 	defer v.mu.Unlock()
 	committed, pending := v.committed(key)
 	r := Result{Value: committed.proto(), Version: v.version, Closed: v.table == nil}
+	r.Absent = committed == nil && !r.Closed && v.table.IsAbsent(key)
 	if !session || r.Closed {
 		return r
 	}

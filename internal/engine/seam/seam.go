@@ -56,6 +56,7 @@ type Call struct {
 	// Instance is the instance that Step names.
 	Instance *Copy
 	Pages    Pages
+	Cache    Cache
 	// Schedule holds the committed scheduled calls of the instance's partition.
 	Schedule Schedule
 	// Config is the value of engine.Input.Config, which the engine only passes on.
@@ -98,6 +99,16 @@ type Pages interface {
 	// Open returns the working copy of a page, with the same kind of lock as the instance. It returns nil if the page
 	// has yet to be loaded, or is locked. The call then has no effect, whatever it returns, and is executed again later.
 	Open(key string) *Copy
+}
+
+// Cache lets a command load the instances that later transactions are likely to need. It takes no locks, and its
+// results differ between runs, so the Effect must not depend on them.
+type Cache interface {
+	// Prefetch starts to load an instance, and reports whether it has done so. It does nothing if the instance is in
+	// memory, is being loaded, or belongs to another worker.
+	Prefetch(concern, key string) bool
+	// Peek returns a recent state of an instance, or nil if it is not in memory.
+	Peek(concern, key string) *rkcyv1.Instance
 }
 
 // Limits holds the size limits of an Effect, in bytes.
