@@ -163,16 +163,12 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 			x.env.cfg.EdgeWaiters, p.concern.Name(), key), protocol.Target(v)))
 	case decision == locktable.Die:
 		x.env.stats.Restarts++
-		x.release(v, false)
-		restart := protocol.Restart(v)
 		if target := protocol.Target(v); write && hasRead(v, target) { // take the exclusive lock first next time
 			hint := protocol.Hint(target)
 			hint.Access = rkcyv1.Access_ACCESS_WRITE
-			restart.Upgrades = append(restart.Upgrades, hint)
+			v.Upgrades = append(v.Upgrades, hint)
 		}
-		// The transaction has died and released its locks. Queue its restart placeholder, and check at once
-		// whether its turn has come: it may have been blocked only by the locks that were just released.
-		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: restart, Key: key, Write: write, Placeholder: true}))
+		x.restartInTurn(p, v, key, write)
 	case protocol.CanShed(v) && p.locks.WaiterBytes() > limit:
 		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later",
 			limit>>20)
@@ -185,6 +181,18 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 			x.scheduleWake(p, s)
 		}
 	}
+}
+
+// restartInTurn aborts the attempt of v, which has lost an instance of p to another transaction. The next attempt starts
+// when its turn comes there.
+func (x *executor) restartInTurn(p *partition, v *rkcyv1.Visit, key string, write bool) {
+	// The transaction keeps the turns that it has. The placeholders behind it would only follow it here, at the price
+	// of an attempt each.
+	next := protocol.Restart(v)
+	next.Turns, v.Turns = v.Turns, nil
+	x.release(v, false)
+	// Its turn may come at once, if only the locks that it has just released were in the way.
+	x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: next, Key: key, Write: write, Placeholder: true}))
 }
 
 // fillsEdge reports whether the edge of v already waits for as many writers of an instance as it may. Unlike other
@@ -221,7 +229,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 			x.loader.request(p, s.Key()).entry = s
 			return
 		}
-		w := p.locks.Next(s)
+		w := p.locks.Next(s, x.env.nowMs+x.env.cfg.turnMs)
 		if w == nil {
 			break
 		}
@@ -232,7 +240,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 		case w.Err != nil:
 			x.rejectInvalid(p, v, w.Err)
 		case w.Placeholder:
-			x.start(p, v)
+			x.beginTurn(p, v)
 		case protocol.DeadlineMs(v) < x.env.nowMs:
 			x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		case accessChanged(p, w):
@@ -242,6 +250,15 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 		}
 	}
 	p.locks.Free(s)
+}
+
+// beginTurn starts the attempt of a placeholder that has got its turn in p.
+func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
+	if x.env.cfg.turnsOff {
+		p.locks.EndTurns(txn.ID(v.GetTxn().GetId()), v.GetAttempt(), func(*locktable.Entry) {})
+	}
+	protocol.AddTurn(v, p.self)
+	x.start(p, v)
 }
 
 // accessChanged reports whether a waiter has asked for the wrong kind of lock (shared or exclusive). That

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -10,6 +11,7 @@ import (
 
 // Values of Condition.Reason. Each has an entry in docs/runbooks/partition-stalled.md.
 const (
+	ReasonContention     = "contention"
 	ReasonDatabaseBehind = "database_behind"
 	ReasonLockOverdue    = "lock_overdue"
 	ReasonSequenceGap    = "sequence_gap"
@@ -32,7 +34,12 @@ const databaseGrace = 10 * time.Second
 // Conditions returns the conditions that follow from the engine's current state, at most one for
 // each partition and reason. The worker calls it twice a second.
 func (e *Engine) Conditions() (out []Condition) {
+	earlier := e.observed
+	e.observed = e.env.stats
 	for _, p := range e.env.sorted {
+		if key, count := p.locks.Contended(e.env.nowMs, contendedAfter); count >= contendedWaiters {
+			out = append(out, e.contention(p, key, &earlier))
+		}
 		if c, ok := e.env.gapCondition(p); ok {
 			out = append(out, c)
 		}
@@ -63,6 +70,40 @@ func (e *Engine) Conditions() (out []Condition) {
 		}
 	}
 	return out
+}
+
+// An instance is reported as contended once contendedWaiters transactions have waited for it for contendedAfter. A burst
+// that drains sooner needs no operator, and fewer waiters point to a holder that is stuck.
+const (
+	contendedWaiters = 10
+	contendedAfter   = 5 * time.Second
+)
+
+// contention describes a contended instance. A transaction keeps others waiting only while it waits for a load or makes
+// a hop, so the engine's work since the earlier statistics shows which is to blame.
+func (e *Engine) contention(p *partition, key string, earlier *Stats) Condition {
+	var causes, remedies []string
+	if e.loader.fetches > 0 || e.env.stats.Reruns > earlier.Reruns {
+		causes = append(causes, "loads from the database")
+		remedies = append(remedies, "check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")
+	}
+	switch hops := e.env.stats.Hops > earlier.Hops; {
+	case hops && e.env.logRouting:
+		causes = append(causes, "hops through the log")
+		remedies = append(remedies, "remove \"routing: log\" from the platform file")
+	case hops:
+		causes = append(causes, "hops between workers")
+		remedies = append(remedies, "give the instances of these transactions a common partition key, or run one active processor")
+	case len(causes) == 0:
+		causes = append(causes, "a transaction that is held up in another partition")
+		remedies = append(remedies, "fix any other problem and resume paused partitions; \"txn list\" shows where it waits")
+	}
+	return Condition{
+		Partition: p.tp, Reason: ReasonContention, Grace: time.Second,
+		Cause: fmt.Sprintf("transactions wait for %s %q for more than %v, because they take turns and each waits for %s",
+			p.concern.Name(), key, contendedAfter, strings.Join(causes, " and for ")),
+		Remedy: strings.Join(remedies, "; "),
+	}
 }
 
 // lockOverdueAfter is the age at which a lock is reported as overdue. It is fixed, because a lock

@@ -97,17 +97,21 @@ type Config struct {
 	limits sizeLimits
 	// waitingBytes bounds the waiters of a partition, and separately its timers.
 	waitingBytes int64
-	// Each of these flags disables a safety mechanism, so that tests can verify that the simulation
+	// turnMs is the time after which a turn to restart no longer holds other transactions back.
+	turnMs int64
+	// Each of these flags disables a mechanism, so that tests can verify that the simulation
 	// detects the resulting bug.
 	locksOff, overtakingOff, cutNumbersOff, sizesOff bool
 	keyLookupsOff, keyBoundsOff, evictUnflushedKeys  bool
 	progressOff, outcomesOff, relayEpochsOff         bool
+	turnsOff                                         bool
 }
 
 const (
 	defaultWaitingBytes     = 64 << 20
 	defaultIdempotencyBytes = 64 << 20
 	defaultStateRecords     = 20_000
+	defaultTurnMs           = 1000
 )
 
 func (c Config) withDefaults() Config {
@@ -118,6 +122,7 @@ func (c Config) withDefaults() Config {
 	c.IdempotencyFilterBytes = cmp.Or(c.IdempotencyFilterBytes, defaults.IdempotencyFilterBytes)
 	c.limits.record = cmp.Or(c.limits.record, c.RecordBytes, defaultRecordBytes)
 	c.waitingBytes = cmp.Or(c.waitingBytes, defaultWaitingBytes)
+	c.turnMs = cmp.Or(c.turnMs, defaultTurnMs)
 	c.locksOff = c.locksOff || failpoint.Off(failpoint.Locks)
 	c.cutNumbersOff = c.cutNumbersOff || failpoint.Off(failpoint.CutNumbers)
 	if c.IdempotencyWindow == nil {

@@ -57,7 +57,7 @@
 // The state of a partition is divided among parts, each of which persists itself in the state log:
 //
 //	cache        instances, unflushed changes and the view for direct reads
-//	locktable    locks, write intents and waiters
+//	locktable    locks, write intents, waiters and turns to restart
 //	timers       visits that wait for a time, an external call or an operator
 //	idempotency  records of idempotency keys
 //	statelog     the state log itself

@@ -29,6 +29,8 @@ type Engine struct {
 	flights []flight
 	// ticking is set if the engine has halted during a Tick.
 	ticking bool
+	// observed holds the statistics at the last call of Conditions.
+	observed Stats
 	// violation is the invariant that has failed, or nil.
 	violation *invariant.Violation
 }

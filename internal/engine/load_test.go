@@ -44,8 +44,8 @@ func TestMissBlocksNoOtherTransaction(t *testing.T) {
 	x.rest()
 	wantCode(t, cached, 0)
 	x.wantWaiting(command, function, unhinted)
-	if n := x.part("alpha").locks.Entries(); n > 0 {
-		t.Errorf("%d instances are locked during the load", n)
+	if n := x.part("alpha").locks.Holders(); n > 0 {
+		t.Errorf("%d transactions hold locks during the load", n)
 	}
 	x.releaseLoads()
 	for _, s := range []*simTxn{command, function, unhinted} {

@@ -14,13 +14,17 @@ import (
 // maxReroutes is the number of tries after which a visit that arrives at the wrong partition fails.
 const maxReroutes = 10
 
-// release commits or aborts the locks of a visit's attempt. It returns the markers that it has sent as messages, which are
-// valid until the next release.
+// release commits or aborts the locks of a visit's attempt, and ends its turns. It returns the markers that it has sent to
+// participants as messages, which are valid until the next release.
 func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 	x.sent = x.sent[:0]
 	x.out.origin.Follow(v)
+	turns := v.GetTurns()
+	v.Turns = nil
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
-		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, CutNumber: x.out.cutNumber}
+		return &rkcyv1.Marker{
+			TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, CutNumber: x.out.cutNumber, EndsTurns: len(turns) > 0,
+		}
 	}
 	for _, at := range v.GetParticipants() {
 		if x.resolveLocally(at, marker()) {
@@ -29,6 +33,15 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 		m := marker()
 		x.out.sendMarker(at, m)
 		x.sent = append(x.sent, driver.SentMarker{To: at, Marker: m})
+	}
+	for _, at := range turns {
+		// A participant has its marker already, and a repartitioning forgets the turns of the partitions that it retires.
+		if protocol.IsParticipant(v, at.GetTopic(), at.GetPartition()) || !x.env.isCurrent(at) {
+			continue
+		}
+		if !x.resolveLocally(at, marker()) {
+			x.out.sendMarker(at, marker())
+		}
 	}
 	return x.sent
 }
@@ -90,6 +103,9 @@ func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (s
 // and releases its locks. A repeated marker does nothing. resolveLocks returns false if the batch has
 // filled up during a commit; the remaining locks then stay until the marker is applied again.
 func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
+	if m.GetEndsTurns() {
+		p.locks.EndTurns(txn.ID(m.GetTxnId()), m.GetAttempt(), func(s *locktable.Entry) { x.scheduleWake(p, s) })
+	}
 	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Entry) bool {
 		if m.GetCommit() && x.out.mustPause() {
 			return false
@@ -146,6 +162,7 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {
 		return at.GetTopic() == "" || at.GetPartition() < 0
 	})
+	v.Turns = nil // they may be as invalid, and expire anyway
 	if v.GetTxn().GetReplyTo().GetPartition() < 0 {
 		v.Txn.ReplyTo = nil
 	}

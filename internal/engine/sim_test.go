@@ -189,7 +189,9 @@ type simCluster struct {
 	// If slowSender is true, the first worker delivers its effects only in the last fifth of each
 	// slowSenderPeriod, so that barriers have time to overtake its markers.
 	slowSender bool
-	standbys   simStandbys
+	// If endlessTurns is true, turns to restart do not expire; see turnMs.
+	endlessTurns bool
+	standbys     simStandbys
 }
 
 // simBrokers models Kafka.
@@ -404,7 +406,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 		sim: s, lanes: map[record.TopicPartition]*simLane{}, txns: map[txn.ID]*simTxn{},
 		reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{},
 	}
-	s.cluster, s.relays = simCluster{sim: s}, simRelays{sim: s, on: seed%2 == 0}
+	s.cluster, s.relays = simCluster{sim: s, endlessTurns: seed%4 < 2}, simRelays{sim: s, on: seed%2 == 0}
 	s.brokers = simBrokers{
 		sim: s, log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
 		journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
@@ -517,7 +519,7 @@ func (cl *simCluster) newEngine() *Engine {
 		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff, relayEpochsOff: cl.sim.bugs.relayEpochsOff,
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8,
 		keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
-		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed,
+		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, turnMs: cl.turnMs(),
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	if cl.sim.relays.on {                                                           // engines need not agree on what is hot
@@ -529,6 +531,15 @@ func (cl *simCluster) newEngine() *Engine {
 		cl.sim.programs.install(e)
 	}
 	return e
+}
+
+// turnMs returns Config.turnMs. Expiry would hide a turn that is never ended, or a deadlock among turns, so half of the runs
+// do without. A repartitioning relies on it, because it drops the markers for retired partitions.
+func (cl *simCluster) turnMs() int64 {
+	if cl.endlessTurns && !cl.sim.moving.on && !cl.sim.table {
+		return 1 << 50
+	}
+	return 0
 }
 
 func (s *sim) say(format string, args ...any) {

@@ -35,6 +35,8 @@ type Stats struct {
 	LockWaits uint64
 	// Restarts counts the attempts that wait-die aborted.
 	Restarts uint64
+	// Reruns counts the runs that a cache miss has ended.
+	Reruns uint64
 	// Shed counts the transactions that were rejected because a memory limit was reached.
 	Shed        uint64
 	DeadLetters uint64
@@ -92,7 +94,7 @@ func (s Stats) Add(o Stats) Stats {
 		Replays: s.Replays + o.Replays, Mismatches: s.Mismatches + o.Mismatches,
 		Changes:   s.Changes + o.Changes,
 		Committed: s.Committed + o.Committed, Aborted: s.Aborted + o.Aborted,
-		LockWaits: s.LockWaits + o.LockWaits, Restarts: s.Restarts + o.Restarts,
+		LockWaits: s.LockWaits + o.LockWaits, Restarts: s.Restarts + o.Restarts, Reruns: s.Reruns + o.Reruns,
 		Shed: s.Shed + o.Shed, DeadLetters: s.DeadLetters + o.DeadLetters, Panics: s.Panics + o.Panics,
 		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats, KeyLookups: s.KeyLookups + o.KeyLookups,
 		Expired: s.Expired + o.Expired, Ended: ended, Traffic: s.Traffic.add(o.Traffic),

@@ -7,6 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -195,6 +196,7 @@ func (e *Engine) tick() {
 		e.crashes.review(p)
 		e.out.expireCancels(p)
 		x.expireWaiters(p)
+		p.locks.ExpireTurns(e.env.nowMs, func(s *locktable.Entry) { x.scheduleWake(p, s) })
 		x.loads.expire(p, x.rejectOverdue)
 		if last := &p.checkpoints.snapshotMs; *last == 0 || *last > e.env.nowMs {
 			*last = e.env.nowMs

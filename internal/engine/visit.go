@@ -103,6 +103,9 @@ func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.
 func (x *executor) suspend(r *run) {
 	p, v := r.p, r.v
 	v.Target = r.targetOf(r.nextCall())
+	if e := r.find(v.GetTarget()); e != nil && r.misses(e) {
+		x.env.stats.Reruns++
+	}
 	r.gather()
 	err := x.env.cfg.checkVisit(v)
 	for _, e := range r.opened {
@@ -125,17 +128,32 @@ func (x *executor) suspend(r *run) {
 func (x *executor) reload(r *run) {
 	var fetches []*fetch
 	var needed []instanceRef
+	var contended *entry
 	for _, e := range r.entries {
 		if e.part != nil {
 			needed = append(needed, instanceRef{e.part, e.key})
 		}
-		if r.misses(e) {
-			fetches = append(fetches, x.loader.request(e.part, e.key))
+		if !r.misses(e) {
+			continue
+		}
+		f := x.loader.request(e.part, e.key)
+		fetches = append(fetches, f)
+		if contended == nil && f.isAwaited() {
+			contended = e
 		}
 	}
 	r.discard()
 	r.v.Reloads++
-	x.awaitLoads(r.p, r.v, fetches, needed)
+	x.env.stats.Reruns++
+	// Single commands must keep their order, and awaitLoads sheds what exceeds the limit.
+	if contended == nil || r.unit.GetFunction() == "" || contended.part.locks.WaiterBytes() > x.env.cfg.waitingBytes {
+		x.awaitLoads(r.p, r.v, fetches, needed)
+		return
+	}
+	// Functions that miss the same instance are likely to miss the next one together too, as all buyers of the best seat
+	// do. If each load resumed them all, every commit would rerun all the others.
+	r.v.Target = protocol.Hint(contended.first)
+	x.restartInTurn(contended.part, r.v, contended.key, contended.first.GetAccess() == rkcyv1.Access_ACCESS_WRITE)
 }
 
 // discard removes the calls of a run from its visit. No earlier visit of the attempt may have made calls.

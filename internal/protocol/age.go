@@ -24,6 +24,9 @@ func AgeOf(v *rkcyv1.Visit) Age {
 }
 
 // Older reports whether a is older than b.
-func (a Age) Older(b Age) bool {
-	return cmp.Or(cmp.Compare(a.SubmitMs, b.SubmitMs), bytes.Compare(a.ID[:], b.ID[:]), cmp.Compare(a.Attempt, b.Attempt)) < 0
+func (a Age) Older(b Age) bool { return a.Compare(b) < 0 }
+
+// Compare orders ages, the oldest first.
+func (a Age) Compare(b Age) int {
+	return cmp.Or(cmp.Compare(a.SubmitMs, b.SubmitMs), bytes.Compare(a.ID[:], b.ID[:]), cmp.Compare(a.Attempt, b.Attempt))
 }

@@ -99,5 +99,10 @@ func ErrDeadline(v *rkcyv1.Visit) *txn.Error {
 	} else if unit := Unit(v); unit != nil {
 		next = unit
 	}
-	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before %s could run%s", Describe(next), describeRollback(v))
+	err := txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before %s could run%s", Describe(next), describeRollback(v))
+	if HasEffects(v) {
+		return err
+	}
+	// The code alone leaves clients in doubt, because proxies and gRPC itself use it too.
+	return err.With(errdetail.Outcome, errdetail.OutcomeNone)
 }

@@ -14,7 +14,7 @@ func VisitSize(v *rkcyv1.Visit) int {
 	for _, s := range slices.Concat(v.GetConstraints(), v.GetHints(), v.GetUpgrades()) {
 		n += StepSize(s)
 	}
-	for _, at := range v.GetParticipants() {
+	for _, at := range slices.Concat(v.GetParticipants(), v.GetTurns()) {
 		n += len(at.GetTopic()) + FieldOverhead
 	}
 	return n

@@ -54,7 +54,18 @@ func Placement(v *rkcyv1.Visit) *rkcyv1.Step { return Place(Instance(v)) }
 
 // IsParticipant reports whether the transaction of v holds a lock in the given partition.
 func IsParticipant(v *rkcyv1.Visit, topic string, partition int32) bool {
-	return slices.ContainsFunc(v.GetParticipants(), func(p *rkcyv1.Participant) bool {
+	return containsPartition(v.GetParticipants(), topic, partition)
+}
+
+// AddTurn notes that the transaction of v has got a turn in a partition.
+func AddTurn(v *rkcyv1.Visit, at *rkcyv1.Participant) {
+	if !containsPartition(v.GetTurns(), at.GetTopic(), at.GetPartition()) {
+		v.Turns = append(v.Turns, at)
+	}
+}
+
+func containsPartition(list []*rkcyv1.Participant, topic string, partition int32) bool {
+	return slices.ContainsFunc(list, func(p *rkcyv1.Participant) bool {
 		return p.GetPartition() == partition && p.GetTopic() == topic
 	})
 }

@@ -80,7 +80,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 			return err
 		}
 	}
-	for _, p := range v.GetParticipants() {
+	for _, p := range slices.Concat(v.GetParticipants(), v.GetTurns()) {
 		if p.GetTopic() == "" || p.GetPartition() < 0 {
 			return fmt.Errorf("invalid participant %q[%d]: the topic must be set and the partition must not be negative",
 				p.GetTopic(), p.GetPartition())

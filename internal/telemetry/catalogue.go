@@ -162,6 +162,7 @@ func Catalogue() []Metric {
 		{"rkcy.lock.waits", counter, "{visit}", processor, nil, "Visits that had to wait for a lock."},
 		{"rkcy.restarts", counter, "{attempt}", processor, nil,
 			"Attempts that wait-die aborted, so that the transaction released its locks and started again."},
+		{"rkcy.reruns", counter, "{run}", processor, nil, "Runs of transactions that a cache miss ended, so that they ran again after a load."},
 		{"rkcy.expired", counter, "{transaction}", processor, nil, "Transactions whose deadline passed while they were waiting."},
 		{"rkcy.processor.shed", counter, "{transaction}", processor, nil,
 			"Transactions rejected because too many changes were waiting for the database, or too many visits for locks."},

@@ -94,6 +94,9 @@ export function leavesDoubt(error: EdgeError): boolean {
   if (error.info["outcome"] === "unknown" || error.info["saga"] === "stuck") {
     return true;
   }
+  if (error.info["outcome"] === "none") {
+    return false;
+  }
   const inconclusive = [Code.Unknown, Code.Internal, Code.Canceled, Code.DataLoss, Code.Unavailable, Code.DeadlineExceeded];
   return error.retryAfterMs === undefined && inconclusive.includes(error.code) && !isFinal(error);
 }

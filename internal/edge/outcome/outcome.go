@@ -76,7 +76,7 @@ func LeavesDoubt(st *status.Status) bool {
 	switch st.Code() {
 	case codes.Unknown, codes.Internal, codes.Canceled, codes.DataLoss, codes.Unavailable, codes.DeadlineExceeded:
 		_, requested := RetryDelay(st)
-		return !requested && !IsFinal(st)
+		return !requested && !IsFinal(st) && details[errdetail.Outcome] != errdetail.OutcomeNone
 	default:
 		return false
 	}

@@ -16,11 +16,6 @@ type Request struct {
 	// Senior is set if the transaction may have waited or run elsewhere before. It then queues ahead of
 	// younger waiters that have no lock, so that its earlier wait counts and its own locks are released sooner.
 	Senior bool
-	// Placeholder marks the restart placeholder of a transaction that wait-die aborted here. It
-	// takes no lock, and only waits for its turn to restart. Its turn comes when no older holder is
-	// left. Younger holders are ignored: the restarted transaction is allowed to wait for them, and
-	// a stream of young readers must not starve it.
-	Placeholder bool
 	// SingleRead marks a transaction that does nothing but read this instance. It takes no lock, so
 	// it blocks no other transaction. It waits for the holder of an exclusive lock, but runs ahead
 	// of all other waiters.
@@ -62,8 +57,7 @@ type Waiting[W any] struct {
 // Ask applies wait-die to a request and returns the decision. It does not modify the queue.
 func (q *Queue[W]) Ask(r Request) Decision {
 	upgrade := q.holds(r.Age)
-	queued := !upgrade && slices.ContainsFunc(q.waiters, func(w Waiting[W]) bool { return !w.Placeholder && !w.SingleRead }) &&
-		!r.SingleRead
+	queued := !upgrade && !r.SingleRead && slices.ContainsFunc(q.waiters, func(w Waiting[W]) bool { return !w.SingleRead })
 	if !queued && !q.conflicts(r) {
 		return Granted
 	}
@@ -79,7 +73,7 @@ func (q *Queue[W]) Ask(r Request) Decision {
 	}
 	if queued {
 		for _, w := range q.waiters {
-			if !w.Placeholder && !w.SingleRead && !r.Age.Older(w.Age) {
+			if !w.SingleRead && !r.Age.Older(w.Age) {
 				return Die
 			}
 		}
@@ -102,7 +96,7 @@ func (q *Queue[W]) Grant(r Request) {
 // its transaction.
 func (q *Queue[W]) Enqueue(r Request, value W) {
 	w := Waiting[W]{Request: r, Value: value}
-	if r.SingleRead || q.holds(r.Age) && !r.Placeholder {
+	if r.SingleRead || q.holds(r.Age) {
 		q.waiters = slices.Insert(q.waiters, 0, w)
 		return
 	}
@@ -114,10 +108,9 @@ func (q *Queue[W]) Enqueue(r Request, value W) {
 }
 
 // overtakes reports whether r may queue ahead of w. A waiter that holds a lock is never overtaken, because it
-// must not wait for an older transaction. The placeholder of a reader keeps its place: it may have died because
-// of a writer in the queue, and would restart and die again at once if it were ahead of that writer.
+// must not wait for an older transaction.
 func (r Request) overtakes(w Request) bool {
-	return (r.Write || !r.Placeholder) && !w.HoldsOther && !w.SingleRead && r.Age.Older(w.Age)
+	return !w.HoldsOther && !w.SingleRead && r.Age.Older(w.Age)
 }
 
 // Release removes an attempt from the holders, and reports whether it held the lock.
@@ -167,6 +160,6 @@ func (q *Queue[W]) holds(age protocol.Age) bool {
 
 func (q *Queue[W]) conflicts(r Request) bool {
 	return slices.ContainsFunc(q.holders, func(h Request) bool {
-		return h.Age != r.Age && (h.Write || r.Write) && (!r.Placeholder || h.Age.Older(r.Age))
+		return h.Age != r.Age && (h.Write || r.Write)
 	})
 }

@@ -14,15 +14,14 @@ import (
 func age(n int) protocol.Age { return protocol.Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
 
 // request parses a notation such as "3w+", which means a write ("w") by the transaction of age 3
-// that already holds another lock ("+"). "r" means a read, "g" a restart placeholder, and "s" a senior request.
+// that already holds another lock ("+"). "r" means a read, and "s" a senior request.
 func request(text string) Request {
 	var n int
 	if _, err := fmt.Sscanf(text, "%d", &n); err != nil {
 		panic(err)
 	}
 	return Request{
-		Age: age(n), Write: strings.Contains(text, "w"), HoldsOther: strings.Contains(text, "+"), Placeholder: strings.Contains(text, "g"),
-		Senior: strings.Contains(text, "s"),
+		Age: age(n), Write: strings.Contains(text, "w"), HoldsOther: strings.Contains(text, "+"), Senior: strings.Contains(text, "s"),
 	}
 }
 
@@ -64,9 +63,6 @@ func TestQueueAsk(t *testing.T) {
 		{"5r", "6w", "4r+", "wait"},
 		{"5r", "3w", "4r+", "die"}, // a waiter ahead of it is older
 		{"2r", "6w", "4r+", "die"}, // queues behind the writer, so it depends on the older reader too
-		// Placeholders block no one.
-		{"5r", "3wg", "9r+", "granted"},
-		{"5w", "3wg", "4r+", "wait"},
 		// Upgrades of a shared lock.
 		{"5r", "", "5w+", "granted"},
 		{"5r 7r", "", "5w+", "wait"},
@@ -91,9 +87,7 @@ func drainQueue(q *Queue[string]) string {
 			return strings.Join(out, " ")
 		}
 		out = append(out, w.Value)
-		if !w.Placeholder {
-			q.Grant(w.Request)
-		}
+		q.Grant(w.Request)
 	}
 }
 
@@ -104,14 +98,8 @@ func TestQueueNext(t *testing.T) {
 		{"1r 2r", "3w", "1", ""},
 		{"1r 2r", "3w", "2", ""},
 		{"1r 2r", "5w 1w", "2", "1w"},               // an upgrade goes first
-		{"1w", "3wg 2r", "1", "3wg 2r"},             // a placeholder takes no lock
-		{"1r 2r", "3wg 5w", "1", ""},                // an older holder is left
-		{"1r 4r", "3wg 5w", "1", "3wg"},             // only a younger holder is left, for which the restart may wait
-		{"1w", "2w 3wg 4w", "1", "2w"},              // blocked by an older waiter that got the lock
-		{"1w", "4w 3wg 5w", "1", "4w 3wg"},          // not blocked by a younger one
 		{"9w", "2r 5r 6r 4rs", "9", "2r 4rs 5r 6r"}, // a senior request overtakes younger waiters
 		{"9w", "5r+ 6r 4rs", "9", "5r+ 4rs 6r"},     // but not one that holds a lock
-		{"1r 9r", "5w 3rgs", "9", ""},               // a reader that died behind a writer does not restart ahead of it
 	} {
 		q := queue(c.holders, c.waiters)
 		if got := drainQueue(q); got != "" {
@@ -163,9 +151,7 @@ func (n *naiveQueue) blockers(r Request, queued bool) (out []protocol.Age) {
 	}
 	if queued {
 		for _, p := range n.waiters {
-			if !p.Placeholder {
-				out = append(out, p.Age)
-			}
+			out = append(out, p.Age)
 		}
 	}
 	return out
@@ -173,7 +159,7 @@ func (n *naiveQueue) blockers(r Request, queued bool) (out []protocol.Age) {
 
 func (n *naiveQueue) ask(r Request) Decision {
 	_, owner := n.holders[r.Age.ID]
-	queued := !owner && slices.ContainsFunc(n.waiters, func(p Request) bool { return !p.Placeholder })
+	queued := !owner && len(n.waiters) > 0
 	blockers := n.blockers(r, queued)
 	switch {
 	case len(blockers) == 0:
@@ -212,11 +198,9 @@ func TestQueueAgainstModel(t *testing.T) {
 				case Die:
 					q.Release(r.Age)
 					delete(n.holders, r.Age.ID)
-					r.Placeholder, r.HoldsOther = true, false
-					fallthrough
 				case Wait:
 					q.Enqueue(r, step)
-					if owner && !r.Placeholder {
+					if owner {
 						n.waiters = slices.Insert(n.waiters, 0, r)
 						order = slices.Insert(order, 0, step)
 					} else {
@@ -241,11 +225,9 @@ func TestQueueAgainstModel(t *testing.T) {
 					t.Fatalf("%d came before %d", w.Value, order[0])
 				}
 				order, n.waiters = order[1:], n.waiters[1:]
-				if !w.Placeholder {
-					q.Grant(w.Request)
-					h := n.holders[w.Age.ID]
-					n.holders[w.Age.ID] = Request{Age: w.Age, Write: w.Write || h.Write}
-				}
+				q.Grant(w.Request)
+				h := n.holders[w.Age.ID]
+				n.holders[w.Age.ID] = Request{Age: w.Age, Write: w.Write || h.Write}
 			}
 			writers := 0
 			for _, h := range n.holders {
@@ -261,121 +243,4 @@ func TestQueueAgainstModel(t *testing.T) {
 			}
 		}
 	}
-}
-
-// Transactions that lock instances in any order all finish, without deadlock or livelock, and the
-// oldest never dies.
-func TestQueuesNeverDeadlock(t *testing.T) {
-	for seed := range uint64(2000) {
-		rng := rand.New(rand.NewPCG(seed, 5))
-		instances := make([]*Queue[*walker], 1+rng.IntN(5))
-		for i := range instances {
-			instances[i] = &Queue[*walker]{}
-		}
-		var all, ready []*walker
-		for i := range 2 + rng.IntN(8) {
-			w := &walker{age: age(i + 1)}
-			for range 1 + rng.IntN(5) {
-				w.path = append(w.path, claim{rng.IntN(len(instances)), rng.IntN(3) > 0})
-			}
-			all, ready = append(all, w), append(ready, w)
-		}
-		rng.Shuffle(len(ready), func(i, j int) { ready[i], ready[j] = ready[j], ready[i] })
-		var wake func(q *Queue[*walker])
-		release := func(w *walker) {
-			for _, q := range instances {
-				if q.Release(w.age) {
-					defer wake(q)
-				}
-			}
-		}
-		wake = func(q *Queue[*walker]) {
-			for {
-				n, ok := q.Next()
-				if !ok {
-					return
-				}
-				if !n.Placeholder {
-					q.Grant(n.Request)
-					n.Value.at++
-				}
-				ready = append(ready, n.Value)
-			}
-		}
-		for steps := 0; len(ready) > 0; steps++ {
-			if steps > 20_000 {
-				t.Fatalf("seed %d: livelock", seed)
-			}
-			i := rng.IntN(len(ready))
-			w := ready[i]
-			ready = slices.Delete(ready, i, i+1)
-			if w.at == len(w.path) {
-				w.done = true
-				release(w)
-				continue
-			}
-			c := w.path[w.at]
-			r := Request{Age: w.age, Write: c.write, HoldsOther: w.at > 0, Senior: rng.IntN(2) == 0}
-			switch instances[c.instance].Ask(r) {
-			case Granted:
-				instances[c.instance].Grant(r)
-				w.at++
-				ready = append(ready, w)
-			case Wait:
-				instances[c.instance].Enqueue(r, w)
-				wake(instances[c.instance])
-			case Die:
-				if w == all[0] {
-					t.Fatalf("seed %d: the oldest died", seed)
-				}
-				w.at = 0
-				release(w)
-				r.Placeholder, r.HoldsOther = true, false
-				instances[c.instance].Enqueue(r, w)
-				wake(instances[c.instance])
-			}
-		}
-		for _, w := range all {
-			if !w.done {
-				t.Fatalf("seed %d: transaction %v waits forever", seed, w.age)
-			}
-		}
-		for i, q := range instances {
-			if !q.Empty() {
-				t.Fatalf("seed %d: instance %d is not free", seed, i)
-			}
-		}
-	}
-}
-
-type claim struct {
-	instance int
-	write    bool
-}
-
-type walker struct {
-	age  protocol.Age
-	path []claim
-	at   int
-	done bool
-}
-
-// A writer that died restarts even though young readers hold the lock continuously.
-func TestPlaceholderIsNotStarvedByReaders(t *testing.T) {
-	q := queue("1r", "3wg")
-	for n := 4; n < 100; n++ {
-		r := request(fmt.Sprint(n, "r"))
-		if q.Ask(r) != Granted {
-			t.Fatal("a placeholder blocks a request")
-		}
-		q.Grant(r)
-		q.Release(age(n - 1))
-		if n == 4 {
-			q.Release(age(1))
-		}
-		if _, ok := q.Next(); ok {
-			return
-		}
-	}
-	t.Error("the placeholder never had its turn")
 }

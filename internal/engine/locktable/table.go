@@ -3,7 +3,7 @@
 //
 // An isolated transaction locks each instance that it visits until a marker resolves the lock. An
 // exclusive lock carries a write intent: the change that a commit applies. Conflicts are decided by
-// wait-die; see Queue.
+// wait-die; see Queue. The transactions that lose restart in turns; see restartQueue.
 //
 // A Table writes its locks and waiters to the state log, and pins their instances in the cache.
 package locktable
@@ -69,11 +69,12 @@ func (l *Lock) stateKey() string {
 	return statelog.VisitKey(statelog.KindLock, l.Age.ID, l.Age.Attempt, l.Visit)
 }
 
-// Entry is the table's entry for one instance. It exists as long as the instance has lock holders or
-// waiters.
+// Entry is the table's entry for one instance. It exists as long as the instance has lock holders,
+// waiters or turns.
 type Entry struct {
-	key   string
-	queue Queue[*Waiter]
+	key      string
+	queue    Queue[*Waiter]
+	restarts restartQueue
 	// waiterBytes is the size of the waiting visits.
 	waiterBytes int64
 }
@@ -81,8 +82,8 @@ type Entry struct {
 // Key returns the key of the instance.
 func (s *Entry) Key() string { return s.key }
 
-// Ready reports whether the first waiter can proceed.
-func (s *Entry) Ready() bool { return s.queue.Ready() }
+// Ready reports whether a waiter can proceed.
+func (s *Entry) Ready() bool { return s.queue.Ready() || s.restarts.ready(&s.queue) }
 
 // Table is the lock table of one partition.
 type Table struct {
@@ -96,6 +97,8 @@ type Table struct {
 	locks map[txn.ID][]*Lock
 	// fresh lists the locks that the batch being built has acquired.
 	fresh []*Lock
+	// withTurns lists the entries that have given turns which have not ended.
+	withTurns []*Entry
 	// waiterBytes is the size of all waiting visits.
 	waiterBytes int64
 	// expiryMs is a lower bound for the deadlines of the waiters, in Unix ms.
@@ -351,9 +354,9 @@ func (t *Table) entry(key string) *Entry {
 // Contains reports whether an entry is still in use.
 func (t *Table) Contains(s *Entry) bool { return t.entries[s.key] == s }
 
-// Free removes an entry if it has neither holders nor waiters.
+// Free removes an entry if it has no holders, waiters or turns.
 func (t *Table) Free(s *Entry) {
-	if !s.queue.Empty() || !t.Contains(s) {
+	if !s.queue.Empty() || !s.restarts.empty() || !t.Contains(s) {
 		return
 	}
 	if s.waiterBytes != 0 {

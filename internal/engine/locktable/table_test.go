@@ -106,11 +106,11 @@ func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 	}
 	table.Expire(2500, func() bool { return false }, end)
 	table.Cancel(func(w *Waiter) bool { return protocol.AgeOf(w.Visit).ID == age(4).ID }, end)
-	if table.ExpiryMs() != 3000 || table.Next(entry) != nil {
+	if table.ExpiryMs() != 3000 || table.Next(entry, 0) != nil {
 		t.Errorf("next expiry at %d, or a waiter passed the lock", table.ExpiryMs())
 	}
 	table.Release(age(9).ID, 1, releaseAll)
-	end(table.Next(entry), entry)
+	end(table.Next(entry, 0), entry)
 	table.Free(entry)
 	if !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Entries() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
 		t.Errorf("order %v; %d entries, %d bytes and %d state records are left",

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
@@ -14,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Waiter is a visit that waits for a lock.
+// Waiter is a visit that waits for a lock, or for its turn to restart.
 type Waiter struct {
 	// Sequence orders the waiters of a partition by arrival.
 	Sequence uint64
@@ -22,8 +23,8 @@ type Waiter struct {
 	// Key is the key of the locked instance.
 	Key   string
 	Write bool
-	// Placeholder is set if wait-die aborted the transaction here. Visit is then the first visit of its
-	// next attempt, which starts when the placeholder's turn comes.
+	// Placeholder is set if the transaction has lost the instance to another; see restartQueue. Visit is then
+	// the first visit of its next attempt.
 	Placeholder bool
 	// Err is set if the visit was restored from the state log but fails validation in this program
 	// version.
@@ -31,6 +32,8 @@ type Waiter struct {
 	Origin origin.Origin
 
 	bytes int64
+	// seenMs is when Contended first saw the waiter, in Unix ms, or 0.
+	seenMs int64
 }
 
 func (w *Waiter) stateKey() string {
@@ -52,12 +55,12 @@ func (t *Table) Enqueue(w *Waiter) *Entry {
 // RestoreWaiter is like Enqueue for a waiter that is already in the state log. Restore the locks
 // first, and then the waiters in order.
 func (t *Table) RestoreWaiter(w *Waiter) *Entry {
-	s, r := t.entry(w.Key), requestOf(w.Visit, w.Write)
-	r.Placeholder = w.Placeholder
-	if r.Placeholder { // if it overtook the waiter that caused its restart, it would restart forever
-		r.SingleRead = false
+	s := t.entry(w.Key)
+	if w.Placeholder {
+		s.restarts.add(w)
+	} else {
+		s.queue.Enqueue(requestOf(w.Visit, w.Write), w)
 	}
-	s.queue.Enqueue(r, w)
 	w.bytes = int64(codec.Size(w.Visit))
 	t.waiterBytes += w.bytes
 	s.waiterBytes += w.bytes
@@ -65,23 +68,50 @@ func (t *Table) RestoreWaiter(w *Waiter) *Entry {
 	return s
 }
 
-// Next removes and returns the first waiter of an entry if it can proceed. Otherwise it returns nil.
-func (t *Table) Next(s *Entry) *Waiter {
-	w, ok := s.queue.Next()
-	if !ok {
+// Next removes and returns the first waiter of an entry that can proceed, or nil. A placeholder gets a turn, which
+// lasts at most until the Unix time turnExpiresMs. The caller must note it in the visit.
+func (t *Table) Next(s *Entry, turnExpiresMs int64) (w *Waiter) {
+	if first, ok := s.queue.Next(); ok {
+		w = first.Value
+	} else if s.restarts.ready(&s.queue) {
+		w = t.giveTurn(s, turnExpiresMs)
+	} else {
 		return nil
 	}
-	t.forget(s, w.Value)
-	return w.Value
+	t.forget(s, w)
+	return w
 }
 
 // Cancel removes the waiters that match, and calls the end callback for
 // each. The caller must wake their entries.
 func (t *Table) Cancel(match func(*Waiter) bool, end func(*Waiter, *Entry)) {
 	for _, s := range t.entries {
-		for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return match(w.Value) }) {
-			t.forget(s, w.Value)
-			end(w.Value, s)
+		for _, w := range s.remove(match) {
+			t.forget(s, w)
+			end(w, s)
+		}
+	}
+}
+
+// remove removes and returns the waiters and placeholders that match.
+func (s *Entry) remove(match func(*Waiter) bool) []*Waiter {
+	out := s.restarts.remove(match)
+	for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return match(w.Value) }) {
+		out = append(out, w.Value)
+	}
+	return out
+}
+
+// waiters yields the waiters and placeholders of the entry.
+func (s *Entry) waiters(yield func(*Waiter) bool) {
+	for _, w := range s.queue.waiters {
+		if !yield(w.Value) {
+			return
+		}
+	}
+	for _, w := range s.restarts.placeholders {
+		if !yield(w.Value) {
+			return
 		}
 	}
 }
@@ -115,7 +145,7 @@ func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Entry)
 		end(w, s)
 	}
 	for s := range entries { // filter each queue only once, however many of its waiters have expired
-		s.queue.Remove(func(w Waiting[*Waiter]) bool { return ended[w.Value] })
+		s.remove(func(w *Waiter) bool { return ended[w] })
 	}
 }
 
@@ -123,13 +153,31 @@ func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Entry)
 func (t *Table) Waiters() iter.Seq[*Waiter] {
 	return func(yield func(*Waiter) bool) {
 		for _, s := range t.entries {
-			for _, w := range s.queue.waiters {
-				if !yield(w.Value) {
+			for w := range s.waiters {
+				if !yield(w) {
 					return
 				}
 			}
 		}
 	}
+}
+
+// Contended returns the instance with the most waiters that have waited for at least the given duration, and their
+// number. The duration is measured from the first call of Contended that saw them.
+func (t *Table) Contended(nowMs int64, limit time.Duration) (key string, most int) {
+	for _, s := range t.entries {
+		count := 0
+		for w := range s.waiters {
+			w.seenMs = cmp.Or(w.seenMs, nowMs)
+			if nowMs-w.seenMs >= limit.Milliseconds() {
+				count++
+			}
+		}
+		if count > most || (count == most && s.key < key) {
+			key, most = s.key, count
+		}
+	}
+	return key, most
 }
 
 // WaiterBytes returns the size of all waiting visits.
@@ -146,11 +194,11 @@ func (t *Table) WaiterBytesOn(key string) int64 {
 // HasWaiters reports whether at least n of the waiters and placeholders of an instance match.
 func (t *Table) HasWaiters(key string, n int, match func(*Waiter) bool) bool {
 	s := t.entries[key]
-	if s == nil || len(s.queue.waiters) < n {
+	if s == nil || len(s.queue.waiters)+len(s.restarts.placeholders) < n {
 		return false
 	}
-	for _, w := range s.queue.waiters {
-		if match(w.Value) {
+	for w := range s.waiters {
+		if match(w) {
 			n--
 		}
 	}

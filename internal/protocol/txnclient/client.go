@@ -67,8 +67,13 @@ type Config struct {
 	Now func() time.Time
 }
 
-// InstanceShare returns how many of an edge's maxInFlight transactions may wait for one instance.
-func InstanceShare(maxInFlight int) int { return max(16, maxInFlight/4) }
+// InstanceShare returns how many of an edge's maxInFlight transactions may wait for one instance. In a sale they all do,
+// so only a quarter is kept for other instances.
+func InstanceShare(maxInFlight int) int { return max(16, maxInFlight-maxInFlight/4) }
+
+// timeoutWithin returns the timeout of a transaction whose caller waits for the given time. It is a little shorter, so
+// that the caller of a transaction that expires in a queue learns that it had no effect.
+func timeoutWithin(wait time.Duration) time.Duration { return wait - min(wait/10, time.Second) }
 
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
@@ -152,7 +157,8 @@ func (c *Client) build(ctx context.Context, s txn.Step, waits bool) (context.Con
 		delay = protocol.Delay(s, now)
 	}
 	cancel := context.CancelFunc(func() {})
-	if at, ok := ctx.Deadline(); !ok {
+	at, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
 		wait := delay + timeout + 2*time.Second
 		if s.Saga { // its external calls extend its deadline
 			wait += txn.DefaultWithin
@@ -164,6 +170,9 @@ func (c *Client) build(ctx context.Context, s txn.Step, waits bool) (context.Con
 			delay.Round(time.Millisecond), timeout.Round(time.Millisecond))
 	}
 	deadline := now.Add(timeout) // relative to cfg.Now
+	if waits && hasDeadline {
+		deadline = now.Add(timeoutWithin(timeout))
+	}
 	if ctx.Err() != nil {
 		return ctx, cancel, nil, notSubmitted(ctx.Err())
 	}
@@ -206,9 +215,8 @@ func (c *Client) Submit(ctx context.Context, s txn.Step) (txn.ID, error) {
 	return id, err
 }
 
-// Run submits a transaction and waits for its outcome. The time remaining in ctx is also the
-// transaction's timeout, after which processors abort it. A transaction that is delayed past the
-// deadline of ctx is rejected.
+// Run submits a transaction and waits for its outcome. Processors abort it shortly before the
+// deadline of ctx. A transaction that is delayed past that deadline is rejected.
 //
 // If ctx is done before the response arrives, the error has errcode.DeadlineExceeded or
 // errcode.Cancelled, the transaction id, and errdetail.OutcomeUnknown.

@@ -138,7 +138,7 @@ func TestClientLimitsWritersPerInstance(t *testing.T) {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer c.Close()
-	for range 20 {
+	for range 60 {
 		waiting.Go(func() {
 			if err := run(rkcyv1.Access_ACCESS_WRITE); !isUnknown(err) {
 				t.Error(err)
@@ -147,7 +147,7 @@ func TestClientLimitsWritersPerInstance(t *testing.T) {
 		<-sent
 	}
 	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted ||
-		!strings.Contains(err.Error(), `20 transactions in flight that write thing "k"`) {
+		!strings.Contains(err.Error(), `60 transactions in flight write thing "k"`) {
 		t.Errorf("one more: %v", err)
 	}
 	waiting.Go(func() { // the limit does not apply to reads
@@ -253,7 +253,7 @@ func TestClientDeadlines(t *testing.T) {
 			txn.AsError(err).Details[errdetail.TxnID] == "" {
 			t.Errorf("no response: %v", err)
 		}
-		if d := sentDeadline(); d != 5*time.Second {
+		if d := sentDeadline(); d != 4500*time.Millisecond { // the rest is for the response
 			t.Errorf("the deadline of the context became %v", d)
 		}
 		stop, cancel := context.WithCancel(t.Context())
@@ -288,11 +288,11 @@ func TestClientDeadlines(t *testing.T) {
 		if _, err := c.Run(far, oneStep()); !isUnknown(err) {
 			t.Error(err)
 		}
-		if d := sentDeadline(); d != time.Hour {
+		if d := sentDeadline(); d != time.Hour-time.Second {
 			t.Errorf("a deadline in an hour became %v", d)
 		}
 		before := len(log.sent)
-		farther, cancel := context.WithTimeout(t.Context(), txn.MaxTimeout+time.Second)
+		farther, cancel := context.WithTimeout(t.Context(), txn.MaxTimeout+time.Minute)
 		defer cancel()
 		if _, err := c.Run(farther, oneStep()); txn.CodeOf(err) != errcode.InvalidArgument ||
 			!strings.Contains(err.Error(), "24h") || len(log.sent) != before {

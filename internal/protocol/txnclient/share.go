@@ -115,21 +115,18 @@ func eachString(md protoreflect.MessageDescriptor, raw []byte, fn func(field pro
 	}
 }
 
-// checkShare returns an error if too many transactions in flight have made a claim. A guess may be wrong, since many
-// requests can share a string that is not a key. It therefore denies only the last quarter of the capacity.
-// The caller holds c.mu.
+// checkShare returns an error if too many transactions in flight have made a claim. It denies only the last quarter of
+// the capacity: until then, a long queue for one instance harms no other request. The caller holds c.mu.
 func (c *Client) checkShare(claim claim, s *txn.Step) error {
+	const remedy = "and the edge keeps its remaining capacity for other instances; nothing was submitted, try again later"
 	switch n := c.writers[claim.instance]; {
-	case n < InstanceShare(c.cfg.Capacity):
+	case len(c.waiting) < InstanceShare(c.cfg.Capacity), n < c.cfg.Capacity/4:
+		return nil
 	case claim.field == "":
-		return txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight "+
-			"that write %s %q; nothing was submitted, try again later",
-			n, s.Concern, s.Key).With(errdetail.Concern, s.Concern).With(errdetail.Key, s.Key)
-	case len(c.waiting) >= c.cfg.Capacity-c.cfg.Capacity/4:
+		return txn.Errorf(errcode.ResourceExhausted, "%d transactions in flight write %s %q, "+remedy, n, s.Concern, s.Key).
+			With(errdetail.Concern, s.Concern).With(errdetail.Key, s.Key)
+	default:
 		return txn.Errorf(errcode.ResourceExhausted,
-			"%d transactions in flight have the same value as this request's %s, "+
-				"and the edge keeps its remaining capacity for other instances; nothing was submitted, try again later",
-			n, claim.field)
+			"%d transactions in flight have the same value as this request's %s, "+remedy, n, claim.field)
 	}
-	return nil
 }

@@ -36,7 +36,7 @@ type Request struct {
 	// is its type.
 	Payload     []byte
 	PayloadType protoreflect.MessageDescriptor
-	// Deadline ends both the transaction and the wait for it.
+	// Deadline ends the wait for the transaction, which processors abort shortly before.
 	Deadline time.Time
 	// Method and From are the arguments of txnctx.WithRequest.
 	Method, From string
@@ -105,7 +105,7 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	s.id, s.fingerprint = txn.NewID(), r.Fingerprint
 	t, now := &s.txn, c.cfg.Now()
 	t.Id, t.Call, t.ReplyTo = s.id[:], &s.step, &s.replyTo
-	if err := protocol.InitTransaction(t, r.Step, now, now.Add(timeout)); err != nil {
+	if err := protocol.InitTransaction(t, r.Step, now, now.Add(timeoutWithin(timeout))); err != nil {
 		return err
 	}
 	if r.Step.Payload == nil {

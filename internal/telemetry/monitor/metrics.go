@@ -107,6 +107,7 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 	stats("rkcy.repeats", func(s *engine.Stats) uint64 { return s.Repeats })
 	stats("rkcy.lock.waits", func(s *engine.Stats) uint64 { return s.LockWaits })
 	stats("rkcy.restarts", func(s *engine.Stats) uint64 { return s.Restarts })
+	stats("rkcy.reruns", func(s *engine.Stats) uint64 { return s.Reruns })
 	stats("rkcy.expired", func(s *engine.Stats) uint64 { return s.Expired })
 	stats("rkcy.processor.shed", func(s *engine.Stats) uint64 { return s.Shed })
 	stats("rkcy.sagas.undone", func(s *engine.Stats) uint64 { return s.Undone })

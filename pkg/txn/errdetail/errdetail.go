@@ -12,6 +12,9 @@ const (
 	Outcome = "outcome"
 	// OutcomeUnknown is a value of Outcome.
 	OutcomeUnknown = "unknown"
+	// OutcomeNone is the value of Outcome if the deadline passed while the transaction was queued or running, and a
+	// processor has aborted it without effect.
+	OutcomeNone = "none"
 	// OutcomeKept is the value of Outcome if the transaction took effect, and the error stands in for a response that
 	// is no longer available.
 	OutcomeKept = "kept"

@@ -1679,7 +1679,10 @@ type Visit struct {
 	Hints []*Step `protobuf:"bytes,16,rep,name=hints,proto3" json:"hints,omitempty"`
 	// The number of hints, at the end of the list, whose instances are written much more often than the
 	// others. They are visited last, in the listed order, so that they are rarely locked.
-	HotHints      uint32 `protobuf:"varint,17,opt,name=hot_hints,json=hotHints,proto3" json:"hot_hints,omitempty"`
+	HotHints uint32 `protobuf:"varint,17,opt,name=hot_hints,json=hotHints,proto3" json:"hot_hints,omitempty"`
+	// The partitions in which the transaction has got a turn to restart. Younger transactions wait there until a marker
+	// with ends_turns arrives. Turns affect only speed.
+	Turns         []*Participant `protobuf:"bytes,18,rep,name=turns,proto3" json:"turns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1824,6 +1827,13 @@ func (x *Visit) GetHotHints() uint32 {
 		return x.HotHints
 	}
 	return 0
+}
+
+func (x *Visit) GetTurns() []*Participant {
+	if x != nil {
+		return x.Turns
+	}
+	return nil
 }
 
 // Saga is the progress of a saga.
@@ -2196,7 +2206,9 @@ type Marker struct {
 	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Commit  bool                   `protobuf:"varint,3,opt,name=commit,proto3" json:"commit,omitempty"`
 	// The cut number in which the transaction was decided.
-	CutNumber     uint64 `protobuf:"varint,4,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
+	CutNumber uint64 `protobuf:"varint,4,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
+	// No restart follows the attempt, so the transaction also gives up its turns; see Visit.turns.
+	EndsTurns     bool `protobuf:"varint,5,opt,name=ends_turns,json=endsTurns,proto3" json:"ends_turns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2257,6 +2269,13 @@ func (x *Marker) GetCutNumber() uint64 {
 		return x.CutNumber
 	}
 	return 0
+}
+
+func (x *Marker) GetEndsTurns() bool {
+	if x != nil {
+		return x.EndsTurns
+	}
+	return false
 }
 
 // ProcessRecord is the value of a record on a process topic.
@@ -3611,8 +3630,8 @@ type SuspendedVisit struct {
 	// Key of the visit's instance.
 	Key    string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Access Access `protobuf:"varint,4,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
-	// True if this is a restart placeholder, which a transaction leaves in the lock queue when
-	// wait-die aborts it. When the placeholder's turn comes, it takes no lock. Instead it starts the
+	// True if this is a restart placeholder, which a transaction leaves at the instance for which it has lost to
+	// another. When the placeholder's turn comes, it takes no lock. Instead it starts the
 	// transaction's next attempt, which is stored in the "visit" field.
 	Placeholder bool `protobuf:"varint,5,opt,name=placeholder,proto3" json:"placeholder,omitempty"`
 	// If nonzero, the visit waits for a timer instead of a lock, and resumes at this time, in Unix
@@ -5472,7 +5491,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"ownVersion\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xc2\x04\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xee\x04\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -5493,7 +5512,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"mismatches\x18\x0f \x01(\rR\n" +
 	"mismatches\x12#\n" +
 	"\x05hints\x18\x10 \x03(\v2\r.rkcy.v1.StepR\x05hints\x12\x1b\n" +
-	"\thot_hints\x18\x11 \x01(\rR\bhotHints\"\xd7\x02\n" +
+	"\thot_hints\x18\x11 \x01(\rR\bhotHints\x12*\n" +
+	"\x05turns\x18\x12 \x03(\v2\x14.rkcy.v1.ParticipantR\x05turns\"\xd7\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -5521,13 +5541,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aOutcome\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
 	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\x12-\n" +
-	"\amarkers\x18\x03 \x03(\v2\x13.rkcy.v1.SentMarkerR\amarkers\"p\n" +
+	"\amarkers\x18\x03 \x03(\v2\x13.rkcy.v1.SentMarkerR\amarkers\"\x8f\x01\n" +
 	"\x06Marker\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x1d\n" +
 	"\n" +
-	"cut_number\x18\x04 \x01(\x04R\tcutNumber\"\x82\x03\n" +
+	"cut_number\x18\x04 \x01(\x04R\tcutNumber\x12\x1d\n" +
+	"\n" +
+	"ends_turns\x18\x05 \x01(\bR\tendsTurns\"\x82\x03\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
@@ -5909,72 +5931,73 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	6,  // 25: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
 	6,  // 26: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
 	6,  // 27: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	6,  // 28: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 29: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	22, // 30: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,  // 31: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	19, // 32: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	26, // 33: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	54, // 34: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	22, // 35: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	20, // 36: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	26, // 37: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	25, // 38: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	23, // 39: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	24, // 40: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	29, // 41: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	30, // 42: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	28, // 43: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 44: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	32, // 45: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	33, // 46: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	35, // 47: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	36, // 48: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	36, // 49: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	36, // 50: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	36, // 51: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	33, // 52: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	39, // 53: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	40, // 54: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 55: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	41, // 56: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	43, // 57: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 58: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	15, // 59: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	20, // 60: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 61: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	45, // 62: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	54, // 63: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	54, // 64: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	49, // 65: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	48, // 66: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 67: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	42, // 68: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	44, // 69: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	46, // 70: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	23, // 71: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	38, // 72: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	37, // 73: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	53, // 74: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	51, // 75: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	48, // 76: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	52, // 77: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 78: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	19, // 79: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	55, // 80: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	26, // 81: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 82: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 83: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	57, // 84: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 85: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	17, // 86: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	41, // 87: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	41, // 88: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	89, // [89:89] is the sub-list for method output_type
-	89, // [89:89] is the sub-list for method input_type
-	89, // [89:89] is the sub-list for extension type_name
-	89, // [89:89] is the sub-list for extension extendee
-	0,  // [0:89] is the sub-list for field type_name
+	19, // 28: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	6,  // 29: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	5,  // 30: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	22, // 31: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,  // 32: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	19, // 33: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	26, // 34: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	54, // 35: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	22, // 36: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	20, // 37: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	26, // 38: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	25, // 39: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	23, // 40: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	24, // 41: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	29, // 42: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	30, // 43: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	28, // 44: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 45: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	32, // 46: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	33, // 47: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	35, // 48: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	36, // 49: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	36, // 50: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	36, // 51: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	36, // 52: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	33, // 53: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	39, // 54: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	40, // 55: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 56: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	41, // 57: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	43, // 58: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 59: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	15, // 60: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	20, // 61: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 62: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	45, // 63: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	54, // 64: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	54, // 65: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	49, // 66: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	48, // 67: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 68: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	42, // 69: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	44, // 70: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	46, // 71: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	23, // 72: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	38, // 73: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	37, // 74: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	53, // 75: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	51, // 76: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	48, // 77: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	52, // 78: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 79: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	19, // 80: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	55, // 81: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	26, // 82: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	4,  // 83: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 84: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	57, // 85: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 86: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	17, // 87: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	41, // 88: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	41, // 89: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	90, // [90:90] is the sub-list for method output_type
+	90, // [90:90] is the sub-list for method input_type
+	90, // [90:90] is the sub-list for extension type_name
+	90, // [90:90] is the sub-list for extension extendee
+	0,  // [0:90] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }

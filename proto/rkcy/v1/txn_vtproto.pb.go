@@ -457,6 +457,13 @@ func (m *Visit) CloneVT() *Visit {
 		}
 		r.Hints = tmpContainer
 	}
+	if rhs := m.Turns; rhs != nil {
+		tmpContainer := make([]*Participant, len(rhs))
+		for k, v := range rhs {
+			tmpContainer[k] = v.CloneVT()
+		}
+		r.Turns = tmpContainer
+	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -602,6 +609,7 @@ func (m *Marker) CloneVT() *Marker {
 	r.Attempt = m.Attempt
 	r.Commit = m.Commit
 	r.CutNumber = m.CutNumber
+	r.EndsTurns = m.EndsTurns
 	if rhs := m.TxnId; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -2435,6 +2443,23 @@ func (this *Visit) EqualVT(that *Visit) bool {
 	if this.HotHints != that.HotHints {
 		return false
 	}
+	if len(this.Turns) != len(that.Turns) {
+		return false
+	}
+	for i, vx := range this.Turns {
+		vy := that.Turns[i]
+		if p, q := vx, vy; p != q {
+			if p == nil {
+				p = &Participant{}
+			}
+			if q == nil {
+				q = &Participant{}
+			}
+			if !p.EqualVT(q) {
+				return false
+			}
+		}
+	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -2643,6 +2668,9 @@ func (this *Marker) EqualVT(that *Marker) bool {
 		return false
 	}
 	if this.CutNumber != that.CutNumber {
+		return false
+	}
+	if this.EndsTurns != that.EndsTurns {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -5671,6 +5699,20 @@ func (m *Visit) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if len(m.Turns) > 0 {
+		for iNdEx := len(m.Turns) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.Turns[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+			if err != nil {
+				return 0, err
+			}
+			i -= size
+			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
+			i--
+			dAtA[i] = 0x1
+			i--
+			dAtA[i] = 0x92
+		}
+	}
 	if m.HotHints != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.HotHints))
 		i--
@@ -6166,6 +6208,16 @@ func (m *Marker) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.EndsTurns {
+		i--
+		if m.EndsTurns {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x28
 	}
 	if m.CutNumber != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.CutNumber))
@@ -9550,6 +9602,12 @@ func (m *Visit) SizeVT() (n int) {
 	if m.HotHints != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.HotHints))
 	}
+	if len(m.Turns) > 0 {
+		for _, e := range m.Turns {
+			l = e.SizeVT()
+			n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+		}
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -9699,6 +9757,9 @@ func (m *Marker) SizeVT() (n int) {
 	}
 	if m.CutNumber != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.CutNumber))
+	}
+	if m.EndsTurns {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -14620,6 +14681,40 @@ func (m *Visit) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 18:
+			if wireType != 2 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Turns", wireType)
+			}
+			var msglen int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				msglen |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			if msglen < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			postIndex := iNdEx + msglen
+			if postIndex < 0 {
+				return protohelpers.ErrInvalidLength
+			}
+			if postIndex > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Turns = append(m.Turns, &Participant{})
+			if err := m.Turns[len(m.Turns)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+				return err
+			}
+			iNdEx = postIndex
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -15569,6 +15664,26 @@ func (m *Marker) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field EndsTurns", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.EndsTurns = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
