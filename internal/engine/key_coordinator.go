@@ -137,8 +137,10 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 // has ended, all repeats of the request get its outcome.
 func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
 	failure := rec.GetOutcome().GetError()
-	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil &&
-		!errdetail.Final(failure.GetDetails()) && failure.GetDetails()[errdetail.Outcome] != errdetail.OutcomeUnknown
+	details := failure.GetDetails()
+	mayHaveEffects := details[errdetail.Saga] != "" || errdetail.KeptEffects(details) ||
+		details[errdetail.Outcome] == errdetail.OutcomeUnknown
+	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil && !mayHaveEffects
 }
 
 // begin records a new key, and turns v into the first visit of its transaction. It returns v, or nil if it is rejected.

@@ -252,18 +252,27 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 // An unavailable database does not use up the tries of a compensation.
 func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	x := newTable(t)
-	unavailable := 3 * saga.MaxTries
-	x.rejectUndo = func(txn.ID) error {
-		unavailable--
-		if unavailable >= 0 {
-			return txn.Errorf(errcode.Unavailable, "unavailable")
-		}
-		return nil
+	x.database.unreadable = "beta" // only the compensation needs it
+	undo := x.function(lines("beta/k0 Look", "alpha/k0 Unappend"))
+	step := x.function(lines("alpha/k0 Append")).CompensatedBy(undo.Function)
+	s := x.submitFunc(asSaga, tied(step, parseLine(txn.ID{}, "alpha/k1 Refuse")))
+	for range 3 * saga.MaxTries {
+		x.advance(time.Minute)
+		wantRunning(t, s)
 	}
-	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
+	x.database.unreadable = ""
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
 	x.wantFree()
+}
+
+// A compensation's own error uses up its tries, even if it has the code of an outage.
+func TestRefusedCompensationLeavesSagaStuck(t *testing.T) {
+	x := newTable(t)
+	x.rejectUndo = func(txn.ID) error { return txn.Errorf(errcode.Unavailable, "closed today") }
+	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
+	x.restAll()
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 }
 
 // An unknown compensation command is treated like a rejected compensation.

@@ -5,6 +5,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -22,8 +23,11 @@ func (s *Concern) call(
 		unknown = instance.ProtoReflect().GetUnknown()
 	}
 	after, result, err = c.run(ctx, instance, arg)
-	if err != nil || c.readOnly || after == nil {
-		return after, result, err
+	if err != nil { // a handler or a validator has refused; the built-in checks have no transient errors
+		return nil, nil, protocol.ApplicationError(err)
+	}
+	if c.readOnly || after == nil {
+		return after, result, nil
 	}
 	if result != after && !c.opaqueResult {
 		after, result, err = s.reconcile(c, stored, after, result)

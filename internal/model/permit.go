@@ -172,7 +172,11 @@ func (s *Concern) conceal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Ins
 	case !v.GetTxn().GetEndUser(), protocol.Undoing(v), e.Details[errdetail.Public] != "":
 	case stored.GetVersion() == 0, step.GetCommand() == txn.CommandCreate: // the handler has seen no stored value
 	case !s.rule.SeesAll(s.levelOf(v, stored)):
-		return errConcealed(e.Code, step)
+		concealed := errConcealed(e.Code, step)
+		if e.Details[errdetail.NoRetry] != "" { // the code alone would invite a retry
+			return protocol.ApplicationError(concealed)
+		}
+		return concealed
 	}
 	return e
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // tracedStep holds the span attributes of one execution of a command, or of one run of a function.
@@ -131,7 +132,7 @@ func (t *processorTelemetry) traceStep(
 	switch {
 	case failure != nil:
 		span.SetStatus(codes.Error, "the outcome of the commit is unknown; the step runs again unless it was committed: "+failure.Error())
-	case of.err != nil && isPlatformError(of.err.Code):
+	case of.err != nil && isPlatformError(of.err.Code) && of.err.Details[errdetail.NoRetry] == "":
 		span.SetStatus(codes.Error, of.err.Message)
 	}
 	span.End(trace.WithTimestamp(ended))

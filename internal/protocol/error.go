@@ -21,6 +21,27 @@ func ErrorFromProto(p *rkcyv1.Error) *txn.Error {
 	return &txn.Error{Code: p.GetCode(), Message: p.GetMessage(), Details: p.GetDetails()}
 }
 
+// isTransient reports whether the platform uses a code for failures that a retry may get past.
+func isTransient(code errcode.Code) bool {
+	switch code {
+	case errcode.Unavailable, errcode.ResourceExhausted, errcode.Aborted, errcode.Cancelled, errcode.DeadlineExceeded:
+		return true
+	default:
+		return false
+	}
+}
+
+// ApplicationError returns an error that a function or a command's handler has created, in a form that nobody retries.
+// Such code is deterministic and does no I/O, so its error is a decision, even if the code is one that the platform
+// uses for overload or an outage. Errors with other codes are final as they are.
+func ApplicationError(err error) *txn.Error {
+	e := txn.AsError(err)
+	if isTransient(e.Code) || e.Code == errcode.Unauthenticated { // after the latter, clients retry with a new token
+		return e.With(errdetail.NoRetry, "true")
+	}
+	return e
+}
+
 // Size limits of an error in a record. Without them, a handler that puts a whole document into its
 // error message could produce a record that the brokers reject.
 const (

@@ -33,12 +33,7 @@ func IDFromBytes(b []byte) (txn.ID, error) {
 // MayRunAgain reports whether err means that a transaction had no effect and failed for a transient
 // reason. Its idempotency record is then removed, so that a retry runs the transaction again.
 func MayRunAgain(err *rkcyv1.Error) bool {
-	switch err.GetCode() {
-	case errcode.Unavailable, errcode.ResourceExhausted, errcode.Aborted, errcode.Cancelled, errcode.DeadlineExceeded:
-		return !errdetail.Final(err.GetDetails())
-	default:
-		return false
-	}
+	return isTransient(err.GetCode()) && !errdetail.Final(err.GetDetails())
 }
 
 // CoordinatorKey returns the routing key that selects the coordinator partition of an

@@ -6,6 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -74,7 +75,8 @@ func repeatStep(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next
 func retry(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
 	next := protocol.Restart(v)
 	next.Mismatches = 0
-	if err.Code != errcode.Unavailable {
+	outage := err.Code == errcode.Unavailable && !errdetail.Final(err.Details)
+	if !outage {
 		next.Tries++
 	}
 	if saga := next.GetSaga(); saga != nil {

@@ -132,6 +132,7 @@ func TestRetryAfter(t *testing.T) {
 		{txn.Errorf(errcode.Unavailable, "broker away"), "1"},
 		{txn.Errorf(errcode.ResourceExhausted, "full"), "1"},
 		{txn.Errorf(errcode.ResourceExhausted, "too large").With(errdetail.LimitBytes, "4194304"), ""},
+		{txn.Errorf(errcode.ResourceExhausted, "at most 4 tickets").With(errdetail.NoRetry, "true"), ""},
 		{unknown, ""},
 		{txn.Errorf(errcode.NotFound, "none"), ""},
 		{txn.Errorf(errcode.Unavailable, "the database is away").With(errdetail.Kept, "0"), ""},

@@ -86,7 +86,7 @@ export function attemptError(thrown: unknown, url: string): EdgeError {
 
 /** isFinal reports whether every retry with the same idempotency key would fail with the error, whatever its code suggests. */
 export function isFinal({ info }: EdgeError): boolean {
-  return ("saga" in info || "kept" in info || info["outcome"] === "kept") && info["outcome"] !== "unknown";
+  return ("no_retry" in info || "saga" in info || "kept" in info || info["outcome"] === "kept") && info["outcome"] !== "unknown";
 }
 
 /** leavesDoubt reports whether the attempt that failed with the error may have taken effect. Go's package outcome agrees. */
@@ -110,7 +110,8 @@ export function isRecorded(error: EdgeError): boolean {
   // ALREADY_EXISTS with original_txn_id means that an earlier attempt ran a different transaction.
   const diverged = error.code === Code.AlreadyExists && "original_txn_id" in error.info;
   const reused = error.info["field"] === "idempotency_key"; // the key's record belongs to another request or caller
-  const recorded = kept.includes(error.code) ? "txn_id" in error.info && !diverged && !reused : isFinal(error);
+  const rejection = kept.includes(error.code) || "no_retry" in error.info;
+  const recorded = rejection ? "txn_id" in error.info && !diverged && !reused : isFinal(error);
   return recorded && !leavesDoubt(error);
 }
 

@@ -81,7 +81,7 @@ export async function send<I extends DescMessage, O extends DescMessage>(
         edges.leave(edge);
       }
       let retry = error.retryAfterMs !== undefined || (unavailable && repeatable);
-      if (error.code === Code.Unauthenticated) {
+      if (error.code === Code.Unauthenticated && !isFinal(error)) {
         retry = edges.tokens.reject(token) && !refreshed && !keepsToken();
         refreshed = true;
       }

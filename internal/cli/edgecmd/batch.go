@@ -276,6 +276,9 @@ type result struct {
 // for the item, so that --resume sends it again.
 func (r result) concernsAll() bool {
 	st := status.Convert(r.err)
+	if outcome.IsFinal(st) {
+		return false
+	}
 	info := outcome.Info(st)
 	return st.Code() == codes.Unauthenticated || info.GetReason() == errreason.NoResponse ||
 		r.err != nil && info == nil && st.Code() != codes.ResourceExhausted

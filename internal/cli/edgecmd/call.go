@@ -101,6 +101,7 @@ func callError(err error, addr string, opts *options, cfg Config) error {
 	switch own := len(st.Details()) == 0; { // errors from an edge have details; local gRPC errors do not
 	case outcome.IsUnknown(st):
 		e.hint = "Unless the request had an idempotency key, check whether it took effect before you repeat it."
+	case outcome.IsApplicationError(st): // its code says nothing about the edge or the credentials
 	case own && st.Code() == codes.Unavailable:
 		e.hint = fmt.Sprintf("Is the edge running at %s? Set another address with --edge or %s.", addr, cfg.env())
 	case st.Code() == codes.Unauthenticated:

@@ -46,6 +46,9 @@ func usagef(format string, args ...any) error {
 
 // exitCode maps a gRPC status to an exit code.
 func exitCode(s *status.Status) int {
+	if outcome.IsApplicationError(s) { // a script must not take it for an outage
+		return ExitRefused
+	}
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		return ExitUnavailable

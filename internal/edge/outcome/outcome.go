@@ -85,15 +85,29 @@ func LeavesDoubt(st *status.Status) bool {
 // IsRecorded reports whether st is the outcome that the platform keeps for the idempotency key, and therefore the
 // outcome of all earlier attempts too. A rejection by the edge, such as an expired token, says nothing about them.
 func IsRecorded(st *status.Status) bool {
-	details := Info(st).GetMetadata()
-	switch st.Code() {
-	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition, codes.PermissionDenied:
-		diverged := st.Code() == codes.AlreadyExists && details[errdetail.OriginalTxnID] != ""
-		reused := details[errdetail.Field] == "idempotency_key" // the key's record belongs to another request or caller
-		return details[errdetail.TxnID] != "" && !diverged && !reused && !LeavesDoubt(st)
-	default:
+	if !isRejection(st) {
 		return IsFinal(st) && !LeavesDoubt(st)
 	}
+	details := Info(st).GetMetadata()
+	diverged := st.Code() == codes.AlreadyExists && details[errdetail.OriginalTxnID] != ""
+	reused := details[errdetail.Field] == "idempotency_key" // the key's record belongs to another request or caller
+	return details[errdetail.TxnID] != "" && !diverged && !reused && !LeavesDoubt(st)
+}
+
+// isRejection reports whether st refuses the request itself, so that sending it again would not help.
+func isRejection(st *status.Status) bool {
+	switch st.Code() {
+	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition, codes.PermissionDenied:
+		return true
+	default:
+		return IsApplicationError(st)
+	}
+}
+
+// IsApplicationError reports whether a function or a command's handler has chosen the code of st, which would otherwise
+// mean a problem with the platform or the credentials. See errdetail.NoRetry.
+func IsApplicationError(st *status.Status) bool {
+	return Info(st).GetMetadata()[errdetail.NoRetry] != "" && !IsUnknown(st)
 }
 
 // Unknown returns a copy of st that says that its request may have taken effect. The copy has no RetryInfo, which

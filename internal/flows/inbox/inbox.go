@@ -256,6 +256,9 @@ func (in *inbox) fail(requests []sink.InboxRequest, err error) []sink.InboxRespo
 
 // retryable reports whether a transaction that failed without effect may succeed later.
 func retryable(err *txn.Error) bool {
+	if errdetail.Final(err.Details) {
+		return false
+	}
 	switch err.Code {
 	case errcode.Unavailable, errcode.Aborted, errcode.DeadlineExceeded:
 		return true

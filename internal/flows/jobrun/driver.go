@@ -206,11 +206,12 @@ func (p *pass) step(ctx context.Context) error {
 		return nil
 	}
 	e := txn.AsError(err)
-	if e.Details[detailOvertaken] == "" {
+	overtaken := e.Details[detailOvertaken] != ""
+	if !overtaken {
 		p.size = max(len(keys)/2, 1) // also after a timeout, for which the batch may have been too large
 	}
 	switch {
-	case len(keys) == 0 || isTransient(e):
+	case len(keys) == 0 || overtaken || isTransient(e):
 		return err
 	case len(keys) > 1:
 		return nil

@@ -466,7 +466,7 @@ func dispositionOf(err error, txnIDs string) rkcyv1.Disposition {
 		return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
 	case errdetail.KeptEffects(details), txnIDs != "":
 		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-	case errdetail.Final(details):
+	case details[errdetail.Saga] != "":
 		return rkcyv1.Disposition_DISPOSITION_UNDOING
 	default:
 		return rkcyv1.Disposition_DISPOSITION_ABORTED

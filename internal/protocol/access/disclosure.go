@@ -14,5 +14,5 @@ func WithholdsMessage(code errcode.Code) bool {
 // IsOutcomeDetail reports whether the error detail with the given key describes a transaction's outcome. An end user
 // gets these details even if the message is withheld.
 func IsOutcomeDetail(key string) bool {
-	return key == errdetail.Outcome || key == errdetail.Saga || key == errdetail.Kept
+	return key == errdetail.Outcome || key == errdetail.Saga || key == errdetail.Kept || key == errdetail.NoRetry
 }

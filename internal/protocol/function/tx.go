@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -521,7 +522,7 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		return Outcome{State: Suspended}
 	}
 	if err != nil {
-		return Outcome{State: Failed, Err: txn.AsError(err)}
+		return Outcome{State: Failed, Err: t.failure(txn.AsError(err))}
 	}
 	if t.unmatched > 0 {
 		return Outcome{State: Diverged, Err: t.errMissing(nil)}
@@ -546,6 +547,20 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		}
 	}
 	return Outcome{State: Returned, Result: t.arena.Result(value, t.subjectVersion())}
+}
+
+// failure returns the error with which a function has failed. If the function has created it, it is final. If the
+// function passes on the error of a call, it stays as retryable as that error was.
+func (t *tx) failure(err *txn.Error) *txn.Error {
+	for _, c := range t.calls {
+		// Adding a detail or some context copies an error, so compare what such a copy keeps.
+		got := c.step.GetResult().GetError()
+		passedOn := c.seen && got != nil && got.GetCode() == err.Code && strings.Contains(err.Message, got.GetMessage())
+		if passedOn && got.GetDetails()[errdetail.NoRetry] == "" {
+			return err
+		}
+	}
+	return protocol.ApplicationError(err)
 }
 
 // subjectVersion returns the version of the subject after the last call on it, or 0 if there is no subject.

@@ -184,6 +184,40 @@ func TestErrorOfCall(t *testing.T) {
 	}
 }
 
+func TestOnlyErrorsThatFunctionCreatesAreFinal(t *testing.T) {
+	outage := txn.Errorf(errcode.Unavailable, "the index is being built")
+	refusal := protocol.ApplicationError(txn.Errorf(errcode.Unavailable, "closed today"))
+	same := func(err error) error { return err }
+	reword := func(err error) error { return txn.Errorf(txn.CodeOf(err), "reserve: %w", err) }
+	for name, c := range map[string]struct {
+		ofCall *txn.Error
+		handle func(error) error
+		final  bool
+	}{
+		"passed on":          {outage, same, false},
+		"wrapped":            {outage, func(err error) error { return fmt.Errorf("reserve: %w", err) }, false},
+		"with a detail":      {outage, func(err error) error { return txn.AsError(err).With("seat", "a") }, false},
+		"with context":       {outage, reword, false},
+		"with another code":  {outage, func(err error) error { return txn.Errorf(errcode.Aborted, "%w", err) }, true},
+		"replaced":           {outage, func(error) error { return txn.Errorf(errcode.Unavailable, "sold out") }, true},
+		"refusal":            {refusal, same, true},
+		"refusal in context": {refusal, reword, true},
+	} {
+		w := newWorld(t, body(func(tx txn.Tx) error {
+			_, err := txn.Call(tx, read("a")).Get()
+			return c.handle(err)
+		}).function())
+		out := w.set().Run(w.visit, hostFunc(func(s *rkcyv1.Step) error {
+			s.Result = &rkcyv1.StepResult{Error: protocol.ErrorToProto(c.ofCall)}
+			return nil
+		}))
+		want(t, out, Failed)
+		if retried := protocol.MayRunAgain(protocol.ErrorToProto(out.Err)); retried == c.final {
+			t.Errorf("%s: %v is retried: %v", name, out.Err, retried)
+		}
+	}
+}
+
 func TestTxIsUnusableAfterReturn(t *testing.T) {
 	var kept txn.Tx
 	w := newWorld(t, body(func(tx txn.Tx) error { kept = tx; return nil }).function())

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -29,10 +31,7 @@ type bank struct {
 	body func(txn.Tx, *account.Amount) (*account.Account, error)
 }
 
-func (k *bank) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
-	if in.GetValue() == flaky && k.down.Load() {
-		return nil, txn.Errorf(errcode.Unavailable, "down")
-	}
+func (*bank) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
 	a.Balance += in.GetValue()
 	return a, nil
 }
@@ -44,7 +43,15 @@ func (*bank) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*
 
 func newBank(t *testing.T) *bank {
 	k := &bank{t: t}
-	k.Runner = concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{account.NewAccount(k)}, Functions: []txn.Function{
+	accounts := account.NewAccount(k)
+	// An error of the handler would be final, so the outage comes from the platform's own check of the new value.
+	accounts.Fit = func(_ time.Time, m proto.Message) error {
+		if m.(*account.Account).GetBalance() >= flaky && k.down.Load() {
+			return txn.Errorf(errcode.Unavailable, "down")
+		}
+		return nil
+	}
+	k.Runner = concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{accounts}, Functions: []txn.Function{
 		txn.NewFunction("bank.Call", func(tx txn.Tx, in *account.Amount) (*account.Account, error) { return k.body(tx, in) }),
 	}})
 	k.ok(txn.Do(t.Context(), k, account.AccountCreate(&account.Account{Id: "a"})))

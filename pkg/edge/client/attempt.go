@@ -48,13 +48,17 @@ func (c *Client) attempt(ctx context.Context, conn *grpc.ClientConn, r *request)
 
 // lacksCredentials reports whether a call was rejected as unauthenticated, without effect.
 func lacksCredentials(err error) bool {
-	return status.Code(err) == codes.Unauthenticated && !outcome.LeavesDoubt(status.Convert(err))
+	st := status.Convert(err)
+	return st.Code() == codes.Unauthenticated && !outcome.IsFinal(st) && !outcome.LeavesDoubt(st)
 }
 
 // wasAuthenticated reports whether the result of a call shows that an edge has accepted its credentials.
 func wasAuthenticated(err error) bool {
 	st := status.Convert(err)
-	return err == nil || outcome.Info(st) != nil && st.Code() != codes.Unauthenticated && !blamesEdge(st)
+	if err == nil || outcome.IsFinal(st) {
+		return true
+	}
+	return outcome.Info(st) != nil && st.Code() != codes.Unauthenticated && !blamesEdge(st)
 }
 
 // attemptShared returns the stream on which it has sent the request, or nil if it has not sent it. If the error is nil

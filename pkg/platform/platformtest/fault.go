@@ -12,8 +12,8 @@ import (
 )
 
 // Fault runs before a handler. If it returns an error, the command fails with that error; otherwise
-// the handler runs. It may panic or block. For an external call, an error that is not permanent
-// causes a retry.
+// the handler runs. It may panic or block. Like any error of a handler, its error is final, whatever the code.
+// Only for an external call does an error that is not permanent cause a retry.
 type Fault func(ctx concern.Context) error
 
 // faults holds the injected faults of a platform.

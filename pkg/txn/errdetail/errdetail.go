@@ -38,6 +38,9 @@ const (
 	// Public, if a command's handler sets it to "true", declares that the error reveals nothing private. An end
 	// user then gets the whole error, instead of only its code, even from an instance that it does not fully see.
 	Public = "public"
+	// NoRetry is "true" if a function or a command's handler has created the error with a code that would otherwise
+	// invite a retry, such as errcode.ResourceExhausted. The error is the application's decision, and so is Final.
+	NoRetry = "no_retry"
 	// Backfill is set with errcode.Unavailable. It is the name of an index that cannot be read yet.
 	Backfill = "backfill"
 	// Precondition describes the precondition that failed.
@@ -83,9 +86,12 @@ func KeptEffects(details map[string]string) bool {
 }
 
 // Final reports whether an error with the given details is the outcome of its idempotency key, whatever its code. A
-// retry with that key gets the same error, because a saga has kept or undone some of its steps. Running that saga again
-// could repeat a kept step, or mistake a refunded payment for a new one.
-func Final(details map[string]string) bool { return details[Saga] != "" || KeptEffects(details) }
+// retry with that key gets the same error, because the application has refused the request, or because a saga has kept
+// or undone some of its steps. Running that saga again could repeat a kept step, or mistake a refunded payment for a
+// new one.
+func Final(details map[string]string) bool {
+	return details[NoRetry] != "" || details[Saga] != "" || KeptEffects(details)
+}
 
 // Plan is the key of a detail that marks an error as the result of txn.WithExplain. Such an error does
 // not report a failure; it describes how the transaction would run.
