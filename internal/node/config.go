@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"time"
 
 	"go.opentelemetry.io/otel/metric"
@@ -114,7 +116,7 @@ func (c Config) WithTestTimeouts() Config {
 // Validate returns an error that lists every problem with the configuration.
 func (c Config) Validate() error {
 	errs := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
-	errs = append(errs, c.Cluster.Validate())
+	errs = append(errs, c.Cluster.Validate(), c.checkExternalCommands())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
 		errs = append(errs, fmt.Errorf("session timeout %v is out of range; it must be positive and at most 1h (the default is %v)",
 			c.SessionTimeout, defaults.SessionTimeout))
@@ -127,6 +129,23 @@ func (c Config) Validate() error {
 	}
 	if c.Platform.Primary() == nil {
 		errs = append(errs, errors.New("there is no primary storage target; set role: primary on one target"))
+	}
+	return errors.Join(errs...)
+}
+
+// checkExternalCommands rejects a limit for a command that makes no external calls. A misspelled name would leave the
+// other service exposed to the default.
+func (c Config) checkExternalCommands() error {
+	var errs []error
+	for _, k := range c.Application.AllConcerns() {
+		var external []string
+		for _, command := range k.Commands {
+			if command.External != nil {
+				external = append(external, command.Name)
+			}
+		}
+		limited := slices.Sorted(maps.Keys(c.Platform.MaxCalls(k.Name)))
+		errs = append(errs, checkNames("external command", "the Concern "+k.Name, limited, external))
 	}
 	return errors.Join(errs...)
 }

@@ -266,6 +266,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 			Partitions:  router.Partitions(name),
 			Partitioner: router.Partitioner(name),
 			Preload:     r.cfg.Platform.Preloads(name) && placeholder == nil,
+			MaxCalls:    r.cfg.Platform.MaxCalls(name),
 			Retired:     retiredTopics(v.GetConfig(), names, name),
 		})
 	}

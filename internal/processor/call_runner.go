@@ -29,40 +29,6 @@ type callRunner struct {
 	scopes map[record.TopicPartition]callScope
 }
 
-// callQueue limits the concurrent calls of one external command across all workers. Calls beyond
-// the limit wait in FIFO order. It is safe for concurrent use.
-type callQueue struct {
-	mu      sync.Mutex
-	running int
-	waiting []func()
-}
-
-// do queues f. It starts another goroutine to serve the queue, unless the given concurrency limit
-// has been reached.
-func (q *callQueue) do(parallel int, f func()) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.waiting = append(q.waiting, f)
-	if q.running >= parallel {
-		return
-	}
-	q.running++
-	go func() {
-		for {
-			q.mu.Lock()
-			if len(q.waiting) == 0 {
-				q.running--
-				q.mu.Unlock()
-				return
-			}
-			next := q.waiting[0]
-			q.waiting = q.waiting[1:]
-			q.mu.Unlock()
-			next()
-		}
-	}()
-}
-
 // callScope is the context of a partition's calls. It is canceled when the worker releases or
 // restores the partition.
 type callScope struct {
@@ -76,9 +42,18 @@ func (cr *callRunner) start(calls []*driver.Call) {
 		c := saga.CallOf(started)
 		ctx := cr.scopeOf(c.Partition).ctx
 		cr.wg.Add(1)
-		cr.member.p.queues[c.Command].do(c.Command.External.Parallel, func() {
+		// A call that starts at the last moment times out with an unknown outcome, and must be compensated. Under lasting
+		// overload that would be the fate of every call. So the queue may take only part of the step's time.
+		queue, needed := cr.member.p.queues[c.Command], min(c.Command.External.Timeout, cr.timeLeft(c)/2)
+		queue.do(func(waited bool) {
 			defer cr.wg.Done()
-			cr.run(ctx, c)
+			switch {
+			case ctx.Err() != nil:
+			case waited && cr.timeLeft(c) <= needed:
+				cr.report(ctx, &driver.CallResult{Call: c.Call, Err: queue.reject(), Unsent: true})
+			default:
+				cr.run(ctx, c)
+			}
 		})
 	}
 }
@@ -118,33 +93,33 @@ func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
 	return scope
 }
 
+// timeLeft returns the time until a call must have ended.
+func (cr *callRunner) timeLeft(c *saga.Call) time.Duration {
+	if c.DeadlineMs == math.MaxInt64 {
+		return math.MaxInt64
+	}
+	return time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now())
+}
+
+// report sends the result of a call to the worker, unless the call has been canceled.
+func (cr *callRunner) report(ctx context.Context, r *driver.CallResult) {
+	select {
+	case cr.results <- r:
+	case <-ctx.Done():
+	}
+}
+
 // callGracePeriod is the time that a call may run past its timeout. The call is then reported as
 // failed, but counts against the concurrency limit until its handler returns.
 const callGracePeriod = time.Second
 
 // run makes one call and sends at most one result to the worker.
 func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
-	if ctx.Err() != nil {
-		return
-	}
 	var once sync.Once
-	report := func(r *driver.CallResult) {
-		once.Do(func() {
-			select {
-			case cr.results <- r:
-			case <-ctx.Done():
-			}
-		})
-	}
-	timeout := c.Command.External.Timeout
-	if c.DeadlineMs != math.MaxInt64 {
-		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now()))
-	}
+	report := func(r *driver.CallResult) { once.Do(func() { cr.report(ctx, r) }) }
+	timeout := min(c.Command.External.Timeout, cr.timeLeft(c))
 	if timeout <= 0 {
-		report(&driver.CallResult{
-			Call: c.Call, Err: txn.Errorf(errcode.ResourceExhausted, "the deadline passed while the call was queued; "+
-				"the command allows %d concurrent calls", c.Command.External.Parallel),
-		})
+		report(&driver.CallResult{Call: c.Call, Err: txn.Errorf(errcode.DeadlineExceeded, "no time was left for the call")})
 		return
 	}
 	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}

@@ -1,8 +1,11 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,10 +15,12 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // externalCommand returns a command that calls another service.
@@ -43,6 +48,122 @@ func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
 	return txn.Do(ctx, r.client, txn.Invoke[*list](payment, &list{Value: []byte(key), Paths: []string{command}}))
 }
 
+// maxCalls limits the concurrent calls of a command.
+func maxCalls(command string, n int) func(*Config) {
+	return func(c *Config) { c.Concerns[0].MaxCalls = map[string]int{command: n} }
+}
+
+// By default, a burst of payments proceeds 1,000 at a time.
+func TestBurstOfExternalCallsSucceedsByDefault(t *testing.T) {
+	const burst = 2200
+	r := newRig(t, 4)
+	r.functions[payment.Name] = &payment
+	var started atomic.Int32
+	release := make(chan struct{})
+	r.external = []concern.Command{
+		externalCommand("Charge", concern.External{Timeout: testkit.Timeout}, func(ctx concern.Call) error {
+			started.Add(1)
+			select {
+			case <-release:
+			case <-ctx.Done():
+			}
+			return ctx.Err()
+		}),
+	}
+	p, stop := r.start(0)
+	defer stop()
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
+	const keys = 20
+	for k := range keys {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, fmt.Sprint(k))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer close(release)
+	for i := range burst {
+		wg.Go(func() {
+			if _, err := r.pay(ctx, "Charge", fmt.Sprint(i%keys)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	testkit.Until(t, "1,000 calls run, and the others wait", func() bool {
+		return started.Load() == 1000 && queued(p) == burst-1000
+	})
+}
+
+// queued returns the number of calls that wait for a slot.
+func queued(p *Processor) (n int) {
+	for _, q := range p.queues {
+		q.mu.Lock()
+		n += len(q.waiting)
+		q.mu.Unlock()
+	}
+	return n
+}
+
+// A call that the queue has left too little time is not made. Its error and a stall name the queue.
+func TestFullCallQueueIsReportedByName(t *testing.T) {
+	r := newRig(t, 1)
+	r.functions[payment.Name] = &payment
+	var calls atomic.Int32
+	var skew atomic.Int64
+	release := make(chan struct{})
+	r.external = []concern.Command{
+		externalCommand("Charge", concern.External{Within: time.Hour, Timeout: 20 * time.Minute}, func(ctx concern.Call) error {
+			calls.Add(1)
+			select {
+			case <-release:
+			case <-ctx.Done():
+			}
+			return ctx.Err()
+		}),
+	}
+	p, stop := r.startWith(func(c *Config) {
+		maxCalls("Charge", 1)(c)
+		c.Now = func() time.Time { return time.Now().Add(time.Duration(skew.Load())) }
+	})
+	defer stop()
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
+	if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, "k")); err != nil {
+		t.Fatal(err)
+	}
+	errs := make(chan error, 2)
+	for range 2 {
+		go func() {
+			_, err := r.pay(ctx, "Charge", "k")
+			errs <- err
+		}()
+	}
+	testkit.Until(t, "one call runs, and one waits", func() bool { return calls.Load() == 1 && queued(p) == 1 })
+	for _, q := range p.queues {
+		if _, full := q.stall(time.Now().Add(stallGrace)); !full {
+			t.Error("a long wait is not reported")
+		}
+	}
+	skew.Store(int64(45 * time.Minute)) // the step still has time, but not for a whole call
+	close(release)
+	first, second := <-errs, <-errs
+	err := txn.AsError(cmp.Or(first, second))
+	if (first == nil) == (second == nil) || calls.Load() != 1 {
+		t.Fatalf("%d calls; errors: %v, %v", calls.Load(), first, second)
+	}
+	// The step has no compensation, so the saga would be stuck if the call might have been made.
+	if err.Code != errcode.ResourceExhausted || errdetail.Final(err.Details) ||
+		!strings.Contains(err.Message, "the queue of the external command Charge of list is full") {
+		t.Errorf("got %v", err)
+	}
+	if !slices.ContainsFunc(p.Status().Stalls, func(s Stall) bool {
+		return s.Reason == stallCallQueueFull && strings.Contains(s.Cause, "Charge") && strings.Contains(s.Remedy, "max_calls")
+	}) {
+		t.Errorf("stalls: %+v", p.Status().Stalls)
+	}
+}
+
 // External calls run concurrently with other work, up to their limit, and are retried after a panic
 // or a timeout. If the processor stops during a call, the next one repeats it with the same
 // idempotency key.
@@ -52,7 +173,7 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 	var running, most, tries atomic.Int32
 	hung, release := make(chan string, 2), make(chan struct{})
 	r.external = []concern.Command{
-		externalCommand("Ask", concern.External{Parallel: 2}, func(ctx concern.Call) error {
+		externalCommand("Ask", concern.External{}, func(ctx concern.Call) error {
 			most.Store(max(most.Load(), running.Add(1)))
 			defer running.Add(-1)
 			if _, err := txn.Do(ctx, r.client, listStep("Append", ctx.Key())); err != nil {
@@ -84,7 +205,7 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 			return ctx.Err()
 		}),
 	}
-	_, stop := r.start(0)
+	_, stop := r.startWith(maxCalls("Ask", 2))
 	defer func() { stop() }()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,6 +64,8 @@ type Served struct {
 	// Preload makes the processor fill its caches with the Concern's instances in the background. It requires
 	// Config.Tables.
 	Preload bool
+	// MaxCalls limits the concurrent calls of external commands, by name. The default for each is defaults.MaxCalls.
+	MaxCalls map[string]int
 	// Retired lists the topics of earlier generations.
 	Retired []Retired
 }
@@ -311,7 +314,9 @@ func New(cfg Config) (*Processor, error) {
 		}
 		for c := range set.All() {
 			if c.External != nil {
-				p.queues[c] = &callQueue{}
+				p.queues[c] = &callQueue{
+					concern: s.Definition.Name, command: c.Name, limit: cmp.Or(s.MaxCalls[c.Name], defaults.MaxCalls),
+				}
 			}
 		}
 		p.served[s.Topics.Process] = &engine.Concern{

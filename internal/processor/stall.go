@@ -35,6 +35,7 @@ const (
 	stallCommitsFailing = "commits_failing"
 	stallHandlerBlocked = "handler_blocked"
 	stallInvariant      = "invariant_violated"
+	stallCallQueueFull  = "call_queue_full"
 	stallSlotConflict   = "slot_conflict"
 )
 

@@ -1,6 +1,8 @@
 package processor
 
 import (
+	"cmp"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -52,6 +54,15 @@ func (p *Processor) Status() Status {
 	if s := p.assigner.conflict.Load(); s != nil && time.Since(s.Since) >= stallGrace {
 		sum.Stalls = append(sum.Stalls, *s)
 	}
+	for _, q := range p.queues {
+		if s, full := q.stall(time.Now()); full {
+			sum.Stalls = append(sum.Stalls, s)
+		}
+	}
+	// The monitor republishes stalls whose order has changed.
+	slices.SortFunc(sum.Stalls, func(a, b Stall) int {
+		return cmp.Or(cmp.Compare(a.Concern, b.Concern), cmp.Compare(a.Cause, b.Cause))
+	})
 	sum.Stats.Cache = engine.CacheStats{Hits: p.readHits.Load(), Misses: p.readMisses.Load(), Loads: p.readLoads.Load()}
 	for _, w := range p.workers {
 		sum.Stalls = append(sum.Stalls, w.currentStalls(time.Now())...)

@@ -115,6 +115,8 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 	t := r.Call.Timer
 	v, result := t.Visit, &rkcyv1.StepResult{Value: r.Value, Version: t.Version}
 	switch {
+	case r.Unsent: // a retry would wait in the same queue, and this call needs no compensation
+		return abandonCalls(p, t, protocol.StepError(r.Err, protocol.Unit(v)), nil)
 	case r.Err != nil && isRejection(r.Err):
 		return refuseCall(p, t, protocol.StepError(CallOf(r.Call).call.Conceal(v, r.Err), protocol.Unit(v)))
 	case r.Err != nil && p.Cancelled(v):

@@ -17,8 +17,6 @@ type External struct {
 	Within time.Duration
 	// Timeout limits the duration of one call. Default 10 s.
 	Timeout time.Duration
-	// Parallel limits the number of concurrent calls per process. Default 20.
-	Parallel int
 	// Call is the handler, and may block. It is retried, possibly by another process, until it
 	// returns a result or a permanent error. The permanent errors are errcode.InvalidArgument,
 	// NotFound, AlreadyExists, FailedPrecondition, PermissionDenied, Unauthenticated and
@@ -30,7 +28,6 @@ type External struct {
 func (o External) WithDefaults() External {
 	o.Within = cmp.Or(o.Within, txn.DefaultWithin)
 	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
-	o.Parallel = cmp.Or(o.Parallel, 20)
 	return o
 }
 

@@ -40,6 +40,8 @@ const (
 	CacheBytes = 256 << 20
 	// BatchMax is the maximum number of records in a batch.
 	BatchMax = 1000
+	// MaxCalls is the maximum number of concurrent calls of an external command.
+	MaxCalls = 1000
 	// LoadTimeout bounds a read from the database.
 	LoadTimeout = 2 * time.Second
 )

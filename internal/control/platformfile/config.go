@@ -128,6 +128,20 @@ func (c Config) WithVisibility(terms map[string][]string) Config {
 	return c
 }
 
+// MaxCalls returns the limits on concurrent calls that the file sets for a Concern's external commands, by command.
+func (c Config) MaxCalls(concern string) map[string]int {
+	limits := map[string]int{}
+	for _, k := range c.GetConcerns() {
+		if k.GetName() != concern {
+			continue
+		}
+		for _, command := range k.GetExternalCommands() {
+			limits[command.GetName()] = int(command.GetMaxCalls())
+		}
+	}
+	return limits
+}
+
 // Preloads reports whether processors preload the instances of a Concern.
 func (c Config) Preloads(concern string) bool {
 	return slices.ContainsFunc(c.GetConcerns(), func(k *platformv1.Concern) bool { return k.GetName() == concern && k.GetPreload() })

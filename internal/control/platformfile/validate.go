@@ -289,6 +289,11 @@ func (k *checker) concerns(concerns []*platformv1.Concern) {
 		if names[i] == topology.ReservedConcern {
 			k.errorf(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for platform-wide topics", names[i])
 		}
+		var commands []string
+		for _, command := range c.GetExternalCommands() {
+			commands = append(commands, command.GetName())
+		}
+		k.unique(fmt.Sprintf("concerns[%d].external_commands", i), commands)
 	}
 	k.unique("concerns", names)
 }

@@ -136,6 +136,8 @@ type CallResult struct {
 	Call  *Call
 	Value []byte
 	Err   error
+	// Unsent is set if the worker has given up the call without making it. Err says why.
+	Unsent bool
 	// Stack is the stack trace if the call panicked.
 	Stack string
 }

@@ -369,9 +369,6 @@ func (p *goPrinter) definedCommand(h string, cmd commandModel) {
 		if o.timeout > 0 {
 			p.P("Timeout: ", p.duration(o.timeout), ",")
 		}
-		if o.parallel > 0 {
-			p.P("Parallel: ", o.parallel, ",")
-		}
 		run = "Call: "
 	}
 	p.P(run, "func(", ctx, " ", p.contextOf(cmd), ", ", instance, ", ", payload, " ", p.message, ") (", p.message, ", error) {")

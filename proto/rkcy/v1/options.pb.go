@@ -1076,9 +1076,7 @@ type External struct {
 	// it. Defaults to 10m.
 	Within string `protobuf:"bytes,1,opt,name=within,proto3" json:"within,omitempty"`
 	// Timeout for a single call. Defaults to 10s.
-	Timeout string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// Maximum number of concurrent calls per process. Defaults to 20.
-	Parallel      uint32 `protobuf:"varint,3,opt,name=parallel,proto3" json:"parallel,omitempty"`
+	Timeout       string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1125,13 +1123,6 @@ func (x *External) GetTimeout() string {
 		return x.Timeout
 	}
 	return ""
-}
-
-func (x *External) GetParallel() uint32 {
-	if x != nil {
-		return x.Parallel
-	}
-	return 0
 }
 
 // FunctionOptions marks an rpc as a transaction function or a saga function.
@@ -1458,11 +1449,10 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\tread_only\x18\x01 \x01(\bR\breadOnly\x12\"\n" +
 	"\fcompensation\x18\x02 \x01(\tR\fcompensation\x12'\n" +
 	"\x0fno_compensation\x18\x03 \x01(\bR\x0enoCompensation\x12-\n" +
-	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"X\n" +
+	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"<\n" +
 	"\bExternal\x12\x16\n" +
 	"\x06within\x18\x01 \x01(\tR\x06within\x12\x18\n" +
-	"\atimeout\x18\x02 \x01(\tR\atimeout\x12\x1a\n" +
-	"\bparallel\x18\x03 \x01(\rR\bparallel\"\xce\x01\n" +
+	"\atimeout\x18\x02 \x01(\tR\atimeout\"\xce\x01\n" +
 	"\x0fFunctionOptions\x12\x12\n" +
 	"\x04saga\x18\x01 \x01(\bR\x04saga\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\"\n" +

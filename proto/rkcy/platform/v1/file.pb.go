@@ -517,9 +517,11 @@ type Concern struct {
 	Preload *bool `protobuf:"varint,8,opt,name=preload" json:"preload,omitempty"`
 	// The part of a key that is the partition key, counted from 1, or -1 for the whole key. The
 	// application sets it automatically.
-	PartitionKey  *int32 `protobuf:"varint,7,opt,name=partition_key,json=partitionKey" json:"partition_key,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PartitionKey *int32 `protobuf:"varint,7,opt,name=partition_key,json=partitionKey" json:"partition_key,omitempty"`
+	// Limits for those of the Concern's external commands that the default does not suit.
+	ExternalCommands []*ExternalCommand `protobuf:"bytes,9,rep,name=external_commands,json=externalCommands" json:"external_commands,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 // Default values for Concern fields.
@@ -613,6 +615,74 @@ func (x *Concern) GetPartitionKey() int32 {
 	return 0
 }
 
+func (x *Concern) GetExternalCommands() []*ExternalCommand {
+	if x != nil {
+		return x.ExternalCommands
+	}
+	return nil
+}
+
+// ExternalCommand limits the calls of a command with the option `external`.
+type ExternalCommand struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The command's name, such as Charge.
+	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// Maximum number of concurrent calls per processor. Further calls wait in a queue. The default
+	// allows 500 calls per second to a service that takes 2 s.
+	MaxCalls      *int32 `protobuf:"varint,2,opt,name=max_calls,json=maxCalls,def=1000" json:"max_calls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+// Default values for ExternalCommand fields.
+const (
+	Default_ExternalCommand_MaxCalls = int32(1000)
+)
+
+func (x *ExternalCommand) Reset() {
+	*x = ExternalCommand{}
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExternalCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExternalCommand) ProtoMessage() {}
+
+func (x *ExternalCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExternalCommand.ProtoReflect.Descriptor instead.
+func (*ExternalCommand) Descriptor() ([]byte, []int) {
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ExternalCommand) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *ExternalCommand) GetMaxCalls() int32 {
+	if x != nil && x.MaxCalls != nil {
+		return *x.MaxCalls
+	}
+	return Default_ExternalCommand_MaxCalls
+}
+
 // ChangeHandler registers code that is called for every change of a Concern.
 type ChangeHandler struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -631,7 +701,7 @@ const (
 
 func (x *ChangeHandler) Reset() {
 	*x = ChangeHandler{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[5]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +713,7 @@ func (x *ChangeHandler) String() string {
 func (*ChangeHandler) ProtoMessage() {}
 
 func (x *ChangeHandler) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[5]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +726,7 @@ func (x *ChangeHandler) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeHandler.ProtoReflect.Descriptor instead.
 func (*ChangeHandler) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ChangeHandler) GetName() string {
@@ -696,7 +766,7 @@ const (
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +778,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +791,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Retention) GetProcess() string {
@@ -766,7 +836,7 @@ const (
 
 func (x *Storage) Reset() {
 	*x = Storage{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +848,7 @@ func (x *Storage) String() string {
 func (*Storage) ProtoMessage() {}
 
 func (x *Storage) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +861,7 @@ func (x *Storage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Storage.ProtoReflect.Descriptor instead.
 func (*Storage) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Storage) GetTargets() []*Target {
@@ -839,7 +909,7 @@ const (
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +921,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +934,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Target) GetName() string {
@@ -952,7 +1022,7 @@ const (
 
 func (x *Edge) Reset() {
 	*x = Edge{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1034,7 @@ func (x *Edge) String() string {
 func (*Edge) ProtoMessage() {}
 
 func (x *Edge) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1047,7 @@ func (x *Edge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Edge.ProtoReflect.Descriptor instead.
 func (*Edge) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Edge) GetResponsePartitions() int32 {
@@ -1114,7 +1184,7 @@ const (
 
 func (x *CallerLimit) Reset() {
 	*x = CallerLimit{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1196,7 @@ func (x *CallerLimit) String() string {
 func (*CallerLimit) ProtoMessage() {}
 
 func (x *CallerLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1209,7 @@ func (x *CallerLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerLimit.ProtoReflect.Descriptor instead.
 func (*CallerLimit) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CallerLimit) GetCaller() string {
@@ -1196,7 +1266,7 @@ type Keepalive struct {
 
 func (x *Keepalive) Reset() {
 	*x = Keepalive{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1208,7 +1278,7 @@ func (x *Keepalive) String() string {
 func (*Keepalive) ProtoMessage() {}
 
 func (x *Keepalive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1221,7 +1291,7 @@ func (x *Keepalive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keepalive.ProtoReflect.Descriptor instead.
 func (*Keepalive) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Keepalive) GetHttpIdle() string {
@@ -1274,7 +1344,7 @@ type Tls struct {
 
 func (x *Tls) Reset() {
 	*x = Tls{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1356,7 @@ func (x *Tls) String() string {
 func (*Tls) ProtoMessage() {}
 
 func (x *Tls) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1369,7 @@ func (x *Tls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tls.ProtoReflect.Descriptor instead.
 func (*Tls) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Tls) GetCert() string {
@@ -1336,7 +1406,7 @@ type Auth struct {
 
 func (x *Auth) Reset() {
 	*x = Auth{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1418,7 @@ func (x *Auth) String() string {
 func (*Auth) ProtoMessage() {}
 
 func (x *Auth) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1431,7 @@ func (x *Auth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Auth.ProtoReflect.Descriptor instead.
 func (*Auth) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Auth) GetKeys() string {
@@ -1406,7 +1476,7 @@ type Issuer struct {
 
 func (x *Issuer) Reset() {
 	*x = Issuer{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1488,7 @@ func (x *Issuer) String() string {
 func (*Issuer) ProtoMessage() {}
 
 func (x *Issuer) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1501,7 @@ func (x *Issuer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Issuer.ProtoReflect.Descriptor instead.
 func (*Issuer) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Issuer) GetUrl() string {
@@ -1516,7 +1586,7 @@ const (
 
 func (x *Processor) Reset() {
 	*x = Processor{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1598,7 @@ func (x *Processor) String() string {
 func (*Processor) ProtoMessage() {}
 
 func (x *Processor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1611,7 @@ func (x *Processor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Processor.ProtoReflect.Descriptor instead.
 func (*Processor) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Processor) GetCacheBytes() string {
@@ -1612,7 +1682,7 @@ const (
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1694,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1707,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Schedule) GetName() string {
@@ -1711,7 +1781,7 @@ const (
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1793,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1806,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Events) GetFormat() string {
@@ -1780,7 +1850,7 @@ const (
 
 func (x *EventTopic) Reset() {
 	*x = EventTopic{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +1862,7 @@ func (x *EventTopic) String() string {
 func (*EventTopic) ProtoMessage() {}
 
 func (x *EventTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +1875,7 @@ func (x *EventTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventTopic.ProtoReflect.Descriptor instead.
 func (*EventTopic) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *EventTopic) GetName() string {
@@ -1855,7 +1925,7 @@ const (
 
 func (x *Source) Reset() {
 	*x = Source{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[19]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1867,7 +1937,7 @@ func (x *Source) String() string {
 func (*Source) ProtoMessage() {}
 
 func (x *Source) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[19]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1880,7 +1950,7 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Source.ProtoReflect.Descriptor instead.
 func (*Source) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Source) GetName() string {
@@ -1985,7 +2055,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
 	"\busername\x18\x04 \x01(\tR\busername\x12#\n" +
 	"\rpassword_file\x18\x05 \x01(\tR\fpasswordFile\x12\x1c\n" +
-	"\tmechanism\x18\x06 \x01(\tR\tmechanism\"\xc7\x03\n" +
+	"\tmechanism\x18\x06 \x01(\tR\tmechanism\"\x97\x04\n" +
 	"\aConcern\x12t\n" +
 	"\x04name\x18\x01 \x01(\tB`\xf2\x86\x19\\\b\x012\x14[a-z][a-z0-9_]{0,62}:B1 to 63 lower-case letters, digits and underscores, a letter firstR\x04name\x122\n" +
 	"\n" +
@@ -1997,7 +2067,11 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\findex_layout\x18\x06 \x01(\tR\vindexLayout\x12\x18\n" +
 	"\apreload\x18\b \x01(\bR\apreload\x125\n" +
 	"\rpartition_key\x18\a \x01(\x05B\x10\xf2\x86\x19\f\x12\n" +
-	"-1 to 1000R\fpartitionKey\"\xb0\x01\n" +
+	"-1 to 1000R\fpartitionKey\x12N\n" +
+	"\x11external_commands\x18\t \x03(\v2!.rkcy.platform.v1.ExternalCommandR\x10externalCommands\"c\n" +
+	"\x0fExternalCommand\x12\x1a\n" +
+	"\x04name\x18\x01 \x01(\tB\x06\xf2\x86\x19\x02\b\x01R\x04name\x124\n" +
+	"\tmax_calls\x18\x02 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bmaxCalls\"\xb0\x01\n" +
 	"\rChangeHandler\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12-\n" +
 	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xac\x01\n" +
@@ -2121,62 +2195,64 @@ func file_rkcy_platform_v1_file_proto_rawDescGZIP() []byte {
 	return file_rkcy_platform_v1_file_proto_rawDescData
 }
 
-var file_rkcy_platform_v1_file_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_rkcy_platform_v1_file_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*Rule)(nil),                      // 0: rkcy.platform.v1.Rule
 	(*File)(nil),                      // 1: rkcy.platform.v1.File
 	(*Kafka)(nil),                     // 2: rkcy.platform.v1.Kafka
 	(*Security)(nil),                  // 3: rkcy.platform.v1.Security
 	(*Concern)(nil),                   // 4: rkcy.platform.v1.Concern
-	(*ChangeHandler)(nil),             // 5: rkcy.platform.v1.ChangeHandler
-	(*Retention)(nil),                 // 6: rkcy.platform.v1.Retention
-	(*Storage)(nil),                   // 7: rkcy.platform.v1.Storage
-	(*Target)(nil),                    // 8: rkcy.platform.v1.Target
-	(*Edge)(nil),                      // 9: rkcy.platform.v1.Edge
-	(*CallerLimit)(nil),               // 10: rkcy.platform.v1.CallerLimit
-	(*Keepalive)(nil),                 // 11: rkcy.platform.v1.Keepalive
-	(*Tls)(nil),                       // 12: rkcy.platform.v1.Tls
-	(*Auth)(nil),                      // 13: rkcy.platform.v1.Auth
-	(*Issuer)(nil),                    // 14: rkcy.platform.v1.Issuer
-	(*Processor)(nil),                 // 15: rkcy.platform.v1.Processor
-	(*Schedule)(nil),                  // 16: rkcy.platform.v1.Schedule
-	(*Events)(nil),                    // 17: rkcy.platform.v1.Events
-	(*EventTopic)(nil),                // 18: rkcy.platform.v1.EventTopic
-	(*Source)(nil),                    // 19: rkcy.platform.v1.Source
-	nil,                               // 20: rkcy.platform.v1.Kafka.ExtraEntry
-	nil,                               // 21: rkcy.platform.v1.Issuer.RolesEntry
-	(*structpb.Struct)(nil),           // 22: google.protobuf.Struct
-	(*descriptorpb.FieldOptions)(nil), // 23: google.protobuf.FieldOptions
+	(*ExternalCommand)(nil),           // 5: rkcy.platform.v1.ExternalCommand
+	(*ChangeHandler)(nil),             // 6: rkcy.platform.v1.ChangeHandler
+	(*Retention)(nil),                 // 7: rkcy.platform.v1.Retention
+	(*Storage)(nil),                   // 8: rkcy.platform.v1.Storage
+	(*Target)(nil),                    // 9: rkcy.platform.v1.Target
+	(*Edge)(nil),                      // 10: rkcy.platform.v1.Edge
+	(*CallerLimit)(nil),               // 11: rkcy.platform.v1.CallerLimit
+	(*Keepalive)(nil),                 // 12: rkcy.platform.v1.Keepalive
+	(*Tls)(nil),                       // 13: rkcy.platform.v1.Tls
+	(*Auth)(nil),                      // 14: rkcy.platform.v1.Auth
+	(*Issuer)(nil),                    // 15: rkcy.platform.v1.Issuer
+	(*Processor)(nil),                 // 16: rkcy.platform.v1.Processor
+	(*Schedule)(nil),                  // 17: rkcy.platform.v1.Schedule
+	(*Events)(nil),                    // 18: rkcy.platform.v1.Events
+	(*EventTopic)(nil),                // 19: rkcy.platform.v1.EventTopic
+	(*Source)(nil),                    // 20: rkcy.platform.v1.Source
+	nil,                               // 21: rkcy.platform.v1.Kafka.ExtraEntry
+	nil,                               // 22: rkcy.platform.v1.Issuer.RolesEntry
+	(*structpb.Struct)(nil),           // 23: google.protobuf.Struct
+	(*descriptorpb.FieldOptions)(nil), // 24: google.protobuf.FieldOptions
 }
 var file_rkcy_platform_v1_file_proto_depIdxs = []int32{
 	2,  // 0: rkcy.platform.v1.File.kafka:type_name -> rkcy.platform.v1.Kafka
 	4,  // 1: rkcy.platform.v1.File.concerns:type_name -> rkcy.platform.v1.Concern
-	7,  // 2: rkcy.platform.v1.File.storage:type_name -> rkcy.platform.v1.Storage
-	9,  // 3: rkcy.platform.v1.File.edge:type_name -> rkcy.platform.v1.Edge
-	15, // 4: rkcy.platform.v1.File.processor:type_name -> rkcy.platform.v1.Processor
-	16, // 5: rkcy.platform.v1.File.schedules:type_name -> rkcy.platform.v1.Schedule
-	19, // 6: rkcy.platform.v1.File.sources:type_name -> rkcy.platform.v1.Source
-	17, // 7: rkcy.platform.v1.File.events:type_name -> rkcy.platform.v1.Events
+	8,  // 2: rkcy.platform.v1.File.storage:type_name -> rkcy.platform.v1.Storage
+	10, // 3: rkcy.platform.v1.File.edge:type_name -> rkcy.platform.v1.Edge
+	16, // 4: rkcy.platform.v1.File.processor:type_name -> rkcy.platform.v1.Processor
+	17, // 5: rkcy.platform.v1.File.schedules:type_name -> rkcy.platform.v1.Schedule
+	20, // 6: rkcy.platform.v1.File.sources:type_name -> rkcy.platform.v1.Source
+	18, // 7: rkcy.platform.v1.File.events:type_name -> rkcy.platform.v1.Events
 	3,  // 8: rkcy.platform.v1.Kafka.security:type_name -> rkcy.platform.v1.Security
-	20, // 9: rkcy.platform.v1.Kafka.extra:type_name -> rkcy.platform.v1.Kafka.ExtraEntry
-	6,  // 10: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
-	5,  // 11: rkcy.platform.v1.Concern.change_handlers:type_name -> rkcy.platform.v1.ChangeHandler
-	8,  // 12: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
-	11, // 13: rkcy.platform.v1.Edge.keepalive:type_name -> rkcy.platform.v1.Keepalive
-	12, // 14: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
-	13, // 15: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
-	10, // 16: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
-	14, // 17: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
-	21, // 18: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
-	22, // 19: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
-	18, // 20: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
-	23, // 21: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
-	0,  // 22: rkcy.platform.v1.rule:type_name -> rkcy.platform.v1.Rule
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	22, // [22:23] is the sub-list for extension type_name
-	21, // [21:22] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	21, // 9: rkcy.platform.v1.Kafka.extra:type_name -> rkcy.platform.v1.Kafka.ExtraEntry
+	7,  // 10: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
+	6,  // 11: rkcy.platform.v1.Concern.change_handlers:type_name -> rkcy.platform.v1.ChangeHandler
+	5,  // 12: rkcy.platform.v1.Concern.external_commands:type_name -> rkcy.platform.v1.ExternalCommand
+	9,  // 13: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
+	12, // 14: rkcy.platform.v1.Edge.keepalive:type_name -> rkcy.platform.v1.Keepalive
+	13, // 15: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
+	14, // 16: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
+	11, // 17: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
+	15, // 18: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
+	22, // 19: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
+	23, // 20: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
+	19, // 21: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
+	24, // 22: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
+	0,  // 23: rkcy.platform.v1.rule:type_name -> rkcy.platform.v1.Rule
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	23, // [23:24] is the sub-list for extension type_name
+	22, // [22:23] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_platform_v1_file_proto_init() }
@@ -2190,7 +2266,7 @@ func file_rkcy_platform_v1_file_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_platform_v1_file_proto_rawDesc), len(file_rkcy_platform_v1_file_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -260,9 +260,8 @@ func NewStock(h StockHandler) concern.Definition {
 				NewPayload: func() proto.Message { return new(Order) },
 				NewResult:  func() proto.Message { return new(Reservation) },
 				External: &concern.External{
-					Within:   90 * time.Second,
-					Timeout:  1500 * time.Millisecond,
-					Parallel: 3,
+					Within:  90 * time.Second,
+					Timeout: 1500 * time.Millisecond,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Buy(ctx, instance.(*Stock), payload.(*Order))
 					},
