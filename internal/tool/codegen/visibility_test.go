@@ -49,7 +49,13 @@ func (heroes) Afford(_ concern.Context, h *guarded.Hero, in *guarded.Gold) (*gua
 	return h, nil
 }
 
+// fortune is an amount that Spend refuses with the code of overload.
+const fortune = 1 << 40
+
 func (x heroes) Spend(ctx concern.Context, h *guarded.Hero, in *guarded.Gold) (*guarded.Hero, error) {
+	if in.GetValue() >= fortune {
+		return nil, txn.Errorf(errcode.ResourceExhausted, "the daily limit is %d", h.GetGold())
+	}
 	if _, err := x.Afford(ctx, h, in); err != nil {
 		return nil, err
 	}
@@ -339,6 +345,16 @@ func TestErrorsConcealHiddenValues(t *testing.T) {
 	concerntest.StartAs(t, r, mallory, guarded.HeroSpend("h", &guarded.Gold{Value: -1})).Rejected(errcode.InvalidArgument, "negative")
 	concerntest.StartAs(t, r, mallory, guarded.HeroCreate(&guarded.Hero{Id: "n", Email: hero().GetEmail()}).AsCaller()).
 		Rejected(errcode.AlreadyExists, hero().GetEmail()) // the caller has supplied the value
+}
+
+func TestConcealedErrorStaysFinal(t *testing.T) {
+	spend := txn.NewFunction("spend", func(tx txn.Tx, in *guarded.Gold) (*guarded.Hero, error) {
+		return guarded.Heros(tx).Spend("h", in).Get()
+	})
+	step := txn.Invoke[*guarded.Hero](spend, &guarded.Gold{Value: fortune}).Step
+	if got := failure(t, newGuild(t, spend), mallory, step); strings.Contains(got, "limit") || !strings.Contains(got, "no_retry=true") {
+		t.Errorf("got %s", got)
+	}
 }
 
 func TestSagaStepsRunAsCaller(t *testing.T) {
