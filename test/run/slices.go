@@ -47,13 +47,13 @@ type call struct {
 // two cores, so each package that takes long has its own. The first calls include some that start
 // no platform, because even an idle platform uses CPU time.
 //
-// push is "make test". It has the tests that need no other program than PostgreSQL and its tools.
+// push is "make test". It has the quick tests, which need no other program than PostgreSQL.
 var push = slice{"push", "the quick tests", once(
-	short("test/platform").skip(browserTests),
-	short("internal/storage/pg"),
-	short("internal/cli"),
+	short("test/platform").skip(browserTests+"|"+procedureTests),
+	short("internal/storage/pg").skip(serverTests),
+	short("internal/cli").skip(processTests),
 	short("internal/storage/..."),
-	short("internal/engine/..."),
+	short("internal/engine/...").skip(variantTests),
 	short("internal/control/..."),
 	short("examples/rpg/..."),
 	short("pkg/platform/...", "pkg/storage/..."),
@@ -71,20 +71,22 @@ var push = slice{"push", "the quick tests", once(
 
 // check is "make check", apart from lint, generated code and TypeScript. It has the tests that push
 // leaves out, and repeats some of the others with the race detector or on Apache Kafka.
-var check = slice{"check", "programs, browsers, random workloads, the race detector and Apache Kafka", []call{
+var check = slice{"check", "programs, browsers, long procedures, random workloads, the race detector and Apache Kafka", []call{
 	short("test/integration"),
+	short("test/platform").only(procedureTests),
 	short(checkedSuites...).without("test/integration"),
 	shortRace("internal/processor"),
+	short("internal/engine").only(variantTests),
+	short("internal/storage/pg").only(serverTests),
+	short("internal/cli").only(processTests),
 	short("test/platform").only(browserTests),
 	short("test/guide").only(consoleTests),
 	short("internal/tool/scaffold").only(projectTests),
 	short("internal/kafka").onKafka(),
 	short("test/integration").only("^TestServersCommandLine$").onKafka(),
-	// The tests of these packages need no servers, and so are fast even with the race detector. The
-	// engine starts no goroutines, so it needs none.
-	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
-	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit",
-		"internal/protocol/txnclient", "internal/txnlog"),
+	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
+	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
+		"internal/protocol/txnclient", "internal/protocol/txnlimit"),
 }}
 
 // checkedSuites lists the packages that push leaves to check. They run other programs, or random
@@ -98,6 +100,16 @@ const (
 	browserTests = "^TestBrowser"                                                       // they run Chromium
 	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands)$" // they build and run the examples
 	projectTests = "^TestNew$"                                                          // it builds a new project
+
+	// variantTests are the simulations with other workloads and faults than those of TestSimulation.
+	variantTests = "^TestSimulation."
+	// procedureTests, in test/platform, take a platform through a long procedure, or run a random workload on it.
+	procedureTests = "Repartition|Retired|Recovery|Redrive|^Test(Resolve|Maintenance|Source|Random|TargetOutage|Journals)"
+	// serverTests, in internal/storage/pg, start servers of their own, run pg_dump, or fill large tables.
+	serverTests = "Pooler|TLS|DatabaseUnavailable|LargeTable|^Test(Dump|LoadAfterRestart|LoadWithSlowConnect|BlackHole|" +
+		"ShortDeadline|StandbyIsSkipped|PasswordFromEnvironment|FilesAreReadAgain|ListNeedsIndex|ConformanceWithGuards)"
+	// processTests, in internal/cli, start processes, or take a platform through a long procedure.
+	processTests = "Embedded|Repartition|^Test(Runner|ChildrenExit|RolesRunAs|EdgeCluster|EdgeListWatch|Eject|Replace|Update)"
 )
 
 // once makes each call leave out the packages that an earlier call tests.

@@ -3,6 +3,7 @@ package storagetest
 import (
 	"fmt"
 	"math/rand/v2"
+	"testing"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -78,6 +79,9 @@ func (s *suite) children() {
 
 // manyChildren writes child rows that require several statements.
 func (s *suite) manyChildren() {
+	if testing.Short() {
+		s.Skip("writes 60,000 child rows")
+	}
 	var changes []*rkcyv1.Change
 	for i := range 30 {
 		words := make([]string, 2000)
