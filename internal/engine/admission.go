@@ -52,7 +52,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 		x.rejectUnlessOutdated(p, v, txn.AsError(err))
 	case p.site.Cancelled(v):
 		x.reject(p, v, protocol.ErrCancelled(v))
-	case protocol.DeadlineMs(v) < env.nowMs:
+	case protocol.WaitLimitMs(v) < env.nowMs:
 		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 	case mayWrite && protocol.CanShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later",
@@ -195,6 +195,11 @@ func (x *executor) restartInTurn(p *partition, v *rkcyv1.Visit, key string, writ
 	x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: next, Key: key, Write: write, Placeholder: true}))
 }
 
+// hasRoomToWait reports whether the waiters of p, and those of one of its instances, are within the limits of requestLock.
+func (env *environment) hasRoomToWait(p *partition, key string) bool {
+	return p.locks.WaiterBytes() <= env.cfg.waitingBytes && p.locks.WaiterBytesOn(key) <= env.cfg.waitingBytes/4
+}
+
 // fillsEdge reports whether the edge of v already waits for as many writers of an instance as it may. Unlike other
 // limits, this one applies to transactions that hold locks too, because they reach a hot instance last.
 func (env *environment) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
@@ -241,7 +246,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 			x.rejectInvalid(p, v, w.Err)
 		case w.Placeholder:
 			x.beginTurn(p, v)
-		case protocol.DeadlineMs(v) < x.env.nowMs:
+		case protocol.WaitLimitMs(v) < x.env.nowMs:
 			x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		case accessChanged(p, w):
 			x.admit(p, v)

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -37,8 +38,8 @@ func (e *Engine) Conditions() (out []Condition) {
 	earlier := e.observed
 	e.observed = e.env.stats
 	for _, p := range e.env.sorted {
-		if key, count := p.locks.Contended(e.env.nowMs, contendedAfter); count >= contendedWaiters {
-			out = append(out, e.contention(p, key, &earlier))
+		if c := p.locks.Contended(e.env.nowMs, contendedAfter); c.Overdue >= contendedWaiters {
+			out = append(out, e.env.contention(p, c, &earlier))
 		}
 		if c, ok := e.env.gapCondition(p); ok {
 			out = append(out, c)
@@ -80,28 +81,31 @@ const (
 )
 
 // contention describes a contended instance. A transaction keeps others waiting only while it waits for a load or makes
-// a hop, so the engine's work since the earlier statistics shows which is to blame.
-func (e *Engine) contention(p *partition, key string, earlier *Stats) Condition {
+// a hop. The engine's statistics include unrelated transactions, so a cause is blamed only if the queue is moving, and the
+// cause has occurred for at least every other transaction that has left it since the earlier statistics.
+func (env *environment) contention(p *partition, c locktable.Contention, earlier *Stats) Condition {
+	isCause := func(count uint64) bool { return c.Resumed > 0 && 2*count >= c.Resumed }
 	var causes, remedies []string
-	if e.loader.fetches > 0 || e.env.stats.Reruns > earlier.Reruns {
+	if isCause(env.stats.Reruns - earlier.Reruns) {
 		causes = append(causes, "loads from the database")
 		remedies = append(remedies, "check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")
 	}
-	switch hops := e.env.stats.Hops > earlier.Hops; {
-	case hops && e.env.logRouting:
+	switch hops := isCause(env.stats.Hops - earlier.Hops); {
+	case hops && env.logRouting:
 		causes = append(causes, "hops through the log")
 		remedies = append(remedies, "remove \"routing: log\" from the platform file")
 	case hops:
 		causes = append(causes, "hops between workers")
 		remedies = append(remedies, "give the instances of these transactions a common partition key, or run one active processor")
 	case len(causes) == 0:
-		causes = append(causes, "a transaction that is held up in another partition")
-		remedies = append(remedies, "fix any other problem and resume paused partitions; \"txn list\" shows where it waits")
+		causes = append(causes, "a transaction that is held up")
+		remedies = append(remedies, "check the database, fix any other problem and resume paused partitions; "+
+			"\"instance locks\" shows the holder")
 	}
 	return Condition{
 		Partition: p.tp, Reason: ReasonContention, Grace: time.Second,
 		Cause: fmt.Sprintf("transactions wait for %s %q for more than %v, because they take turns and each waits for %s",
-			p.concern.Name(), key, contendedAfter, strings.Join(causes, " and for ")),
+			p.concern.Name(), c.Key, contendedAfter, strings.Join(causes, " and for ")),
 		Remedy: strings.Join(remedies, "; "),
 	}
 }

@@ -2,8 +2,11 @@ package engine_test
 
 import (
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -140,25 +143,80 @@ type layout struct {
 	name             string
 	workers          int32
 	cold, logRouting bool
-	withoutTurns     bool
+	// If byConcern is true, the second worker serves only the orders and their indexes, and the first only the rest.
+	byConcern    bool
+	withoutTurns bool
 }
 
-var layouts = []layout{
-	{name: "cold cache", workers: 1, cold: true},
-	{name: "two workers", workers: 2},
-	{name: "log routing", workers: 1, logRouting: true},
-	{name: "two cold workers", workers: 2, cold: true},
+// workerOf returns the index of the worker that owns a partition.
+func (l layout) workerOf(tp record.TopicPartition) int32 {
+	switch {
+	case !l.byConcern:
+		return tp.Partition % l.workers
+	case strings.HasPrefix(tp.Topic, pb.OrderConcern):
+		return 1
+	}
+	return 0
 }
+
+var (
+	coldCache  = layout{name: "cold cache", workers: 1, cold: true}
+	twoWorkers = layout{name: "two workers", workers: 2}
+	logRouting = layout{name: "log routing", workers: 1, logRouting: true}
+	layouts    = []layout{
+		coldCache, twoWorkers, logRouting,
+		{name: "two cold workers", workers: 2, cold: true},
+		{name: "workers by Concern", workers: 2, byConcern: true},
+	}
+)
 
 // burstRig runs engines in rounds. A message or a load takes one round, which is one millisecond.
 type burstRig struct {
 	*benchApp
+	layout
 	t       *testing.T
 	engines []*engine.Engine
-	// rows is the database, by Concern and key. Only the preparation writes to it.
+	// rows is the database, by storage topic and key. Only the preparation writes to it, and nothing is evicted.
 	rows map[[2]string]*rkcyv1.Instance
 	ends map[record.TopicPartition]int64
 	now  time.Time
+	// loads and messages are the input of the next round.
+	loads    map[*engine.Engine][]*engine.Load
+	messages []record.Record
+	// requests holds the first visits of the burst.
+	requests []record.Record
+	prepared bool
+}
+
+// newBurstRig prepares the data for a burst of n transactions.
+func newBurstRig(t *testing.T, f burstFunction, l layout, n int) *burstRig {
+	define := func(name string, f burstFunction) txn.Function {
+		return txn.NewFunction(name, func(tx txn.Tx, in index) (index, error) { return in, f(tx, in.GetValue()) })
+	}
+	app := &benchApp{
+		concerns:  logic.Concerns(struct{ pb.WithdrawalHandler }{}),
+		functions: []txn.Function{define("prepare", prepare), define("burst", f)},
+	}
+	made := 0
+	app.request = func() txn.Step {
+		made++
+		return txn.Invoke[index](app.functions[(made-1)/n], wrapperspb.Int64(int64((made-1)%n))).Step
+	}
+	r := &burstRig{benchApp: app, layout: l, t: t, rows: map[[2]string]*rkcyv1.Instance{}, now: time.Now()}
+	requests := app.firstVisits(t, 2*n, r.now.Add(time.Hour))
+	r.start()
+	app.created = slices.Collect(maps.Keys(app.served(t)))
+	for _, e := range r.engines { // unlike a cold engine, a warm one knows which lists are empty
+		app.scanKeys(e)
+	}
+	for i := range n {
+		r.finish(requests[i : i+1])
+	}
+	if l.cold {
+		r.start()
+	}
+	r.requests, r.prepared = requests[n:], true
+	return r
 }
 
 func (r *burstRig) Load(concern string, keys []string) engine.Rows {
@@ -170,64 +228,78 @@ func (r *burstRig) Load(concern string, keys []string) engine.Rows {
 }
 
 // start replaces the engines with ones whose caches are empty.
-func (r *burstRig) start(l layout) {
+func (r *burstRig) start() {
 	functions, err := function.NewSet(r.functions...)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	served := r.served(r.t)
-	r.engines, r.ends = nil, map[record.TopicPartition]int64{}
-	cfg := engine.Config{
-		Sequencer: saga.Driver{}, Concerns: served, Functions: functions, ResponseTopic: traceResponse, Router: r,
-		CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, BatchRecords: math.MaxInt,
-	}
-	if l.withoutTurns {
-		cfg = cfg.WithoutTurns()
-	}
-	for range l.workers {
-		r.engines = append(r.engines, engine.New(cfg))
-	}
-	for topic, c := range served {
-		for _, tp := range record.Partitions(topic, benchPartitions) {
-			r.engines[tp.Partition%l.workers].Adopt(engine.NewRestorer(tp, c).Bid(engine.Checkpoint{}))
+	r.engines, r.ends, r.loads = nil, map[record.TopicPartition]int64{}, map[*engine.Engine][]*engine.Load{}
+	for worker := range r.workers {
+		cfg := engine.Config{
+			Sequencer: saga.Driver{}, Concerns: r.served(r.t), Functions: functions, ResponseTopic: traceResponse, Router: r,
+			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, BatchRecords: math.MaxInt,
 		}
+		if r.withoutTurns {
+			cfg = cfg.WithoutTurns()
+		}
+		maps.DeleteFunc(cfg.Concerns, func(topic string, _ *engine.Concern) bool {
+			return r.byConcern && r.workerOf(record.TopicPartition{Topic: topic}) != worker
+		})
+		e := engine.New(cfg)
+		for topic, c := range cfg.Concerns {
+			for _, tp := range record.Partitions(topic, benchPartitions) {
+				if r.workerOf(tp) == worker {
+					e.Adopt(engine.NewRestorer(tp, c).Bid(engine.Checkpoint{}))
+				}
+			}
+		}
+		r.engines = append(r.engines, e)
 	}
 }
 
-// run submits the requests, and returns the number of rounds until all have a response. It fails if any fails.
-func (r *burstRig) run(requests []record.Record, logRouting bool, store func(record.Record)) (rounds int) {
-	clock := func() time.Time { return r.now }
-	loads, messages := make([][]*engine.Load, len(r.engines)), requests
-	for ended := 0; ended < len(requests) || len(messages) > 0; rounds++ {
-		r.now = r.now.Add(time.Millisecond)
-		inputs := make([][]record.Record, len(r.engines))
-		for _, m := range messages {
-			tp, i := record.TopicPartition{Topic: m.Topic, Partition: m.Partition}, int(m.Partition)%len(r.engines)
-			m.Offset = r.ends[tp]
-			r.ends[tp]++
-			inputs[i] = m.SplitTo(inputs[i])
+// round gives each engine its input and the new requests, and returns the number of responses.
+func (r *burstRig) round(requests []record.Record) (responses int) {
+	r.now = r.now.Add(time.Millisecond)
+	inputs := make([][]record.Record, r.workers)
+	for _, m := range append(r.messages, requests...) {
+		tp := record.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+		m.Offset = r.ends[tp]
+		r.ends[tp]++
+		inputs[r.workerOf(tp)] = m.SplitTo(inputs[r.workerOf(tp)])
+	}
+	r.messages = nil
+	for i, e := range r.engines {
+		e.Step(engine.Input{
+			Now: func() time.Time { return r.now }, Records: inputs[i], Loads: r.loads[e], LogRouting: r.logRouting && r.prepared,
+		})
+		e.Tick()
+		r.loads[e] = e.Loads()
+		for _, load := range r.loads[e] {
+			load.Run(r)
 		}
-		messages = nil
-		for i, e := range r.engines {
-			e.Step(engine.Input{Now: clock, Records: inputs[i], Loads: loads[i], LogRouting: logRouting})
-			e.Tick()
-			loads[i] = e.Loads()
-			for _, load := range loads[i] {
-				load.Run(r)
-			}
-			batch, err := e.Ready(false)
-			if err != nil {
-				r.t.Fatal(err)
-			}
-			e.Committed()
-			ended, messages = ended+len(batch.Replies), append(messages, batch.Messages...)
-			for _, c := range batch.Changes {
-				store(c)
-			}
+		batch, err := e.Ready(false)
+		if err != nil {
+			r.t.Fatal(err)
 		}
-		if aborted := r.stats().Aborted; aborted > 0 {
-			r.t.Fatalf("%d transactions have failed after %d rounds, by code: %v", aborted, rounds, r.stats().Ended)
+		e.Committed()
+		responses, r.messages = responses+len(batch.Replies), append(r.messages, batch.Messages...)
+		if !r.prepared {
+			r.store(batch.Changes)
 		}
+	}
+	return responses
+}
+
+// finish submits the requests, and returns the number of rounds until all have committed.
+func (r *burstRig) finish(requests []record.Record) (rounds int) {
+	for ended := r.round(requests); ended < len(requests) || len(r.messages) > 0; rounds++ {
+		ended += r.round(nil)
+		if rounds > 100*len(requests) {
+			r.t.Fatalf("only %d of %d transactions have ended after %d rounds", ended, len(requests), rounds)
+		}
+	}
+	if s := r.stats(); s.Aborted > 0 {
+		r.t.Fatalf("%d transactions have failed; by code: %v", s.Aborted, s.Ended)
 	}
 	return rounds
 }
@@ -239,13 +311,32 @@ func (r *burstRig) stats() (total engine.Stats) {
 	return total
 }
 
-func (r *burstRig) store(change record.Record) {
-	c := &rkcyv1.Change{}
-	if err := proto.Unmarshal(change.Value, c); err != nil {
-		r.t.Fatal(err)
+func (r *burstRig) store(changes []record.Record) {
+	for _, change := range changes {
+		c := &rkcyv1.Change{}
+		r.must(proto.Unmarshal(change.Value, c))
+		if c.GetAfter() != nil {
+			r.rows[[2]string{change.Topic, c.GetKey()}] = c.GetAfter()
+		}
 	}
-	if c.GetAfter() != nil {
-		r.rows[[2]string{change.Topic, c.GetKey()}] = c.GetAfter()
+}
+
+// submittedNow returns a request with the current time, and the given timeout.
+func (r *burstRig) submittedNow(request record.Record, timeout time.Duration) record.Record {
+	m := &rkcyv1.ProcessRecord{}
+	r.must(proto.Unmarshal(request.Value, m))
+	t := m.GetVisit().GetTxn()
+	t.SubmitTimeMs, t.EffectiveTimeMs, t.DeadlineMs = r.now.UnixMilli(), r.now.UnixMilli(), r.now.Add(timeout).UnixMilli()
+	var err error
+	request.Value, err = proto.Marshal(m)
+	r.must(err)
+	return request
+}
+
+func (r *burstRig) must(err error) {
+	r.t.Helper()
+	if err != nil {
+		r.t.Fatal(err)
 	}
 }
 
@@ -258,25 +349,9 @@ func (c burstCost) String() string {
 
 // runBurst runs n concurrent transactions.
 func runBurst(t *testing.T, f burstFunction, l layout, n int) burstCost {
-	define := func(name string, f burstFunction) txn.Function {
-		return txn.NewFunction(name, func(tx txn.Tx, in index) (index, error) { return in, f(tx, in.GetValue()) })
-	}
-	app, next := &benchApp{concerns: logic.Concerns(struct{ pb.WithdrawalHandler }{}), functions: []txn.Function{define("prepare", prepare), define("burst", f)}}, 0
-	app.request = func() txn.Step {
-		next++
-		return txn.Invoke[index](app.functions[(next-1)/n], wrapperspb.Int64(int64((next-1)%n))).Step
-	}
-	r := &burstRig{benchApp: app, t: t, rows: map[[2]string]*rkcyv1.Instance{}, now: time.Now()}
-	requests := app.firstVisits(t, 2*n, r.now.Add(time.Hour))
-	r.start(l)
-	for i := range n {
-		r.run(requests[i:i+1], false, r.store)
-	}
-	if l.cold {
-		r.start(l)
-	}
+	r := newBurstRig(t, f, l, n)
 	before := r.stats()
-	rounds := r.run(requests[n:], l.logRouting, func(record.Record) {})
+	rounds := r.finish(r.requests)
 	for _, e := range r.engines {
 		if w := e.Waiting(); w.Locks+w.Waiters > 0 {
 			t.Errorf("%d locks and %d waiters are left", w.Locks, w.Waiters)
@@ -287,28 +362,26 @@ func runBurst(t *testing.T, f burstFunction, l layout, n int) burstCost {
 	return burstCost{perCommit(after.Restarts - before.Restarts), perCommit(after.Reruns - before.Reruns), float64(rounds) / float64(n)}
 }
 
-// burstSizes returns the numbers of concurrent transactions to test.
-func burstSizes() []int {
-	if testing.Short() {
-		return []int{10, 100}
-	}
-	return []int{10, 100, 1000}
+var contendedBursts = map[string]burstFunction{
+	"first entry": takeFirstEntry, "counter": incrementCounter, "match": matchOrders, "opposite orders": oppositeOrders,
+	"seats": buySeats,
 }
 
 // A buyer of seats makes more dependent calls than the others, and each that misses the cache costs a rerun even without
-// contention. Its limit in a cold cache is therefore higher, but still the same for any number of waiters.
+// contention. On two cold workers its limit is therefore higher, but still the same for any number of waiters.
 func TestWorkPerCommitIsIndependentOfWaiters(t *testing.T) {
-	for name, f := range map[string]burstFunction{
-		"first entry": takeFirstEntry, "counter": incrementCounter, "match": matchOrders, "opposite orders": oppositeOrders,
-		"seats": buySeats,
-	} {
+	sizes := []int{10, 100, 1000}
+	if testing.Short() {
+		sizes = sizes[:2]
+	}
+	for name, f := range contendedBursts {
 		for _, l := range layouts {
 			t.Run(name+"/"+l.name, func(t *testing.T) {
 				limit := 3.0
-				if name == "seats" && l.cold {
+				if name == "seats" && l.cold && l.workers > 1 {
 					limit = 4
 				}
-				for _, n := range burstSizes() {
+				for _, n := range sizes {
 					c := runBurst(t, f, l, n)
 					t.Logf("%4d transactions: %v", n, c)
 					if c.restarts+c.reruns > limit || c.rounds > 10 {
@@ -321,7 +394,7 @@ func TestWorkPerCommitIsIndependentOfWaiters(t *testing.T) {
 }
 
 func TestWorkPerCommitGrowsWithoutTurns(t *testing.T) {
-	for _, l := range layouts[1:3] {
+	for _, l := range []layout{twoWorkers, logRouting} {
 		l.withoutTurns = true
 		if c := runBurst(t, buySeats, l, 100); c.restarts < 6 {
 			t.Errorf("%s: %v; the workload should collapse", l.name, c)
@@ -334,6 +407,47 @@ func TestRestartsOfIndependentTransactionsOverlap(t *testing.T) {
 	for _, l := range layouts {
 		if c := runBurst(t, visitHotInstanceLast, l, 300); c.restarts+c.reruns > 2 || c.rounds > 0.25 {
 			t.Errorf("%s: %v; want at most 2 restarts and reruns, and 0.25 rounds", l.name, c)
+		}
+	}
+}
+
+// Transactions arrive faster than they can commit, for much longer than their timeout. The oldest waiter is then always
+// about to expire.
+func TestLastingOverloadKeepsCommitting(t *testing.T) {
+	const n, timeout = 800, 250 * time.Millisecond
+	for _, name := range []string{"counter", "match", "seats"} {
+		for _, l := range []layout{twoWorkers, logRouting} {
+			t.Run(name+"/"+l.name, func(t *testing.T) {
+				r := newBurstRig(t, contendedBursts[name], l, n)
+				var commits [4]uint64 // in each quarter of the time
+				for i, request := range r.requests {
+					before := r.stats().Committed
+					r.round([]record.Record{r.submittedNow(request, timeout)})
+					commits[4*i/n] += r.stats().Committed - before
+				}
+				t.Log(commits)
+				if 10*commits[3] < 7*commits[0] {
+					t.Error("the rate has fallen by more than 30% since transactions began to expire")
+				}
+			})
+		}
+	}
+}
+
+func TestContentionBlamesLoadsOrTheLog(t *testing.T) {
+	for cause, l := range map[string]layout{"loads from the database": coldCache, "hops through the log": logRouting} {
+		r := newBurstRig(t, matchOrders, l, 200)
+		r.round(r.requests)
+		var got []engine.Condition
+		for range 2 { // the first observation starts the waiters' clocks
+			r.now = r.now.Add(10 * time.Second)
+			for range 10 {
+				r.round(nil)
+			}
+			got = r.engines[0].Conditions()
+		}
+		if len(got) == 0 || !strings.HasSuffix(got[0].Cause, "waits for "+cause) {
+			t.Errorf("%s: %v", l.name, got)
 		}
 	}
 }

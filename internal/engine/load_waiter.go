@@ -45,7 +45,7 @@ func (w *loadWaiter) deadlineMs() int64 {
 	if w.err != nil || w.visit.GetCheckIdempotency() && protocol.IsAccepted(w.visit) {
 		return never
 	}
-	return protocol.DeadlineMs(w.visit)
+	return protocol.WaitLimitMs(w.visit)
 }
 
 // partitionLoads holds the fetches and the load waiters of a partition.

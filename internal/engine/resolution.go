@@ -36,7 +36,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 	}
 	for _, at := range turns {
 		// A participant has its marker already, and a repartitioning forgets the turns of the partitions that it retires.
-		if protocol.IsParticipant(v, at.GetTopic(), at.GetPartition()) || !x.env.isCurrent(at) {
+		if protocol.IsParticipant(v, at.GetTopic(), at.GetPartition()) || x.env.retired[at.GetTopic()] != "" {
 			continue
 		}
 		if !x.resolveLocally(at, marker()) {

@@ -82,7 +82,7 @@ func TestDeadlineInQueueIsADefiniteOutcome(t *testing.T) {
 
 func TestContentionNamesInstanceAndCause(t *testing.T) {
 	x := newTable(t)
-	holder, losers := x.loseTo(contendedWaiters, time.Hour)
+	holder, losers := x.loseTo(3*contendedWaiters, time.Hour)
 	e := x.engines["beta"].engine
 	want := func(cause, remedy string) {
 		t.Helper()
@@ -95,20 +95,15 @@ func TestContentionNamesInstanceAndCause(t *testing.T) {
 	if got := e.Conditions(); len(got) > 0 {
 		t.Errorf("a new queue is reported: %v", got)
 	}
+	x.sendHinted(0, "beta/k1", "alpha/k2") // its hop is not to blame
 	x.advance(contendedAfter)
-	want("a transaction that is held up in another partition", "txn list")
+	want("a transaction that is held up", "instance locks")
 
-	x.sendHinted(0, "beta/k1", "alpha/k2")
-	x.rest()
+	x.show(holder)
+	x.work("alpha")
+	x.work("beta")
 	want("hops between workers", "partition key")
 
-	x.database.held = true
-	x.send(time.Hour, "beta/k3 Look")
-	x.rest()
-	want("loads from the database", "cache_bytes")
-
-	x.releaseLoads()
-	x.show(holder)
 	x.finishWithout("", losers...)
 	if got := e.Conditions(); len(got) > 0 {
 		t.Errorf("after the queue has drained: %v", got)

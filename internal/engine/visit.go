@@ -145,8 +145,9 @@ func (x *executor) reload(r *run) {
 	r.discard()
 	r.v.Reloads++
 	x.env.stats.Reruns++
-	// Single commands must keep their order, and awaitLoads sheds what exceeds the limit.
-	if contended == nil || r.unit.GetFunction() == "" || contended.part.locks.WaiterBytes() > x.env.cfg.waitingBytes {
+	// Single commands must keep their order, and readers do not change what the others miss.
+	mayCompete := r.unit.GetFunction() != "" && r.unit.GetAccess() != rkcyv1.Access_ACCESS_READ
+	if contended == nil || !mayCompete || !x.env.hasRoomToWait(contended.part, contended.key) {
 		x.awaitLoads(r.p, r.v, fetches, needed)
 		return
 	}

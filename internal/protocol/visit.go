@@ -321,6 +321,23 @@ func DeadlineMs(v *rkcyv1.Visit) int64 {
 	return v.GetTxn().GetDeadlineMs()
 }
 
+// WaitLimitMs returns the time after which a visit no longer waits or starts, in Unix ms. For a transaction without
+// locks, this is shortly before its deadline. Queues serve the oldest first, so under lasting overload every
+// transaction would otherwise start with no time left, and none would commit.
+func WaitLimitMs(v *rkcyv1.Visit) int64 {
+	const maxReserveMs = 1000
+	deadline := DeadlineMs(v)
+	if !CanShed(v) || IsAccepted(v) { // accepted work gets more time with its next attempt
+		return deadline
+	}
+	timeoutMs := max(deadline-v.GetTxn().GetSubmitTimeMs(), 0)
+	reserveMs := min(timeoutMs/10, maxReserveMs)
+	if len(v.GetTurns()) > 0 { // its turn may have come just before the limit, and it must still reach its first lock
+		reserveMs /= 2
+	}
+	return deadline - reserveMs
+}
+
 // IsAccepted reports whether a visit belongs to accepted work: a transaction that was submitted without
 // waiting, redriven, or delayed, or a saga that has begun. No client would retry it, so processors do.
 func IsAccepted(v *rkcyv1.Visit) bool {

@@ -77,6 +77,8 @@ type Entry struct {
 	restarts restartQueue
 	// waiterBytes is the size of the waiting visits.
 	waiterBytes int64
+	// resumed is Contention.Resumed.
+	resumed uint64
 }
 
 // Key returns the key of the instance.

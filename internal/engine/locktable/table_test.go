@@ -106,7 +106,7 @@ func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 	}
 	table.Expire(2500, func() bool { return false }, end)
 	table.Cancel(func(w *Waiter) bool { return protocol.AgeOf(w.Visit).ID == age(4).ID }, end)
-	if table.ExpiryMs() != 3000 || table.Next(entry, 0) != nil {
+	if table.ExpiryMs() != protocol.WaitLimitMs(visit(3)) || table.Next(entry, 0) != nil {
 		t.Errorf("next expiry at %d, or a waiter passed the lock", table.ExpiryMs())
 	}
 	table.Release(age(9).ID, 1, releaseAll)

@@ -64,7 +64,7 @@ func (t *Table) RestoreWaiter(w *Waiter) *Entry {
 	w.bytes = int64(codec.Size(w.Visit))
 	t.waiterBytes += w.bytes
 	s.waiterBytes += w.bytes
-	t.expiryMs = min(t.expiryMs, protocol.DeadlineMs(w.Visit))
+	t.expiryMs = min(t.expiryMs, protocol.WaitLimitMs(w.Visit))
 	return s
 }
 
@@ -78,6 +78,7 @@ func (t *Table) Next(s *Entry, turnExpiresMs int64) (w *Waiter) {
 	} else {
 		return nil
 	}
+	s.resumed++
 	t.forget(s, w)
 	return w
 }
@@ -119,14 +120,14 @@ func (s *Entry) waiters(yield func(*Waiter) bool) {
 // ExpiryMs returns a time in Unix ms before which Expire has nothing to do.
 func (t *Table) ExpiryMs() int64 { return t.expiryMs }
 
-// Expire removes the waiters whose deadline is before nowMs, in order of arrival, and calls the end
+// Expire removes the waiters whose protocol.WaitLimitMs is before nowMs, in order of arrival, and calls the end
 // callback for each. It stops early if the pause callback returns true. The caller must wake the
 // entries.
 func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Entry)) {
 	t.expiryMs = math.MaxInt64
 	var late []*Waiter
 	for w := range t.Waiters() {
-		if deadline := protocol.DeadlineMs(w.Visit); deadline < nowMs {
+		if deadline := protocol.WaitLimitMs(w.Visit); deadline < nowMs {
 			late = append(late, w)
 		} else {
 			t.expiryMs = min(t.expiryMs, deadline)
@@ -162,22 +163,32 @@ func (t *Table) Waiters() iter.Seq[*Waiter] {
 	}
 }
 
-// Contended returns the instance with the most waiters that have waited for at least the given duration, and their
-// number. The duration is measured from the first call of Contended that saw them.
-func (t *Table) Contended(nowMs int64, limit time.Duration) (key string, most int) {
+// Contention describes the queue of an instance.
+type Contention struct {
+	Key string
+	// Overdue is the number of waiters that have waited for long.
+	Overdue int
+	// Resumed is the number of waiters that have proceeded since the previous call of Contended.
+	Resumed uint64
+}
+
+// Contended returns the instance with the most waiters that have waited for at least the given duration, measured from
+// the first call of Contended that saw them.
+func (t *Table) Contended(nowMs int64, limit time.Duration) (worst Contention) {
 	for _, s := range t.entries {
-		count := 0
+		c := Contention{Key: s.key, Resumed: s.resumed}
+		s.resumed = 0
 		for w := range s.waiters {
 			w.seenMs = cmp.Or(w.seenMs, nowMs)
 			if nowMs-w.seenMs >= limit.Milliseconds() {
-				count++
+				c.Overdue++
 			}
 		}
-		if count > most || (count == most && s.key < key) {
-			key, most = s.key, count
+		if c.Overdue > worst.Overdue || (c.Overdue == worst.Overdue && c.Key < worst.Key) {
+			worst = c
 		}
 	}
-	return key, most
+	return worst
 }
 
 // WaiterBytes returns the size of all waiting visits.

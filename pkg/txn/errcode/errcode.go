@@ -27,8 +27,8 @@ const (
 	// Unimplemented means that the Concern or command does not exist.
 	Unimplemented = rkcyv1.Code_CODE_UNIMPLEMENTED
 	// DeadlineExceeded means that the deadline passed. If a processor detected this, the
-	// transaction was aborted. If the caller stopped waiting first, errdetail.Outcome is set and
-	// the transaction may still commit.
+	// transaction was aborted, and errdetail.Outcome is OutcomeNone. If the caller stopped waiting first, it is
+	// OutcomeUnknown, and the transaction may still commit.
 	DeadlineExceeded = rkcyv1.Code_CODE_DEADLINE_EXCEEDED
 	// Internal means that a handler panicked or a record could not be decoded.
 	Internal = rkcyv1.Code_CODE_INTERNAL

@@ -64,12 +64,21 @@ groups:
           runbook: docs/runbooks/partition-without-owner.md
       # Processes already apply a grace period before they report a stall.
       - alert: PartitionStalled
-        expr: max by (concern, reason) (rkcy_stalls{reason!="requests_failing"}) > 0
+        expr: max by (concern, reason) (rkcy_stalls{reason!~"requests_failing|contention"}) > 0
         for: 30s
         labels:
           severity: page
         annotations:
           summary: 'Partitions of {{ $labels.concern }} cannot make progress: {{ $labels.reason }}.'
+          runbook: docs/runbooks/partition-stalled.md
+      # The queue still moves. If its requests time out, RequestsFailing pages.
+      - alert: InstanceContended
+        expr: max by (concern) (rkcy_stalls{reason="contention"}) > 0
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: Transactions queue for an instance of {{ $labels.concern }}.
           runbook: docs/runbooks/partition-stalled.md
       - alert: EdgeShedding
         expr: sum by (instance) (rate(rkcy_edge_shed_total[1m])) > 0

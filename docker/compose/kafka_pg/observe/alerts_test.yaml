@@ -39,6 +39,8 @@ tests:
         values: 0x30 2x30 0x30
       - series: rkcy_stalls{concern="item",reason="commits_failing",instance="a"}
         values: 0x46 1 1 0x30
+      - series: rkcy_stalls{concern="item",reason="contention",instance="a"}
+        values: 0x30 1x30 0x30
       - series: rkcy_stalls{reason="requests_failing",instance="a"}
         values: _x42 1x12 stale
     alert_rule_test:
@@ -64,6 +66,15 @@ tests:
               runbook: docs/runbooks/partition-stalled.md
       - eval_time: 12m
         alertname: PartitionStalled
+      - eval_time: 5m50s
+        alertname: InstanceContended
+      - eval_time: 8m
+        alertname: InstanceContended
+        exp_alerts:
+          - exp_labels: {severity: ticket, concern: item}
+            exp_annotations:
+              summary: Transactions queue for an instance of item.
+              runbook: docs/runbooks/partition-stalled.md
       - eval_time: 2m
         alertname: StuckTransaction
       - eval_time: 3m
