@@ -94,6 +94,10 @@ func TestGrants(t *testing.T) {
 	s.want(t, 2, []string{"must name three different roles"}, "db", "grants", "--storage-role", "x", "--read-role", "x")
 
 	s.want(t, 0, nil, "platform", "update")
+	if _, err := admin.Exec(t.Context(), `SET rkcy.writer = 'on';
+		INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time) VALUES ('old', '', true, '', 1, now())`); err != nil {
+		t.Fatal(err)
+	}
 	as("storage")
 	s.node(t, node.Roles{Storage: true})
 	as("read")
@@ -113,8 +117,8 @@ func TestGrants(t *testing.T) {
 		var version int
 		return admin.QueryRow(t.Context(), `SELECT rkcy_version FROM character WHERE id = 'c1' AND rkcy_version = 2`).Scan(&version)
 	})
-	if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "not there"}); err == nil { // a cache miss queries the database
-		t.Error("reading a missing player succeeded")
+	if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "old"}); err != nil {
+		t.Errorf("reading a player that only the database has: %v", err)
 	}
 
 	for _, bad := range [][2]string{

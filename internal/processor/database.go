@@ -26,14 +26,15 @@ type KeyLoader interface {
 	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error
 }
 
-// TableScanner reads the data for the filters of existing keys, with which instances are created without a load. It
-// must be safe for concurrent use.
+// TableScanner reads the data for the filters of existing keys, with which a key that does not exist needs no load,
+// and for preloading. It must be safe for concurrent use.
 type TableScanner interface {
 	// Stamps returns a value for each Concern into whose table no other program can insert. The value is not empty, and
 	// changes whenever rows may have been inserted nevertheless; see engine.Input.Stamps.
 	Stamps(ctx context.Context) (map[string]string, error)
 	// ScanInstanceKeys calls add with the keys of all instances of a Concern, in batches, and stops if add fails. It
-	// fails under the same conditions as Loader.LoadWithDeleted. It may repeat keys, and include deleted ones.
+	// fails under the same conditions as Loader.LoadWithDeleted, and while the table still belongs to another program.
+	// It may repeat keys, and include deleted ones.
 	ScanInstanceKeys(ctx context.Context, concern string, add func(keys []string) error) error
 }
 
@@ -138,6 +139,7 @@ func (d *database) startScans(e *engine.Engine) {
 			d.mu.Lock()
 			d.endedScans = append(d.endedScans, scan)
 			d.mu.Unlock()
+			signal(d.member.wake) // tables are scanned one at a time, so waiting for a tick would delay all later ones
 		})
 	}
 }

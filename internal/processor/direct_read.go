@@ -124,6 +124,9 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		case lookup.Value != nil:
 			p.readHits.Add(1)
 			found[i] = at.result(r.Concern, key, lookup.Value)
+		case lookup.Absent:
+			p.readHits.Add(1)
+			found[i] = at.result(r.Concern, key, &rkcyv1.Instance{})
 		default:
 			misses = append(misses, miss{index: i, key: key, source: at, version: lookup.Version})
 		}
@@ -275,5 +278,6 @@ func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})
 		w.member.requestLease()
+		signal(w.p.preloader.wake)
 	}
 }

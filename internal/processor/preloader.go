@@ -8,17 +8,16 @@ import (
 	"time"
 	"weak"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 const (
-	// preloadInterval is the time between checks for partitions that need preloading.
-	preloadInterval = 250 * time.Millisecond
+	// firstPreloadShare is the number of bytes that a Concern may load in the first round.
+	firstPreloadShare = 256 << 10
 	// preloadPause is the pause after a failure.
-	preloadPause = 5 * time.Second
+	preloadPause = time.Second
 	// preloadBytes is the size of the rows that one query should return, and maxPreloadRows their maximum number.
 	preloadBytes, maxPreloadRows = 1 << 20, 1000
 	// preloadAttempts is the number of times that a row is read if its cache rejects it as possibly stale.
@@ -30,6 +29,8 @@ const (
 // docs/design/cache.md#preloading.
 type preloader struct {
 	p *Processor
+	// wake is signaled when a partition gets a new cache.
+	wake chan struct{}
 	// pending is the number of partitions that are being preloaded, or whose preloading has failed. Any goroutine
 	// may load it.
 	pending atomic.Int64
@@ -43,31 +44,68 @@ type preloader struct {
 	open map[record.TopicPartition]*cache.View
 	// rows is the number of rows to read with the next query.
 	rows int
+	// share is the number of bytes that the running scan may still load.
+	share int64
 }
 
-// errNothingOpen ends a scan that has no partition left to fill.
-var errNothingOpen = errors.New("no partition is left to preload")
+var (
+	// errNothingOpen ends a scan that has no partition left to fill.
+	errNothingOpen = errors.New("no partition is left to preload")
+	// errTurnOver ends a scan that has used up its Concern's share of a round.
+	errTurnOver = errors.New("the turn of the Concern is over")
+)
 
 // run preloads new caches until ctx ends.
+//
+// It works in rounds, in each of which a Concern may load four times as much as in the one before. Small tables, which
+// tend to be the hot ones, are thus complete first, and a large one cannot take the whole cache.
 func (pl *preloader) run(ctx context.Context) {
 	concerns := slices.DeleteFunc(slices.Clone(pl.p.cfg.Concerns), func(c Served) bool { return !c.Preload })
 	pl.done = map[record.TopicPartition]weak.Pointer[cache.View]{}
-	for len(concerns) > 0 {
-		wait, pending := preloadInterval, 0
-		for _, c := range concerns {
-			pending += len(pl.needed(c))
+	share := int64(firstPreloadShare)
+	for ctx.Err() == nil {
+		unfinished, failed := pl.round(ctx, concerns, share)
+		pl.countPending(concerns)
+		var next <-chan time.Time
+		switch {
+		case unfinished:
+			share = min(4*share, max(pl.p.cfg.CacheBytes, share))
+			next = time.After(0)
+		case failed:
+			next = time.After(preloadPause)
 		}
-		pl.pending.Store(int64(pending))
-		for _, c := range concerns {
-			if err := pl.preload(ctx, c); err != nil && ctx.Err() == nil {
-				pl.p.cfg.Logger.Warn("cannot preload instances; retrying", "concern", c.Definition.Name, "error", err)
-				wait = preloadPause
-			}
-		}
-		if supervise.Sleep(ctx, wait) != nil {
-			return
+		select {
+		case <-pl.wake: // the small tables of the new caches go first
+			share = firstPreloadShare
+		case <-next:
+		case <-ctx.Done():
 		}
 	}
+}
+
+// round lets each Concern load about share bytes. It reports whether any has more to load, and whether any has failed.
+func (pl *preloader) round(ctx context.Context, concerns []Served, share int64) (unfinished, failed bool) {
+	pl.countPending(concerns)
+	for _, c := range concerns {
+		err := pl.preload(ctx, c, share)
+		if errors.Is(err, errTurnOver) {
+			unfinished = true
+		} else if err != nil {
+			// This is normal until an index is backfilled or an imported table is guarded, and transactions report an
+			// outage of the database.
+			pl.p.cfg.Logger.Debug("cannot preload instances; retrying", "concern", c.Definition.Name, "error", err)
+			failed = true
+		}
+	}
+	return unfinished, failed
+}
+
+func (pl *preloader) countPending(concerns []Served) {
+	pending := 0
+	for _, c := range concerns {
+		pending += len(pl.needed(c))
+	}
+	pl.pending.Store(int64(pending))
 }
 
 // needed returns the views of the partitions of c that have a cache and have not been preloaded.
@@ -88,16 +126,22 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 	return views
 }
 
-// preload scans the keys of a Concern, and loads the missing instances of the partitions that need it.
-func (pl *preloader) preload(ctx context.Context, c Served) error {
-	pl.open, pl.rows = pl.needed(c), 8
+// preload scans the keys of a Concern, and loads the missing instances of the partitions that need it. It returns
+// errTurnOver after about share bytes. The next scan starts over, and passes the cached instances without a load.
+func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
+	pl.open, pl.rows, pl.share = pl.needed(c), 8, share
 	if len(pl.open) == 0 {
 		return nil
 	}
 	defer clear(pl.open)
-	name, began := c.Definition.Name, time.Now()
+	ctx, cancel := context.WithTimeout(ctx, keyScanTimeout) // a dead connection must not keep other scans waiting forever
+	defer cancel()
+	name := c.Definition.Name
 	err := pl.p.cfg.Tables.ScanInstanceKeys(ctx, name, func(keys []string) error {
 		for len(keys) > 0 {
+			if pl.share < 0 {
+				return errTurnOver
+			}
 			batch := keys[:min(pl.rows, len(keys))]
 			keys = keys[len(batch):]
 			for range preloadAttempts {
@@ -118,8 +162,7 @@ func (pl *preloader) preload(ctx context.Context, c Served) error {
 	for tp, view := range pl.open {
 		pl.done[tp] = weak.Make(view)
 	}
-	pl.p.cfg.Logger.Info("preloading has ended", "concern", name, "complete_partitions", len(pl.open),
-		"took", time.Since(began).Round(time.Millisecond))
+	pl.p.cfg.Logger.Debug("preloading has ended", "concern", name, "complete_partitions", len(pl.open))
 	return nil
 }
 
@@ -155,13 +198,16 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 		for i := range some {
 			some[i].Instance = rows[some[i].Key]
 		}
-		if !pl.offer(tp, slices.DeleteFunc(some, func(o engine.Offer) bool { return o.Instance == nil })) {
+		some = slices.DeleteFunc(some, func(o engine.Offer) bool { return o.Instance == nil })
+		if !pl.offer(tp, some) {
 			delete(pl.open, tp)
 			continue
 		}
 		for _, o := range some {
-			if o.Instance != nil && o.View.Lookup(o.Key, false, nil).Value == nil {
+			if o.View.Lookup(o.Key, false, nil).Value == nil {
 				rejected = append(rejected, o.Key)
+			} else { // only progress counts, so that the rounds end
+				pl.share -= cache.SizeOf(o.Key, o.Instance)
 			}
 		}
 	}

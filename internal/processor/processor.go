@@ -325,7 +325,7 @@ func New(cfg Config) (*Processor, error) {
 		p.addRetired(s, set)
 	}
 	p.standby = &standby{p: p, copies: map[record.TopicPartition]*engine.WarmCopy{}}
-	p.preloader = &preloader{p: p}
+	p.preloader = &preloader{p: p, wake: make(chan struct{}, 1)}
 	var err error
 	p.telemetry, err = newProcessorTelemetry(cfg, p.served)
 	if err != nil {

@@ -222,6 +222,7 @@ func (s *standby) start(applied map[record.TopicPartition]record.AppliedOffset) 
 	if len(from) == 0 {
 		return nil
 	}
+	signal(s.p.preloader.wake)
 	return s.follower.Start(from)
 }
 

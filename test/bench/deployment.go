@@ -110,6 +110,9 @@ func (r deployer) deploy(ctx context.Context, environment string, data dataset, 
 		defer target.Close()
 		err = pg.InstallGuards(ctx, target)
 	}
+	if err == nil { // like "rkcy guard", without which an imported table is not preloaded
+		err = pg.Grant(ctx, dsn, pg.Guards(cfg.application().Mappings(), ""))
+	}
 	if err != nil {
 		d.close(ctx, &err)
 		return nil, err

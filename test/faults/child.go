@@ -100,7 +100,8 @@ func (s site) platform() platformfile.Config {
 		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*")}} // one end user sends the whole load
 	}
 	for _, c := range concerns {
-		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: new(c), Partitions: new(int32(partitions))})
+		// One Concern is cold after each takeover, so that every scenario covers loads as well as preloading.
+		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: new(c), Partitions: new(int32(partitions)), Preload: new(c != left)})
 	}
 	return cfg
 }

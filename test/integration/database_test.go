@@ -33,6 +33,9 @@ func TestServersDatabaseKill(t *testing.T) {
 
 func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	s := newServersOwnDatabase(t)
+	s.disablePreload()
+	s.editByHand(`INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time)
+		VALUES ('stranger', 'stranger', true, '', 1, now())`)
 	p := s.start()
 	c := p.client()
 	const n = 50
@@ -92,15 +95,12 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	}
 	testkit.Eventually(t, "what was refused works again", func() error {
 		_, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "stranger"})
-		if status.Code(err) != codes.NotFound {
-			return fmt.Errorf("reading a missing player: code %v, want NOT_FOUND", status.Code(err))
-		}
-		return nil
+		return err
 	})
 	s.awaitPlayer("newcomer", "first", 1)
 	total, err := value[int](s, "SELECT count(*) FROM player")
-	if err != nil || total != n+1 {
-		t.Errorf("%d rows, want %d (%v)", total, n+1, err)
+	if err != nil || total != n+2 {
+		t.Errorf("%d rows, want %d (%v)", total, n+2, err)
 	}
 	p.stop()
 }

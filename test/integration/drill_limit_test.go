@@ -161,6 +161,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 
 	// Check the items on a cold cache, so that they come from the database.
 	edge.stop()
+	s.disablePreload()
 	edge = s.start()
 	c = edge.client()
 	for _, p := range pairs {

@@ -92,7 +92,7 @@ func (l *ledger) duringOthers(p *process, fn func()) {
 	l.during(p, fn)
 }
 
-// checkAcrossRestart checks the balances, restarts the process, and checks them again with a cold cache.
+// checkAcrossRestart checks the balances, restarts the process, and checks them again as the database has them.
 func (d *drill) checkAcrossRestart(p *process) {
 	d.t.Helper()
 	// Finish the pending trades, but leave the repaired rows as they are.
@@ -137,6 +137,7 @@ func TestDrillRowsEditedWhileStopped(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
 	p.stop()
+	d.disablePreload() // so that the cache has only the edits that the test reads
 	a, b := d.ledger.pairs[0], d.ledger.pairs[1]
 	d.command("db", "sql", "--write", `ALTER TABLE "character" DISABLE TRIGGER USER;`+giveGold(a.payer)).want(t, 0)
 	d.command("doctor").want(t, 1, "write guard is missing or disabled", "db migrate")
@@ -376,6 +377,7 @@ INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	d.command("db", "verify", "player").want(t, exitDifferent, "23 differences")
 	d.expireChanges("player")
 	p.stop()
+	d.disablePreload()
 	p = d.start()
 	if _, err := audit.Call(t.Context(), p.client().ReadPlayer, &rpgv1.ReadPlayerRequest{Id: "many0"}); err != nil { // caches the edit
 		t.Fatal(err)
@@ -435,6 +437,7 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.write(strings.Replace(string(file), "workers: 2", "workers: 1\n  cache_bytes: 1MiB", 1))
+	d.disablePreload()
 	p = d.start()
 	// evict creates large characters until the processor has none of the ledger's in memory.
 	fillers := 0

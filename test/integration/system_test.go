@@ -77,6 +77,16 @@ processor:
 	return s
 }
 
+// disablePreload makes the processes that start from now on load an instance only when it is needed.
+func (s *system) disablePreload() {
+	s.t.Helper()
+	file, err := os.ReadFile(s.file)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.write(strings.ReplaceAll(string(file), "    partitions:", "    preload: false\n    partitions:"))
+}
+
 func (s *system) write(platformFile string) {
 	s.t.Helper()
 	if err := os.WriteFile(s.file, []byte(platformFile), 0o600); err != nil {

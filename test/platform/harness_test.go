@@ -33,6 +33,8 @@ func newFile(t testing.TB, log kafka.Config, migrations fs.FS, concerns ...*plat
 	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
+	// One Concern is cold after each restart, so that the tests cover loads as well as preloading.
+	concerns[0].Preload = new(false)
 	return platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name(t, "platform")), Environment: new("test"),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},

@@ -136,7 +136,7 @@ func TestRandomRangesMatchSQL(t *testing.T) {
 	app, dsn, rng := depotApplication(), platformtest.Database(t), rand.New(rand.NewPCG(seed, 0))
 	app.Functions = append(app.Functions, churn, scan)
 	p := platformtest.Start(t, platformtest.Config{
-		Application: app, Processors: 2, ActiveProcessors: 2, DSN: dsn, CacheBytes: 1 << 20,
+		Application: app, Processors: 2, ActiveProcessors: 2, DSN: dsn, CacheBytes: 1 << 20, DisablePreload: true,
 		Timeout: 3 * time.Minute, // Verify decodes every version of every page, which is slow with the race detector
 	})
 	conn, err := pgx.Connect(t.Context(), dsn)

@@ -7,14 +7,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
-// With the option preload, a standby that has seen no change takes over without a cache miss.
+// By default, a standby that has seen no change takes over without a cache miss.
 func TestStandbyPreloadsFromPostgres(t *testing.T) {
 	t.Parallel()
 	const characters = 8
 	w := newWorld(t)
-	for _, c := range w.cfg.GetConcerns() {
-		c.Preload = new(c.GetName() == "character")
-	}
 	publish(t, w.stream, w.cfg)
 	edge, _ := w.start(t, node.Roles{Edge: true, Storage: true})
 	_, stop := w.start(t, node.Roles{Processor: true})

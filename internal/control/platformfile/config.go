@@ -144,7 +144,7 @@ func (c Config) MaxCalls(concern string) map[string]int {
 
 // Preloads reports whether processors preload the instances of a Concern.
 func (c Config) Preloads(concern string) bool {
-	return slices.ContainsFunc(c.GetConcerns(), func(k *platformv1.Concern) bool { return k.GetName() == concern && k.GetPreload() })
+	return !slices.ContainsFunc(c.GetConcerns(), func(k *platformv1.Concern) bool { return k.GetName() == concern && !k.GetPreload() })
 }
 
 // FromBeginning is the value of a change handler's "from" field that selects all changes in the

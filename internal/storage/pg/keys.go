@@ -5,6 +5,9 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 const (
@@ -27,14 +30,19 @@ const (
 	// selectStamps returns a stamp for each table whose guard fires for every insert; 4 is the bit for INSERT. That
 	// excludes partitioned and inherited tables, whose statement triggers fire only for the table that a statement names.
 	// The trigger's xmin changes if it is disabled and enabled again, and relfilenode if ALTER TABLE rewrites the keys.
+	// Logical replication fires no statement triggers, so a subscribed table has no stamp either.
 	// Users keep the guard of imported tables in their own migrations, so the query checks that it records inserts.
 	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.changed)
 		FROM unnest($1::text[], $2::text[]) AS t(concern, name)
 JOIN pg_class r ON r.oid = to_regclass(t.name) AND r.relkind = 'r' AND NOT r.relispartition AND NOT r.relhassubclass
+    AND r.oid NOT IN (SELECT srrelid FROM pg_subscription_rel)
 JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` + guardFunction +
 		`') AND g.tgenabled IN ('O', 'A') AND g.tgtype & 4 <> 0
 JOIN pg_proc f ON f.oid = g.tgfoid AND strpos(f.prosrc, '` + insertedFunction + `') > 0
 LEFT JOIN ` + changedTable + ` c ON c.concern = t.concern AND c.key = '{}' ORDER BY g.oid`
+
+	selectGuarded = `SELECT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass($1)
+AND tgname IN ('` + ownGuard + `', '` + guardFunction + `') AND tgenabled IN ('O', 'A'))`
 )
 
 // Stamps implements processor.TableScanner.
@@ -64,7 +72,7 @@ func (t *Target) Stamps(ctx context.Context) (map[string]string, error) {
 }
 
 // ScanInstanceKeys implements processor.TableScanner. It reads one snapshot, and fails if the Concern is an index that has
-// not been backfilled.
+// not been backfilled, or an imported table that has no write guard yet.
 func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, add func(keys []string) error) error {
 	if err := t.keyScans.Acquire(ctx, 1); err != nil {
 		return readError(err)
@@ -73,11 +81,28 @@ func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, add func(
 	return ReadSnapshot(ctx, t, concern, func(s *Snapshot) error {
 		work := &pgx.Batch{}
 		s.table.queueComplete(work)
+		s.table.queueGuarded(work)
 		if work.Len() > 0 {
 			if err := s.tx.SendBatch(ctx, work).Close(); err != nil {
 				return readError(err)
 			}
 		}
 		return s.Keys(ctx, add)
+	})
+}
+
+// queueGuarded adds a statement that fails while an imported table has no write guard. Processors already run before the
+// cutover, while the old program still writes the table, so a row that they preloaded then would become stale.
+func (t *table) queueGuarded(work *pgx.Batch) {
+	if !t.mapping.Existing || t.mapping.InsertOnly {
+		return
+	}
+	work.Queue(selectGuarded, nameOf(t.mapping)).QueryRow(func(row pgx.Row) error {
+		var guarded bool
+		if err := row.Scan(&guarded); err != nil || guarded {
+			return err
+		}
+		return txn.Errorf(errcode.FailedPrecondition,
+			"other programs can still write table %s; run \"rkcy guard\" at the cutover", t.mapping.Table)
 	})
 }

@@ -79,6 +79,30 @@ func TestInsertOnlyTableNeedsNoGuardForItsFilter(t *testing.T) {
 	}
 }
 
+// Until the cutover, the old program changes the rows, so processors must not preload them.
+func TestImportedTableIsScannedOnlyWithItsGuard(t *testing.T) {
+	m := existing(t, "stock", "id integer key", "amount integer")
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
+		`CREATE TABLE stock (id int PRIMARY KEY, amount int NOT NULL) PARTITION BY HASH (id);
+CREATE TABLE stock_0 PARTITION OF stock FOR VALUES WITH (MODULUS 1, REMAINDER 0); INSERT INTO stock VALUES (1, 5);`, m)
+	found := 0
+	scan := func() error {
+		return target.ScanInstanceKeys(t.Context(), m.Concern, func(keys []string) error {
+			found += len(keys)
+			return nil
+		})
+	}
+	if err := scan(); err == nil || found > 0 {
+		t.Errorf("without the guard, the scan has found %d keys (%v)", found, err)
+	}
+	if err := Grant(t.Context(), target.cfg.DSN, Guards([]storage.Mapping{m}, "")); err != nil {
+		t.Fatal(err)
+	}
+	if err := scan(); err != nil || found != 1 {
+		t.Errorf("with the guard, the scan has found %d keys (%v), want 1", found, err)
+	}
+}
+
 func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 	kind := storagetest.NewKind()
 	target := readyAt(t, Config{

@@ -32,6 +32,9 @@ type Config struct {
 	// CacheBytes, if set, is the size of each processor's cache. The minimum, 1 MiB, makes a test load
 	// evicted instances.
 	CacheBytes int
+	// DisablePreload makes processors load an instance only when it is needed, so that their caches are cold after
+	// a takeover.
+	DisablePreload bool
 	// Configs holds the initial instances of the config Concerns, by Concern name.
 	Configs map[string][]proto.Message
 	// RequireCredentials makes the edges reject requests without a token from Platform.Token. By default, such

@@ -132,7 +132,9 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		cfg.Processor = &platformv1.Processor{CacheBytes: new(fmt.Sprint(p.cfg.CacheBytes>>10, "KiB"))}
 	}
 	for _, c := range p.cfg.Application.Concerns {
-		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: &c.Name, Partitions: new(int32(p.cfg.Partitions))})
+		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{
+			Name: &c.Name, Partitions: new(int32(p.cfg.Partitions)), Preload: new(!p.cfg.DisablePreload),
+		})
 	}
 	if file := p.cfg.Application.PlatformFile; file != nil {
 		own, err := platformfile.Parse(file, "platform file")

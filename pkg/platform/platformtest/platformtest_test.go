@@ -202,8 +202,36 @@ func TestDatabase(t *testing.T) {
 	}
 }
 
+// After a restart, only an instance that exists and has not been preloaded needs the database.
+func TestReadsWithoutDatabaseAfterRestart(t *testing.T) {
+	for _, c := range []struct {
+		cold bool
+		want errcode.Code
+	}{{cold: false, want: 0}, {cold: true, want: errcode.Unavailable}} {
+		p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 1, DisablePreload: c.cold})
+		const accounts = 200 // more than there are attempts, so that each can read one that no other has loaded
+		open(t, p, accounts)
+		p.Verify()
+		p.Processors[0].Stop()
+		p.StartProcessor()
+		for i := 0; ; i++ {
+			p.StopStorage()
+			_, existing := txn.Do(within(t), p, account.AccountRead(fmt.Sprint(i)))
+			_, missing := txn.Do(within(t), p, account.AccountCredit("missing", amount(1)))
+			p.StartStorage()
+			if txn.CodeOf(existing) == c.want && txn.CodeOf(missing) == errcode.NotFound {
+				break
+			}
+			if i == accounts-1 {
+				t.Fatalf("%+v: an existing account: %v; a missing one: %v", c, existing, missing)
+			}
+			time.Sleep(100 * time.Millisecond) // for the scans
+		}
+	}
+}
+
 func TestCreateNeedsNoDatabaseOnceKeysAreScanned(t *testing.T) {
-	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 1})
+	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 1, DisablePreload: true})
 	open(t, p, 1)
 	p.Verify()
 	p.Processors[0].Stop()
@@ -386,10 +414,6 @@ func TestFailuresConserveBalance(t *testing.T) {
 				must(t, err)
 				break
 			}
-		}
-		_, err := txn.Do(within(t), p, account.AccountRead("not in memory"))
-		if txn.CodeOf(err) != errcode.Unavailable {
-			t.Errorf("%v", err)
 		}
 		p.StartStorage()
 	})

@@ -512,9 +512,9 @@ type Concern struct {
 	// For a secondary index, a hash of its definition. The application sets it automatically.
 	IndexLayout *string `protobuf:"bytes,6,opt,name=index_layout,json=indexLayout" json:"index_layout,omitempty"`
 	// Fills the cache with the Concern's instances in the background, until it reaches
-	// `processor.cache_bytes`. Applies to active processors and standbys, and to the Concern's indexes
-	// unless they are listed separately.
-	Preload *bool `protobuf:"varint,8,opt,name=preload" json:"preload,omitempty"`
+	// `processor.cache_bytes`. Turn it off for a large table whose old rows are rarely used. Applies to
+	// active processors and standbys, and to the Concern's indexes unless they are listed separately.
+	Preload *bool `protobuf:"varint,8,opt,name=preload,def=1" json:"preload,omitempty"`
 	// The part of a key that is the partition key, counted from 1, or -1 for the whole key. The
 	// application sets it automatically.
 	PartitionKey *int32 `protobuf:"varint,7,opt,name=partition_key,json=partitionKey" json:"partition_key,omitempty"`
@@ -527,6 +527,7 @@ type Concern struct {
 // Default values for Concern fields.
 const (
 	Default_Concern_Partitions = int32(4)
+	Default_Concern_Preload    = bool(true)
 )
 
 func (x *Concern) Reset() {
@@ -605,7 +606,7 @@ func (x *Concern) GetPreload() bool {
 	if x != nil && x.Preload != nil {
 		return *x.Preload
 	}
-	return false
+	return Default_Concern_Preload
 }
 
 func (x *Concern) GetPartitionKey() int32 {
@@ -2055,7 +2056,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
 	"\busername\x18\x04 \x01(\tR\busername\x12#\n" +
 	"\rpassword_file\x18\x05 \x01(\tR\fpasswordFile\x12\x1c\n" +
-	"\tmechanism\x18\x06 \x01(\tR\tmechanism\"\x97\x04\n" +
+	"\tmechanism\x18\x06 \x01(\tR\tmechanism\"\x9d\x04\n" +
 	"\aConcern\x12t\n" +
 	"\x04name\x18\x01 \x01(\tB`\xf2\x86\x19\\\b\x012\x14[a-z][a-z0-9_]{0,62}:B1 to 63 lower-case letters, digits and underscores, a letter firstR\x04name\x122\n" +
 	"\n" +
@@ -2064,8 +2065,8 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\tretention\x18\x03 \x01(\v2\x1b.rkcy.platform.v1.RetentionR\tretention\x12H\n" +
 	"\x0fchange_handlers\x18\x04 \x03(\v2\x1f.rkcy.platform.v1.ChangeHandlerR\x0echangeHandlers\x12\x19\n" +
 	"\bindex_of\x18\x05 \x01(\tR\aindexOf\x12!\n" +
-	"\findex_layout\x18\x06 \x01(\tR\vindexLayout\x12\x18\n" +
-	"\apreload\x18\b \x01(\bR\apreload\x125\n" +
+	"\findex_layout\x18\x06 \x01(\tR\vindexLayout\x12\x1e\n" +
+	"\apreload\x18\b \x01(\b:\x04trueR\apreload\x125\n" +
 	"\rpartition_key\x18\a \x01(\x05B\x10\xf2\x86\x19\f\x12\n" +
 	"-1 to 1000R\fpartitionKey\x12N\n" +
 	"\x11external_commands\x18\t \x03(\v2!.rkcy.platform.v1.ExternalCommandR\x10externalCommands\"c\n" +

@@ -1,0 +1,71 @@
+package processor
+
+import (
+	"context"
+	"sync"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
+)
+
+// sizedTables is a database in which each Concern has the first rows of a memoryDatabase.
+type sizedTables struct {
+	*memoryDatabase
+	keys map[string][]string
+}
+
+func (d sizedTables) ScanInstanceKeys(_ context.Context, concern string, fn func([]string) error) error {
+	return fn(d.keys[concern])
+}
+
+// A table that exceeds the cache leaves room for the smaller ones, even if it is listed first. A cache that appears
+// later is preloaded too.
+func TestPreloadCompletesSmallTables(t *testing.T) {
+	keys := numberedKeys("k", 40_000)
+	db := sizedTables{newMemoryDatabase(), map[string][]string{"large": keys, "small": keys[:5000]}}
+	db.insert(t, keys...)
+	r := &rig{t: t, cfg: kafkatest.Config(t), prefix: "rig", partitions: 1}
+	cfg := r.config(0)
+	cfg.Loader, cfg.Tables, cfg.Concerns = db, db, nil
+	cfg.CacheBytes = 30_000 * cache.SizeOf(keys[10_000], db.rows[keys[10_000]])
+	for _, name := range []string{"large", "small"} {
+		cfg.Concerns = append(cfg.Concerns, Served{
+			Definition: enginetest.ListDefinition(name), Partitions: 1, Preload: true,
+			Topics: engine.Topics{
+				Process: "rig." + name + ".process", State: name + ".state", Storage: name + ".storage", DeadLetter: name + ".dead",
+			},
+		})
+	}
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { p.preloader.run(ctx) })
+	defer running.Wait()
+	defer cancel()
+
+	copies := map[string]*engine.WarmCopy{}
+	p.standby.mu.Lock()
+	for _, c := range cfg.Concerns {
+		tp := record.TopicPartition{Topic: c.Topics.Process}
+		p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
+		copies[c.Definition.Name] = p.standby.copies[tp]
+	}
+	p.standby.mu.Unlock()
+	signal(p.preloader.wake)
+	testkit.Until(t, "the cache is full", func() bool {
+		return p.standby.status().Instances > 29_000 && p.preloader.pending.Load() == 0
+	})
+	cancel()
+	running.Wait()
+	if n, _, _ := copies["small"].Size(); n != 5000 || p.standby.status().Bytes > cfg.CacheBytes {
+		t.Errorf("%d instances of the small table in %d bytes, want 5000 in at most %d", n, p.standby.status().Bytes, cfg.CacheBytes)
+	}
+}
