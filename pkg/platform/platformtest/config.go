@@ -73,7 +73,8 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("none of Partitions, Processors, SessionTimeout and Timeout may be negative"))
 	}
 	if c.ActiveProcessors < 0 || c.ActiveProcessors > c.Partitions {
-		errs = append(errs, fmt.Errorf("ActiveProcessors is %d, but must be between 1 and Partitions (%d)", c.ActiveProcessors, c.Partitions))
+		errs = append(errs, fmt.Errorf("ActiveProcessors is %d, but must be between 1 and Partitions (%d)",
+			c.ActiveProcessors, c.Partitions))
 	}
 	if c.DSN != "" && c.Application.Migrations == nil {
 		errs = append(errs, errors.New("DSN is set, but the application has no migrations to create its tables"))
