@@ -26,6 +26,7 @@ var (
 
 func TestMain(m *testing.M) {
 	Child()
+	runStadium()
 	flag.Parse()
 	code := devpostgres.Main(m)
 	if err := stopSharedBrokers(); err != nil {
@@ -119,9 +120,14 @@ func TestChaos(t *testing.T) {
 func shared(t testing.TB, change ...func(*site)) *arena {
 	t.Helper()
 	a := newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t), change...)
-	c := a.cluster()
-	// Delete the topics afterwards. Otherwise the brokers would keep replicating them, which slows
-	// down later scenarios.
+	a.deleteTopicsAfterwards()
+	return a
+}
+
+// deleteTopicsAfterwards deletes the arena's topics when its test has passed. Otherwise the brokers would keep
+// replicating them, which slows down later scenarios.
+func (a *arena) deleteTopicsAfterwards() {
+	t, c := a.t, a.cluster()
 	t.Cleanup(func() {
 		if t.Failed() {
 			return
@@ -130,7 +136,6 @@ func shared(t testing.TB, change ...func(*site)) *arena {
 			t.Logf("the topics were not deleted: %v", err)
 		}
 	})
-	return a
 }
 
 // startLoad creates the instances and starts clients that use the given edges.

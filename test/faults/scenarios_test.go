@@ -16,6 +16,7 @@ func scenarios() []scenario {
 		{"zombie", zombie},
 		{"shop", shop},
 		{"shop-webhook", shopWebhook},
+		{"sale", ticketSale},
 		{"sagas", sagas},
 		{"late-append", lateAppend},
 		{"unguarded", unguarded},

@@ -119,7 +119,7 @@ func NewCrowd() *Crowd { return &Crowd{receipts: map[string]*stadiumv1.Order{}} 
 func (c *Crowd) Hold(ctx context.Context, conn grpc.ClientConnInterface, r Request) *stadiumv1.Order {
 	in := &stadiumv1.SeatsRequest{EventId: Event, Count: r.count}
 	order, err := stadiumv1.NewStadiumServiceClient(conn).Hold(r.context(ctx), in)
-	c.record(r, order, err)
+	c.record("Hold", r, order, err)
 	return order
 }
 
@@ -127,7 +127,7 @@ func (c *Crowd) Hold(ctx context.Context, conn grpc.ClientConnInterface, r Reque
 func (c *Crowd) Checkout(ctx context.Context, conn grpc.ClientConnInterface, r Request, order *stadiumv1.Order) {
 	in := &stadiumv1.CheckoutRequest{OrderId: order.GetId(), Card: "visa"}
 	paid, err := stadiumv1.NewStadiumServiceClient(conn).Checkout(r.context(ctx), in)
-	c.record(r, paid, err)
+	c.record("Checkout", r, paid, err)
 }
 
 // Tally returns the outcomes so far.
@@ -137,7 +137,7 @@ func (c *Crowd) Tally() Tally {
 	return c.tally
 }
 
-func (c *Crowd) record(r Request, order *stadiumv1.Order, err error) {
+func (c *Crowd) record(method string, r Request, order *stadiumv1.Order, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, unknown := errors.AsType[*client.UnknownOutcomeError](err); unknown {
@@ -145,7 +145,7 @@ func (c *Crowd) record(r Request, order *stadiumv1.Order, err error) {
 	}
 	unanswered := func(counter *int) {
 		if *counter == 0 {
-			c.tally.Examples = append(c.tally.Examples, err.Error())
+			c.tally.Examples = append(c.tally.Examples, method+": "+err.Error())
 		}
 		*counter++
 	}
