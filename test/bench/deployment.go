@@ -122,7 +122,7 @@ func (r deployer) deploy(ctx context.Context, environment string, data dataset, 
 
 // deployOne starts a platform with one node, which has the rows of a dataset in memory.
 func (r deployer) deployOne(ctx context.Context, environment string, data dataset) (*deployment, error) {
-	d, err := r.deploy(ctx, environment, data, preload)
+	d, err := r.deploy(ctx, environment, data, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -395,6 +395,3 @@ func (r deployer) record(one ratio, values ...float64) {
 	one.Broker = r.at.kind
 	r.result.Deployed = append(r.result.Deployed, one.over(values))
 }
-
-// preload configures a deployment to preload its instances.
-func preload(c *nodeConfig) { c.Preload = new(true) }

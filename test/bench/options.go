@@ -183,7 +183,8 @@ func parseOptions(args []string) (options, error) {
 	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, "+
 		"which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
 	f.DurationVar(&o.Hold, "hold", 0, "duration of the \"hold\" workload (default 5m, or 5s with -quick)")
-	f.StringVar(&burstList, "bursts", strings.Join(burstNames(), ","), "comma-separated bursts of the \"sale\" and \"delayed-sale\" workloads")
+	f.StringVar(&burstList, "bursts", strings.Join(burstNames(), ","),
+		"comma-separated bursts of the \"sale\" and \"delayed-sale\" workloads")
 	f.IntVar(&o.Buyers, "buyers", 0,
 		"number of buyers in a burst, of whom every 20th sends three requests (default 2000, or 200 with -quick)")
 	f.StringVar(&o.paths.plot, "plot", "",

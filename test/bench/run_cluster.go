@@ -19,7 +19,7 @@ import (
 // running platform in each round, so no idle process takes part in a measurement.
 func (r deployer) scale(ctx context.Context) (err error) {
 	n := r.o.Characters
-	d, err := r.deploy(ctx, wlScale, characters(n), preload)
+	d, err := r.deploy(ctx, wlScale, characters(n), nil)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func wallets() dataset {
 // scaleOut simulates processors on separate machines: a handler blocks its worker for 1 ms, which takes no CPU time from
 // the others. Each active processor gets hotInFlight callers.
 func (r deployer) scaleOut(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlScaleOut, wallets(), func(c *nodeConfig) { c.Preload, c.Partitions, c.Block = new(true), 8, time.Millisecond })
+	d, err := r.deploy(ctx, wlScaleOut, wallets(), func(c *nodeConfig) { c.Partitions, c.Block = 8, time.Millisecond })
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (r deployer) scaleOut(ctx context.Context) (err error) {
 
 // colocation compares one process with two active processors, for a Concern with a partition key.
 func (r deployer) colocation(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlColocation, wallets(), preload)
+	d, err := r.deploy(ctx, wlColocation, wallets(), nil)
 	if err != nil {
 		return err
 	}

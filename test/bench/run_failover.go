@@ -26,7 +26,7 @@ const (
 func (r deployer) failover(ctx context.Context) (err error) {
 	n := r.o.Takeover
 	d, err := r.deploy(ctx, wlFailover, accounts(n), func(c *nodeConfig) {
-		c.Session, c.Preload, c.CacheBytes = failoverSession, new(true), failoverCache
+		c.Session, c.CacheBytes = failoverSession, failoverCache
 	})
 	if err != nil {
 		return err

@@ -23,7 +23,7 @@ func (r deployer) memory(ctx context.Context) (err error) {
 		return err
 	}
 	limit := int64(cached) * cache.SizeOf(key, &rkcyv1.Instance{Value: value, Version: 1})
-	d, err := r.deploy(ctx, wlMemory, accounts(rows), func(c *nodeConfig) { c.Preload, c.CacheBytes = new(true), limit })
+	d, err := r.deploy(ctx, wlMemory, accounts(rows), func(c *nodeConfig) { c.CacheBytes = limit })
 	if err != nil {
 		return err
 	}

@@ -43,7 +43,7 @@ func (r deployer) rules(ctx context.Context) (err error) {
 		return err
 	}
 	d, err := r.deploy(ctx, wlRules, dataset{app: appRPG, rows: n, insert: insertOwned},
-		func(c *nodeConfig) { c.Preload, c.JWKS = new(true), jwks })
+		func(c *nodeConfig) { c.JWKS = jwks })
 	if err != nil {
 		return err
 	}

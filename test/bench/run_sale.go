@@ -39,7 +39,7 @@ type burst struct {
 const fewCallers = 110
 
 func bursts() []burst {
-	twoActive := func(c *nodeConfig) { c.Active, c.Preload = 2, new(true) }
+	twoActive := func(c *nodeConfig) { c.Active = 2 }
 	return []burst{
 		{name: "pgx", baseline: true},
 		{name: "pgx-skip", baseline: true, skipLocked: true},
@@ -50,7 +50,7 @@ func bursts() []burst {
 		{name: "two", restart: twoActive},
 		{name: "keyed-110", restart: twoActive, byEvent: true, callers: fewCallers},
 		{name: "keyed", restart: twoActive, byEvent: true},
-		{name: "log", restart: func(c *nodeConfig) { c.Routing, c.Preload = "log", new(true) }},
+		{name: "log", restart: func(c *nodeConfig) { c.Routing = "log" }},
 	}
 }
 

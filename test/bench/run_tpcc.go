@@ -25,10 +25,6 @@ const (
 	goTPC          = "github.com/pingcap/go-tpc/cmd/go-tpc@v1.0.12"
 	tpccWarehouses = 2
 	tpccTerminals  = 64
-	// tpccCache holds all rows.
-	tpccCache = 2 << 30
-	// tpccRows is a lower bound for the number of rows per warehouse.
-	tpccRows = 480_000
 )
 
 func tpccApplication() node.Application {
@@ -59,7 +55,7 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 	if err := execute(ctx, r.pg.DSN(), "CREATE DATABASE tpcc_"+r.at.kind+" TEMPLATE gotpc", "CHECKPOINT"); err != nil {
 		return err
 	}
-	d, err := r.deploy(ctx, wlTPCC, dataset{app: appTPCC}, func(c *nodeConfig) { c.Preload, c.CacheBytes = new(true), tpccCache })
+	d, err := r.deploy(ctx, wlTPCC, dataset{app: appTPCC}, nil)
 	if err != nil {
 		return err
 	}
@@ -67,7 +63,8 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 	if err := d.resize(1); err != nil {
 		return err
 	}
-	if err := d.preloaded(ctx, warehouses*tpccRows); err != nil {
+	// The default cache need not hold all rows, so wait only until preloading has begun and ended.
+	if err := d.preloaded(ctx, 1); err != nil {
 		return err
 	}
 	if _, err := d.orders(ctx, 5*r.o.Warm); err != nil {
