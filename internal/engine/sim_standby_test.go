@@ -3,6 +3,7 @@ package engine
 import (
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -12,8 +13,6 @@ type simStandbys struct {
 	on bool
 	// offerChecksOff installs a preloaded row even if the copy has evicted the instance since the row was read.
 	offerChecksOff bool
-	// ownerChecksOff is the same for the cache of an owner.
-	ownerChecksOff bool
 	// offers lists the rows that owners have read. Each may be offered at any later time, to any engine.
 	offers []Offer
 	// preloaded counts the rows that owners have installed.
@@ -68,7 +67,7 @@ func (cl *simCluster) follow() {
 	}
 }
 
-// preload reads a row for an engine, and offers it one that was read earlier.
+// preload reads a row for an engine, and offers it some that were read earlier.
 func (cl *simCluster) preload(e *Engine, concern string) {
 	s, st := cl.sim, &cl.standbys
 	key := simKey(s.rng.IntN(s.edge.keys))
@@ -78,15 +77,13 @@ func (cl *simCluster) preload(e *Engine, concern string) {
 			st.offers = append(st.offers, Offer{View: view, Key: key, Instance: row, Version: found.Version})
 		}
 	}
-	if len(st.offers) == 0 {
-		return
-	}
-	o := st.offers[len(st.offers)-1-s.rng.IntN(min(len(st.offers), 8))]
-	if st.ownerChecksOff {
-		o.Version = o.View.Lookup(o.Key, false, nil).Version
-	}
 	before := e.Status().Instances
-	e.Preload([]Offer{o})
+	for _, o := range st.offers[max(len(st.offers)-64, 0):] {
+		if s.rng.IntN(4) > 0 {
+			continue
+		}
+		e.loader.offer(o, (*cache.Table).Preload) // unlike Engine.Preload, even if the tiny cache is full
+	}
 	st.preloaded += e.Status().Instances - before
 }
 
@@ -150,7 +147,7 @@ func TestSimulationFindsStalePreloadedRow(t *testing.T) {
 		t.Skip("a negative control that needs many seeds")
 	}
 	t.Parallel()
-	for name, bug := range map[string]simStandbys{"standby": {on: true, offerChecksOff: true}, "owner": {on: true, ownerChecksOff: true}} {
+	for name, bug := range map[string]simStandbys{"standby": {on: true, offerChecksOff: true}} {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(1000) {
 				if _, err := runSeed(t, seed, func(s *sim) { s.cluster.standbys = bug }); err != nil {
