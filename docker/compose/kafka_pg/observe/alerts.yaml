@@ -71,7 +71,7 @@ groups:
         annotations:
           summary: 'Partitions of {{ $labels.concern }} cannot make progress: {{ $labels.reason }}.'
           runbook: docs/runbooks/partition-stalled.md
-      # The queue still moves. If its requests time out, RequestsFailing pages.
+      # A long queue is normal in a sale. One that stands still becomes an overdue lock, which pages.
       - alert: InstanceContended
         expr: max by (concern) (rkcy_stalls{reason="contention"}) > 0
         for: 1m
