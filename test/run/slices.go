@@ -191,6 +191,8 @@ const (
 	chaosTests       = "^TestChaos$"                       // in test/faults
 	drills           = "^TestDrill"                        // in test/integration
 	releases         = "^TestDrill(Release|Job)"           // the drills that change a running application
+	// These tests, in internal/kafka and test/platform, skip their assertions on Apache Kafka.
+	embeddedTests = "^Test(MemberOutwaitsTheRebalanceTimeout|SourceStallsAtUndecodableBatch)$"
 	// These simulations run many more seeds than the others, which have the default number.
 	longSimulations = "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting|Retries)?$"
 )
@@ -202,18 +204,19 @@ var all = []slice{
 	{"packages", "the packages that need no race detector, the guides and the browser tests", []call{
 		plain(sequential...).without(brokerClients...).skip(longSimulations),
 		plain("test/...").without("test/integration", "test/isolation", "test/platform").skip(chaosTests),
-		plain("test/platform").only(browserTests),
+		plain("test/platform").only(browserTests + "|" + embeddedTests),
+		plain("internal/kafka").only(embeddedTests),
 	}},
 	{"race", "the packages that have goroutines, with the race detector", []call{
 		raced("...").without(sequential...).without(brokerClients...).skip(edgeFailureTests),
 	}},
 	{"kafka-core", "the clients of the brokers, on Apache Kafka with the race detector", []call{
-		raced(brokerClients...).onKafka(),
+		raced(brokerClients...).skip(embeddedTests).onKafka(),
 		raced("test/isolation").skip(workloadTests).onKafka(),
 		raced("internal/cli").only(edgeFailureTests).onKafka(),
 	}},
 	{"kafka-nodes", "platforms that run in the process of the test, on Apache Kafka with the race detector", []call{
-		raced("test/platform").skip(browserTests).onKafka(),
+		raced("test/platform").skip(browserTests + "|" + embeddedTests).onKafka(),
 	}},
 	{"kafka-programs", "the example programs, on Apache Kafka", []call{plain("test/integration").skip(drills).onKafka()}},
 	{"oldest", "the tests that depend on the servers, on their oldest supported versions",
