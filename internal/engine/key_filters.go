@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"math"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -46,12 +48,19 @@ func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	return true
 }
 
-// update discards the filters of the Concerns whose stamps have changed.
+// update discards the filters of the Concerns whose stamps have changed, and the rows that were only preloaded.
 func (k *keyFilters) update(stamps map[string]string) {
 	for name, stamp := range k.stamps {
-		if stamps[name] != stamp {
-			k.discard(name)
-			delete(k.dueMs, name)
+		if stamps[name] == stamp {
+			continue
+		}
+		k.discard(name)
+		delete(k.dueMs, name)
+		// A migration may have updated them, and their next write would undo that.
+		for _, p := range k.env.sorted {
+			if p.concern.Name() == name {
+				p.instances.DropUnused(math.MaxInt64)
+			}
 		}
 	}
 	k.stamps = stamps

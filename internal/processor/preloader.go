@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,8 +17,8 @@ import (
 const (
 	// firstPreloadShare is the number of bytes that a Concern may load in the first round.
 	firstPreloadShare = 256 << 10
-	// preloadPause is the pause after a failure.
-	preloadPause = time.Second
+	// The pause after a failure doubles from minPreloadPause to maxPreloadPause.
+	minPreloadPause, maxPreloadPause = time.Second, 16 * time.Second
 	// preloadBytes is the size of the rows that one query should return, and maxPreloadRows their maximum number.
 	preloadBytes, maxPreloadRows = 1 << 20, 1000
 	// preloadAttempts is the number of times that a row is read if its cache rejects it as possibly stale.
@@ -62,17 +63,24 @@ var (
 func (pl *preloader) run(ctx context.Context) {
 	concerns := slices.DeleteFunc(slices.Clone(pl.p.cfg.Concerns), func(c Served) bool { return !c.Preload })
 	pl.done = map[record.TopicPartition]weak.Pointer[cache.View]{}
-	share := int64(firstPreloadShare)
+	share, pause := int64(firstPreloadShare), minPreloadPause
 	for ctx.Err() == nil {
-		unfinished, failed := pl.round(ctx, concerns, share)
+		unfinished, failure := pl.round(ctx, concerns, share)
 		pl.countPending(concerns)
 		var next <-chan time.Time
 		switch {
 		case unfinished:
 			share = min(4*share, max(pl.p.cfg.CacheBytes, share))
 			next = time.After(0)
-		case failed:
-			next = time.After(preloadPause)
+		case failure != nil:
+			// A short failure is normal while an index is backfilled, and a long one is logged only once.
+			if pause == maxPreloadPause/2 {
+				pl.p.cfg.Logger.Warn("cannot preload instances, so they are loaded on demand; retrying", "error", failure)
+			}
+			next = time.After(pause)
+			pause = min(2*pause, maxPreloadPause)
+		default:
+			pause = minPreloadPause
 		}
 		select {
 		case <-pl.wake: // the small tables of the new caches go first
@@ -83,21 +91,18 @@ func (pl *preloader) run(ctx context.Context) {
 	}
 }
 
-// round lets each Concern load about share bytes. It reports whether any has more to load, and whether any has failed.
-func (pl *preloader) round(ctx context.Context, concerns []Served, share int64) (unfinished, failed bool) {
+// round lets each Concern load about share bytes. It reports whether any has more to load, and the last failure.
+func (pl *preloader) round(ctx context.Context, concerns []Served, share int64) (unfinished bool, failure error) {
 	pl.countPending(concerns)
 	for _, c := range concerns {
 		err := pl.preload(ctx, c, share)
 		if errors.Is(err, errTurnOver) {
 			unfinished = true
 		} else if err != nil {
-			// This is normal until an index is backfilled or an imported table is guarded, and transactions report an
-			// outage of the database.
-			pl.p.cfg.Logger.Debug("cannot preload instances; retrying", "concern", c.Definition.Name, "error", err)
-			failed = true
+			failure = fmt.Errorf("the table of %s: %w", c.Definition.Name, err)
 		}
 	}
-	return unfinished, failed
+	return unfinished, failure
 }
 
 func (pl *preloader) countPending(concerns []Served) {
@@ -183,7 +188,9 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	if len(missing) == 0 {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, pl.p.cfg.LoadTimeout)
+	// A read that runs into its full timeout opens the loader's circuit breaker, which fails the loads of transactions.
+	// One that was given less than half of it proves nothing about the database.
+	ctx, cancel := context.WithTimeout(ctx, pl.p.cfg.LoadTimeout/3)
 	defer cancel()
 	rows, err := pl.p.cfg.Loader.LoadWithDeleted(ctx, concern, missing, nil)
 	if err != nil && rows == nil { // unreadable rows are reported when a transaction needs them

@@ -5,12 +5,15 @@ import (
 	"sync"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // sizedTables is a database in which each Concern has the first rows of a memoryDatabase.
@@ -67,5 +70,26 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 	running.Wait()
 	if n, _, _ := copies["small"].Size(); n != 5000 || p.standby.status().Bytes > cfg.CacheBytes {
 		t.Errorf("%d instances of the small table in %d bytes, want 5000 in at most %d", n, p.standby.status().Bytes, cfg.CacheBytes)
+	}
+
+	// Changes of the small table displace the preloaded rows of the large one, even beyond an equal share.
+	p.standby.mu.Lock()
+	defer p.standby.mu.Unlock()
+	const changed = 20_000
+	for i, key := range keys[5000 : 5000+changed] {
+		value, err := proto.Marshal(&rkcyv1.Change{Key: key, After: db.rows[key]})
+		if err == nil {
+			err = copies["small"].AddChange(record.Record{Key: []byte(key), Value: value, Offset: int64(i), Sequence: uint64(i + 1)})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := copies["small"].Advance(record.AppliedOffset{Next: changed, Number: changed}); err != nil {
+		t.Fatal(err)
+	}
+	p.standby.trim()
+	if n, _, _ := copies["small"].Size(); n < changed {
+		t.Errorf("the small table has %d instances, want at least the %d that have changed", n, changed)
 	}
 }

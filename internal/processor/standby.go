@@ -282,9 +282,17 @@ func (s *standby) trim() {
 		return bytes - pinned
 	}
 	copies, room := slices.Collect(maps.Values(s.copies)), s.p.cfg.CacheBytes
+	excess := -room
 	for _, c := range copies {
-		_, _, pinned := c.Size()
+		_, bytes, pinned := c.Size()
 		room -= pinned
+		excess += bytes
+	}
+	// With equal shares alone, the preloaded rows of cold tables would displace the working set of a hot one.
+	for _, c := range copies {
+		if excess > 0 {
+			excess -= c.DropUnused(excess)
+		}
 	}
 	slices.SortFunc(copies, func(a, b *engine.WarmCopy) int { return cmp.Compare(evictable(a), evictable(b)) })
 	w := Warmth{Partitions: len(copies)}

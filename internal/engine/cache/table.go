@@ -145,6 +145,19 @@ func (t *Table) Preload(key string, instance *rkcyv1.Instance) {
 	}
 }
 
+// DropUnused evicts the preloaded instances that nothing has used, until it has freed the given number of bytes. It
+// returns the number that it has freed.
+func (t *Table) DropUnused(bytes int64) (freed int64) {
+	before := t.bytes
+	for id := t.entries.oldest(lruList); id != lruList && t.entries.at(id).used == 0 && before-t.bytes < bytes; {
+		next := t.entries.at(id).newer
+		t.evict(id)
+		id = next
+	}
+	t.compact()
+	return before - t.bytes
+}
+
 // Restore applies a copy of a committed change that the database lacks. number is its sequence number.
 func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
 	t.view.mu.Lock()
