@@ -88,7 +88,8 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 	var causes, remedies []string
 	if isCause(env.stats.Reruns - earlier.Reruns) {
 		causes = append(causes, "loads from the database")
-		remedies = append(remedies, "check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")
+		remedies = append(remedies,
+			"check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")
 	}
 	switch hops := isCause(env.stats.Hops - earlier.Hops); {
 	case hops && env.logRouting:
