@@ -137,10 +137,7 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 // has ended, all repeats of the request get its outcome.
 func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
 	failure := rec.GetOutcome().GetError()
-	details := failure.GetDetails()
-	mayHaveEffects := details[errdetail.Saga] != "" || errdetail.KeptEffects(details) ||
-		details[errdetail.Outcome] == errdetail.OutcomeUnknown
-	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil && !mayHaveEffects
+	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil && !protocol.MayHaveEffects(failure)
 }
 
 // begin records a new key, and turns v into the first visit of its transaction. It returns v, or nil if it is rejected.

@@ -21,6 +21,13 @@ func ErrorFromProto(p *rkcyv1.Error) *txn.Error {
 	return &txn.Error{Code: p.GetCode(), Message: p.GetMessage(), Details: p.GetDetails()}
 }
 
+// MayHaveEffects reports whether a transaction that has failed with err may have committed any step, even one that it has
+// undone since.
+func MayHaveEffects(err *rkcyv1.Error) bool {
+	details := err.GetDetails()
+	return details[errdetail.Saga] != "" || errdetail.KeptEffects(details) || details[errdetail.Outcome] == errdetail.OutcomeUnknown
+}
+
 // isTransient reports whether the platform uses a code for failures that a retry may get past.
 func isTransient(code errcode.Code) bool {
 	switch code {
