@@ -108,6 +108,9 @@ func outages(t *testing.T) {
 func openWard(t *testing.T) ward {
 	t.Helper()
 	w := ward{arena: shared(t)}
+	// These rows are for lookUp. Missing keys would need no load. The role keeps the write guard from reporting them.
+	w.between("SET session_replication_role = replica",
+		"INSERT INTO chaos_left SELECT 'cold-' || i, '', 1, now() FROM generate_series(1, 10000) i")()
 	brokers, throughKafka := w.throughKafka()
 	database, throughPostgres := w.throughPostgres()
 	throughKafka(&w.site)
@@ -141,8 +144,10 @@ func (w ward) between(begin, end string) func() {
 // lookUp starts a client that reads instances that are not cached. It writes nothing, so no storage worker notices
 // a fault, and it gives up before a processor's read from the database times out.
 func (w ward) lookUp() (stop func()) {
+	n := 0
 	return w.repeat(1500*time.Millisecond, func(ctx context.Context, c *grpc.ClientConn) {
-		_, _ = call(ctx, c, []step{{Concern: left, Key: uuid.NewString(), Command: commandLook}})
+		n++
+		_, _ = call(ctx, c, []step{{Concern: left, Key: fmt.Sprint("cold-", n), Command: commandLook}})
 	})
 }
 

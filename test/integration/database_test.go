@@ -33,9 +33,7 @@ func TestServersDatabaseKill(t *testing.T) {
 
 func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	s := newServersOwnDatabase(t)
-	s.disablePreload()
-	s.editByHand(`INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time)
-		VALUES ('stranger', 'stranger', true, '', 1, now())`)
+	s.addUncachedPlayer("stranger")
 	p := s.start()
 	c := p.client()
 	const n = 50

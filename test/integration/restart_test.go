@@ -111,19 +111,21 @@ func (s *system) postmaster() int {
 	return pid
 }
 
-// held freezes the database and starts a read that misses the cache, so that the request blocks.
+// startHeld starts a process, freezes the database, and starts a read that misses the cache, so that the request blocks.
 // The returned channel receives its result.
-func held(t *testing.T, s *system, p *process) <-chan error {
+func startHeld(t *testing.T, s *system) (*process, <-chan error) {
 	t.Helper()
+	s.addUncachedPlayer("stranger")
+	p := s.start()
 	if err := s.database.Pause(); err != nil {
 		t.Fatal(err)
 	}
 	answer := make(chan error, 1)
 	go func() {
-		_, err := p.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "nobody"})
+		_, err := p.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "stranger"})
 		answer <- err
 	}()
-	return answer
+	return p, answer
 }
 
 // The first interrupt lets in-flight requests finish.
@@ -131,8 +133,7 @@ func TestServersInterruptDrains(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
 	s.routeThroughLog()
-	p := s.start()
-	answer := held(t, s, p)
+	p, answer := startHeld(t, s)
 	testkit.Eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
 	p.interrupt()
 	select {
@@ -157,8 +158,7 @@ func TestServersInterruptTwice(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
 	s.routeThroughLog()
-	p := s.start()
-	answer := held(t, s, p)
+	p, answer := startHeld(t, s)
 	testkit.Eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
 	// Keep sending SIGINT, because a second signal is lost if it arrives before the first has been
 	// handled.

@@ -87,6 +87,15 @@ func (s *system) disablePreload() {
 	s.write(strings.ReplaceAll(string(file), "    partitions:", "    preload: false\n    partitions:"))
 }
 
+// addUncachedPlayer adds a player whom the processes that start from now on have to load. A missing key would not do,
+// because the filter of existing keys answers for the database.
+func (s *system) addUncachedPlayer(id string) {
+	s.t.Helper()
+	s.disablePreload()
+	s.editByHand(fmt.Sprintf(`INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time)
+		VALUES ('%s', '%[1]s', true, '', 1, now())`, id))
+}
+
 func (s *system) write(platformFile string) {
 	s.t.Helper()
 	if err := os.WriteFile(s.file, []byte(platformFile), 0o600); err != nil {
