@@ -326,6 +326,9 @@ func (s slice) routine() bool { return s.name == push.name || s.name == check.na
 // number of cores. It is still limited, because even an idle platform uses 5 to 10% of a core: the
 // more platforms wait for their turn, the more CPU time the same tests take.
 func (s slice) width() (calls, packages int) {
+	if s.name == push.name { // its tests start no other programs, and three calls leave the cores idle a third of the time
+		return 6, max(runtime.GOMAXPROCS(0)/2, 1)
+	}
 	if s.routine() {
 		return 3, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
