@@ -8,15 +8,20 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-func TestLoadExcludesWarmUp(t *testing.T) {
+// On the real clock, a busy machine can let the warm-up pass before any caller has run.
+func TestLoadExcludesWarmUp(t *testing.T) { synctest.Test(t, loadExcludesWarmUp) }
+
+func loadExcludesWarmUp(t *testing.T) {
 	var done, first, last atomic.Int64
 	m, err := load(t.Context(), 3, 1, 5*time.Millisecond, 20*time.Millisecond, func(end bool) error {
 		choose(end, &last, &first).Store(done.Load())
 		return nil
 	}, func(context.Context, int, *rand.Rand) error {
+		time.Sleep(time.Millisecond)
 		done.Add(1)
 		return nil
 	})
