@@ -136,11 +136,13 @@ func (q *Queue[W]) Next() (Waiting[W], bool) {
 }
 
 // Remove removes and returns the waiters that match.
-func (q *Queue[W]) Remove(match func(Waiting[W]) bool) []Waiting[W] {
-	var out []Waiting[W]
-	q.waiters = slices.DeleteFunc(q.waiters, func(w Waiting[W]) bool {
-		if match(w) {
-			out = append(out, w)
+func (q *Queue[W]) Remove(match func(W) bool) []W { return extract(&q.waiters, match) }
+
+// extract removes the matching elements from a list, and returns their values.
+func extract[W any](list *[]Waiting[W], match func(W) bool) (out []W) {
+	*list = slices.DeleteFunc(*list, func(w Waiting[W]) bool {
+		if match(w.Value) {
+			out = append(out, w.Value)
 			return true
 		}
 		return false

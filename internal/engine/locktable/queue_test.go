@@ -117,8 +117,8 @@ func TestQueueTracksHoldersAndWaiters(t *testing.T) {
 	if q.Empty() || !q.Held() {
 		t.Error("the lock must be held")
 	}
-	out := q.Remove(func(w Waiting[string]) bool { return w.Value == "2w" })
-	if len(out) != 1 || out[0].Value != "2w" {
+	out := q.Remove(func(w string) bool { return w == "2w" })
+	if len(out) != 1 || out[0] != "2w" {
 		t.Errorf("removed %v", out)
 	}
 	if q.Release(age(9)) {

@@ -57,14 +57,8 @@ func (q *restartQueue) ready(lock *Queue[*Waiter]) bool {
 	return lock.Ask(first) != Die
 }
 
-func (q *restartQueue) remove(match func(*Waiter) bool) (out []*Waiter) {
-	q.placeholders = slices.DeleteFunc(q.placeholders, func(w Waiting[*Waiter]) bool {
-		if match(w.Value) {
-			out = append(out, w.Value)
-			return true
-		}
-		return false
-	})
+func (q *restartQueue) remove(match func(*Waiter) bool) []*Waiter {
+	out := extract(&q.placeholders, match)
 	q.passed = min(q.passed, len(q.placeholders))
 	return out
 }

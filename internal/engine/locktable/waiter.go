@@ -96,11 +96,7 @@ func (t *Table) Cancel(match func(*Waiter) bool, end func(*Waiter, *Entry)) {
 
 // remove removes and returns the waiters and placeholders that match.
 func (s *Entry) remove(match func(*Waiter) bool) []*Waiter {
-	out := s.restarts.remove(match)
-	for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return match(w.Value) }) {
-		out = append(out, w.Value)
-	}
-	return out
+	return append(s.restarts.remove(match), s.queue.Remove(match)...)
 }
 
 // waiters yields the waiters and placeholders of the entry.
