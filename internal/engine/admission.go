@@ -15,6 +15,7 @@ import (
 // arrive is the executor's entry point for a visit, whether it was read from the log or forwarded
 // in memory.
 func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
+	// The key comes before everything else, because a retry must get the stored response without running again.
 	if v.GetCheckIdempotency() {
 		x.checkKey(p, v)
 		return
@@ -28,7 +29,10 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 			break
 		}
 	}
-	if isDelayed(v) && v.GetVisit() == 0 && (v.GetTxn().GetNotBeforeMs() > x.env.nowMs || p.hasBacklog()) {
+	// Even a delayed transaction that is due waits while a new owner reads its backlog. That may hold a cancellation
+	// that was sent in good time.
+	awaitsStart := isDelayed(v) && v.GetVisit() == 0
+	if awaitsStart && (v.GetTxn().GetNotBeforeMs() > x.env.nowMs || p.hasBacklog()) {
 		x.delay(p, v)
 		return
 	}
@@ -38,36 +42,51 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 // admit decides whether a visit that is due runs, waits for a load or a lock, restarts, or is rejected.
 func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	env := x.env
-	if v.GetVisit() == 0 && (isDelayed(v) || protocol.IsAccepted(v) && protocol.DeadlineMs(v) < env.nowMs) {
+	// Nobody would retry accepted work, so the time that it has lost to an outage or a late timer must not count. Its
+	// timeout starts now.
+	overdue := protocol.IsAccepted(v) && protocol.DeadlineMs(v) < env.nowMs
+	if v.GetVisit() == 0 && (isDelayed(v) || overdue) {
 		driver.StartAt(v, env.nowMs)
 	}
-	var write bool
-	var err error
-	if protocol.UsesInstance(v) {
-		write, err = p.concern.writes(v)
-	}
-	mayWrite := write || !protocol.IsCommand(v) && v.GetTxn().GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ
-	switch _, key := protocol.Instance(v); {
-	case err != nil:
+	kind := protocol.KindOf(v)
+	write, err := p.concern.writes(v, kind)
+	// A function can write any instance, whatever it does to this one, unless it is declared read-only.
+	writesElsewhere := !kind.Command && v.GetTxn().GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ
+	mayWrite := write || writesElsewhere
+	// Changes and outcome records stay in memory until the database has them. While it lags, only refusing writes
+	// bounds that memory. Reads continue.
+	tooManyChanges := env.cache.PinnedBytes() > env.cfg.UnflushedBytes
+	tooManyOutcomes := p.keys.completed.Bytes() > env.cfg.IdempotencyBytes
+	switch {
+	case err != nil: // this program lacks one of the commands
 		x.rejectUnlessOutdated(p, v, txn.AsError(err))
-	case p.site.Cancelled(v):
+	case p.site.Cancelled(v): // the cancellation has reached this partition before the visit
 		x.reject(p, v, protocol.ErrCancelled(v))
 	case protocol.WaitLimitMs(v) < env.nowMs:
 		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
-	case mayWrite && protocol.CanShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
+	case mayWrite && tooManyChanges && protocol.CanShed(v) && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later",
 			env.cfg.UnflushedBytes>>20)
-	case mayWrite && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && yieldsToOutcomeLimit(p, v):
+	case mayWrite && tooManyOutcomes && yieldsToOutcomeLimit(p, v):
 		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later",
 			env.cfg.IdempotencyBytes>>20)
 	default:
-		if fetches, needed := x.loads.request(p, v); len(fetches) > 0 {
-			x.awaitLoads(p, v, fetches, needed)
-		} else if !protocol.UsesInstance(v) || env.cfg.locksOff {
-			x.visit(p, v)
-		} else {
-			x.requestLock(p, v, key, write)
-		}
+		x.acquire(p, v, kind, write)
+	}
+}
+
+// acquire gets an admitted visit its instance. The load precedes the lock, so that no transaction queues behind one
+// that waits for the database.
+func (x *executor) acquire(p *partition, v *rkcyv1.Visit, kind protocol.Kind, write bool) {
+	fetches, needed := x.loads.request(p, v, kind)
+	switch {
+	case len(fetches) > 0:
+		x.awaitLoads(p, v, fetches, needed)
+	case kind.Needed == nil, x.env.cfg.locksOff:
+		// The function has yet to name an instance. Its run checks the locks of those that it calls.
+		x.visit(p, v)
+	default:
+		x.requestLock(p, v, kind.Needed, write)
 	}
 }
 
@@ -76,7 +95,10 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 func (x *executor) checkKey(p *partition, v *rkcyv1.Visit) {
 	if key := v.GetTxn().GetIdempotency().GetKey(); x.loader.needsLookup(p, key) {
 		x.awaitLoads(p, v, []*fetch{x.loader.requestLookup(p, key)}, nil)
-	} else if first := x.keys.check(p, v); first != nil {
+		return
+	}
+	first := x.keys.check(p, v)
+	if first != nil { // otherwise the coordinator answers the request, now or when the key's transaction ends
 		x.start(p, first)
 	}
 }
@@ -89,8 +111,10 @@ func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, n
 	}
 	switch limit := x.env.cfg.waitingBytes; {
 	case p.loads.bytes <= limit || !protocol.CanShed(v):
+		// A transaction with locks or effects may exceed the limit. Shedding it would waste the work that it has done.
 		x.loads.add(p, v, fetches, needed)
 	case v.GetCheckIdempotency():
+		// Without the lookup, we cannot tell whether an earlier request with this key has taken effect.
 		x.env.stats.Shed++
 		x.keys.reject(p, v, txn.Errorf(errcode.ResourceExhausted, format, limit>>20).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	default:
@@ -100,18 +124,19 @@ func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, n
 
 // resumeLoaded continues a visit that has waited for the database.
 func (x *executor) resumeLoaded(w *loadWaiter) {
-	if w.removed {
+	if w.removed { // it has expired or been cancelled since its load ended
 		return
 	}
 	w.remove()
 	x.out.origin = w.origin
 	x.out.origin.Follow(w.visit)
 	switch {
-	case w.err != nil:
+	case w.err != nil: // it was restored from the state of an owner with another version of the application
 		x.rejectInvalid(w.part, w.visit, w.err)
 	case w.visit.GetCheckIdempotency():
 		x.checkKey(w.part, w.visit)
 	default:
+		// A load waiter has no place in any lock queue, and the limits and locks may have changed, so it starts over.
 		x.admit(w.part, w.visit)
 	}
 }
@@ -122,6 +147,7 @@ func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
 		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		return
 	}
+	// This may be the retry of a request that has committed, so the error must not say that nothing took effect.
 	x.keys.respondError(p, v, txn.Errorf(errcode.Unavailable,
 		"the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
 		v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
@@ -151,35 +177,47 @@ func (x *executor) shed(p *partition, v *rkcyv1.Visit, format string, args ...an
 }
 
 // requestLock applies wait-die to a visit.
-func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write bool) {
-	limit := x.env.cfg.waitingBytes
+func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, target *rkcyv1.Step, write bool) {
+	key := target.GetKey()
 	switch decision := p.locks.Ask(v, key, write); {
 	case decision == locktable.Granted:
+		// No lock is recorded yet. The visit needs one only if its run is suspended.
 		x.visit(p, v)
 	case write && x.env.fillsEdge(p, v, key):
+		// This precedes Die, because a restart placeholder occupies its edge just as a waiter does.
 		x.env.stats.Shed++
 		x.reject(p, v, protocol.StepError(txn.Errorf(errcode.ResourceExhausted,
 			"%d transactions of this edge are waiting to write %s %q, which is the limit for one instance; try again later",
-			x.env.cfg.EdgeWaiters, p.concern.Name(), key), protocol.Target(v)))
+			x.env.cfg.EdgeWaiters, p.concern.Name(), key), target))
 	case decision == locktable.Die:
+		// The transaction holds locks and would wait for an older one, which could close a cycle.
 		x.env.stats.Restarts++
-		if target := protocol.Target(v); write && hasRead(v, target) { // take the exclusive lock first next time
+		// It has died while upgrading a shared lock. The next attempt takes the exclusive lock with its first read, or
+		// it would die here again.
+		if write && hasRead(v, target) {
 			hint := protocol.Hint(target)
 			hint.Access = rkcyv1.Access_ACCESS_WRITE
 			v.Upgrades = append(v.Upgrades, hint)
 		}
 		x.restartInTurn(p, v, key, write)
-	case protocol.CanShed(v) && p.locks.WaiterBytes() > limit:
-		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later",
-			limit>>20)
-	case protocol.CanShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // leave room for waiters on other instances
-		x.shed(p, v, "more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later",
-			limit/4>>20, p.concern.Name(), key)
 	default:
-		x.env.stats.LockWaits++
-		if s := x.enqueue(p, &locktable.Waiter{Visit: v, Key: key, Write: write}); s.Ready() { // a reader has overtaken a writer
-			x.scheduleWake(p, s)
-		}
+		x.awaitLock(p, v, key, write)
+	}
+}
+
+// awaitLock queues a visit for a lock, or sheds it if too many are waiting.
+func (x *executor) awaitLock(p *partition, v *rkcyv1.Visit, key string, write bool) {
+	// A transaction with locks or effects may exceed the limits. Shedding it would waste the work that it has done.
+	if err := x.env.checkRoomToWait(p, key); err != nil && protocol.CanShed(v) {
+		x.fail(p, v, driver.Shed, err)
+		return
+	}
+	x.env.stats.LockWaits++
+	s := x.enqueue(p, &locktable.Waiter{Visit: v, Key: key, Write: write})
+	// An older reader may have queued ahead of a writer while only readers hold the lock. It can run at once, but no
+	// release is due that would wake it.
+	if s.Ready() {
+		x.scheduleWake(p, s)
 	}
 }
 
@@ -195,19 +233,31 @@ func (x *executor) restartInTurn(p *partition, v *rkcyv1.Visit, key string, writ
 	x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: next, Key: key, Write: write, Placeholder: true}))
 }
 
-// hasRoomToWait reports whether the waiters of p, and those of one of its instances, are within the limits of requestLock.
-func (env *environment) hasRoomToWait(p *partition, key string) bool {
-	return p.locks.WaiterBytes() <= env.cfg.waitingBytes && p.locks.WaiterBytesOn(key) <= env.cfg.waitingBytes/4
+// checkRoomToWait returns an error if the waiters of p, or those of one of its instances, exceed their memory limit.
+func (env *environment) checkRoomToWait(p *partition, key string) *txn.Error {
+	switch limit := env.cfg.waitingBytes; {
+	case p.locks.WaiterBytes() > limit:
+		return txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
+	case p.locks.WaiterBytesOn(key) > limit/4: // leave room for waiters on other instances
+		return txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later",
+			limit/4>>20, p.concern.Name(), key)
+	}
+	return nil
 }
 
 // fillsEdge reports whether the edge of v already waits for as many writers of an instance as it may. Unlike other
 // limits, this one applies to transactions that hold locks too, because they reach a hot instance last.
 func (env *environment) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
 	limit, edge := env.cfg.EdgeWaiters, v.GetTxn().GetReplyTo().GetEdge()
-	return limit > 0 && !protocol.IsAccepted(v) && !protocol.HasEffects(v) &&
-		p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
-			return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
-		})
+	// No caller would retry accepted work, and a saga with effects would have to be undone.
+	if limit <= 0 || protocol.IsAccepted(v) || protocol.HasEffects(v) {
+		return false
+	}
+	return p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
+		return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
+	})
 }
 
 // hasRead reports whether a call on the instance of target has already run without a hint that the transaction writes
@@ -218,6 +268,7 @@ func hasRead(v *rkcyv1.Visit, target *rkcyv1.Step) bool {
 }
 
 func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Entry {
+	// A database must not get the finished steps of a saga without a record from which a recovery could continue it.
 	x.out.saveProgress(p, w.Visit)
 	w.Sequence, w.Origin = p.nextSequence(), x.out.origin.Suspended()
 	return p.locks.Enqueue(w)
@@ -225,12 +276,16 @@ func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Entry {
 
 // wake resumes the waiters of an entry in order, and stops at the first waiter that is still blocked.
 func (x *executor) wake(p *partition, s *locktable.Entry) {
+	// Wakeups are queued, so an earlier one may have emptied and freed the entry.
 	for p.locks.Contains(s) {
 		if x.out.mustPause() || x.env.halted {
+			// The release that has caused this wakeup will not recur, so keep the wakeup for the next batch.
 			x.scheduleWake(p, s)
 			return
 		}
-		if s.Ready() && x.loader.isUntried(p, s.Key()) { // after a takeover, the instance may need loading first
+		// A takeover restores waiters without their instance, and placeholders may be waiting for its load. The whole
+		// queue then waits in place, which keeps its order. The end of the load wakes it again.
+		if s.Ready() && x.loader.isUntried(p, s.Key()) {
 			x.loader.request(p, s.Key()).entry = s
 			return
 		}
@@ -242,11 +297,12 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 		x.out.origin = w.Origin
 		x.out.origin.Follow(v)
 		switch {
-		case w.Err != nil:
+		case w.Err != nil: // it was restored from the state of an owner with another version of the application
 			x.rejectInvalid(p, v, w.Err)
 		case w.Placeholder:
 			x.beginTurn(p, v)
 		case protocol.WaitLimitMs(v) < x.env.nowMs:
+			// Waiters expire only on a tick. One that started this late would take locks, and then miss its deadline.
 			x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		case accessChanged(p, w):
 			x.admit(p, v)
@@ -262,6 +318,7 @@ func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
 	if x.env.cfg.turnsOff {
 		p.locks.EndTurns(txn.ID(v.GetTxn().GetId()), v.GetAttempt(), func(*locktable.Entry) {})
 	}
+	// The attempt may take no lock in p. The visit notes the turn, so that p gets a marker nevertheless.
 	protocol.AddTurn(v, p.self)
 	x.start(p, v)
 }
@@ -270,7 +327,7 @@ func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
 // happens if the waiter was saved by one version of the application and restored by another, in which one of
 // the visit's commands has become read-only or has stopped being read-only.
 func accessChanged(p *partition, w *locktable.Waiter) bool {
-	write, err := p.concern.writes(w.Visit)
+	write, err := p.concern.writes(w.Visit, protocol.KindOf(w.Visit))
 	return err == nil && write != w.Write
 }
 
@@ -286,6 +343,6 @@ func (x *executor) expireWaiters(p *partition) {
 			x.fail(p, w.Visit, driver.Transient, protocol.ErrDeadline(w.Visit))
 		}
 		x.env.stats.Expired++
-		x.scheduleWake(p, s)
+		x.scheduleWake(p, s) // an expired writer may have held up readers behind it
 	})
 }

@@ -49,9 +49,13 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 	for i := range records {
 		r := &records[i]
 		p := d.env.partition(r.Topic, r.Partition)
+		if p == nil { // the record was fetched before the partition was given up; the next owner reads it again
+			continue
+		}
 		// Skip duplicates without decoding them. The last inner record of an aggregated record is always
 		// queued, because it advances the offset.
-		if p == nil || r.Next() == r.Offset && p.inbound.isDuplicate(r) {
+		advancesOffset := r.Next() != r.Offset
+		if !advancesOffset && p.inbound.isDuplicate(r) {
 			continue
 		}
 		d.queue = append(d.queue, d.decoder.decode(*r))
@@ -66,14 +70,18 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 // processQueue processes queued messages until the batch is full or the engine halts.
 func (d *dispatcher) processQueue() {
 	for n, m := range d.queue {
-		if d.env.halted || d.out.isFull() && !d.within {
-			d.queue, d.interrupted = slices.Delete(d.queue, 0, n), d.env.halted
+		// A batch records its position as an offset, so it cannot end between the messages of an aggregated record.
+		// If it is full, process puts the rest of them aside.
+		endsBatch := d.out.isFull() && !d.within
+		if d.env.halted || endsBatch {
+			d.queue = slices.Delete(d.queue, 0, n)
+			d.interrupted = d.env.halted
 			return
 		}
 		d.process(m)
 		d.records++
 		switch s := m.submission; {
-		case s == nil:
+		case s == nil: // it came from the log, or is not the last message of its submission
 		case m.declined:
 			d.declined = append(d.declined, s)
 		default:
@@ -95,35 +103,58 @@ func (d *dispatcher) endBatch() (records int, accepted []*Submission) {
 // process handles one message, and all the local work that follows from it.
 func (d *dispatcher) process(m *message) {
 	p := m.part
-	if !isDirect(&m.record) {
+	if !isDirect(&m.record) { // only a record from the log moves the position
 		if m.record.Offset < p.next {
 			return // the record was fetched before the partition was restored, and has already been processed
 		}
 		p.next, p.offset = m.record.Next(), m.record.Offset
 	}
-	switch {
-	case p.concern.Retired != nil:
+	// The sender has not heard of a repartitioning. The instances have moved, along with the sequence numbers by which
+	// their new partition drops a duplicate.
+	if p.concern.Retired != nil {
 		p.touched = true
 		d.forwardRetired(p, m.record)
 		return
-	case !d.accept(m):
+	}
+	isNew := d.accept(m)
+	if !isNew {
 		return
 	}
 	d.enter(m)
+	// Whatever this engine decides from now on may depend on the sender's transactions. It must not get a lower cut
+	// number, or a database could have the effect without the cause. An invalid message's number is not trusted.
 	if m.err == nil && !d.env.cfg.cutNumbersOff {
 		d.out.observeCutNumber(m.cutNumber())
 	}
+	// The message has used up its sequence number, so it will not come again. If it cannot be applied now, it has to be
+	// saved. It must not overtake the messages that were saved before it.
 	wait := d.out.mustPause() || len(p.deferred) > 0
+	switch {
+	case d.needsLog(m, wait):
+		d.divertToLog(m)
+	case wait && m.err == nil: // an invalid message becomes a dead letter, whose order does not matter
+		d.deferMessage(m)
+	default:
+		done := d.apply(m)
+		if !done {
+			d.deferMessage(m)
+		}
+	}
+	d.leave()
+}
+
+// needsLog reports whether m is a direct request that has to go through the log after all. wait is true if the batch
+// cannot apply it.
+func (d *dispatcher) needsLog(m *message, wait bool) bool {
+	// A relayed message is part of an ordered stream, so its successors would overtake it on a detour.
+	if !isDirect(&m.record) || isRelayed(&m.record) {
+		return false
+	}
 	// Attempts are counted by transaction id, and a request that dies with its edge comes back under another id. While
 	// the engine looks for the cause of crashes, a request must therefore be in the log before it runs.
 	suspected := d.executor.crashes.wary && m.visit != nil
-	switch {
-	case isDirect(&m.record) && !isRelayed(&m.record) && (wait || suspected || d.wouldOvertake(m) && !d.env.cfg.overtakingOff):
-		d.divertToLog(m)
-	case wait && m.err == nil, !d.apply(m):
-		d.deferMessage(m)
-	}
-	d.leave()
+	overtakes := d.wouldOvertake(m) && !d.env.cfg.overtakingOff
+	return wait || suspected || overtakes
 }
 
 // enter makes m the current message.
@@ -143,7 +174,7 @@ func (d *dispatcher) leave() {
 func (d *dispatcher) accept(m *message) bool {
 	p := m.part
 	v, lost := duplicate, (*gap)(nil)
-	if !m.duplicate {
+	if !m.duplicate { // the decoder has missed any duplicate of a message that was still queued
 		v, lost = p.inbound.receive(&m.record, maxEdges, maxRanges)
 	}
 	if v == duplicate {
@@ -151,6 +182,8 @@ func (d *dispatcher) accept(m *message) bool {
 		return false
 	}
 	p.touched, d.out.origin = true, origin.Origin{}
+	// The sender has begun a new epoch, so it will never fill a gap in the old one. The stream continues, and a dead
+	// letter tells the operator what is missing.
 	if lost != nil {
 		empty := record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: m.record.Offset, Time: m.record.Time}
 		d.out.deadLetterRecord(p, &empty, rkcyv1.Disposition_DISPOSITION_LOST,
@@ -158,15 +191,20 @@ func (d *dispatcher) accept(m *message) bool {
 	}
 	switch {
 	case v == early && isRelayed(&m.record):
+		// admitRelayed holds such a message back. Dropping it here would lose it, since its sender is told that it was
+		// accepted.
 		invariant.Fail(p.tp, "relayed message %d from %s was queued ahead of its predecessor",
 			m.record.Sequence, d.env.writerName(m.record.Writer))
 	case v == early:
+		// Markers and visits must keep their order. The sender repeats this message after the missing one.
 		d.env.stats.Early++
 	case isRelayed(&m.record):
 		d.env.stats.Relayed++
 	case v == uncertain && isDirect(&m.record):
+		// The edge then appends it to the log, so that the dead letter of the next case has an offset.
 		m.declined = true
 	case v == uncertain:
+		// Running it could double a transaction, and dropping it could lose one. An operator has to decide.
 		d.out.deadLetterRecord(p, &m.record, rkcyv1.Disposition_DISPOSITION_UNCERTAIN, fmt.Sprintf(
 			"request %d of edge %016x may be a duplicate: the partition has evicted its sequence numbers",
 			m.record.Sequence, m.record.Writer))
@@ -181,7 +219,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 	switch {
 	case m.err != nil:
 		d.out.deadLetterRecord(p, &m.record, dispositionOf(m), m.err.Error())
-		if m.visit != nil {
+		if m.visit != nil { // its transaction may hold locks elsewhere, and have a caller who waits
 			x.rejectInvalid(p, m.visit, m.err)
 		}
 	case m.marker != nil:
@@ -190,10 +228,12 @@ func (d *dispatcher) apply(m *message) (done bool) {
 	case m.other != nil:
 		return d.applyOther(p, m.other)
 	case d.isFenced(m.visit):
+		// A change of the configuration has gone ahead without this edge, which may still act on the old one.
 		x.reject(p, m.visit, txn.Errorf(errcode.Unavailable,
 			"the edge that submitted the transaction was fenced because it did not acknowledge a platform version in time; "+
 				"nothing took effect"))
 	default:
+		// The sender has saved the visit's progress, so a wait for a load need not save it again.
 		x.loads.received = m.visit
 		x.arrive(p, m.visit)
 		x.loads.received = nil
@@ -215,6 +255,7 @@ func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done boo
 	case *rkcyv1.ProcessRecord_PositionRequest:
 		d.out.replyPosition(p, k.PositionRequest)
 	case *rkcyv1.ProcessRecord_Barrier:
+		// The markers that were sent before the barrier have been applied, which the next cut report can confirm.
 		p.reports.barrier = max(p.reports.barrier, k.Barrier.GetOffset())
 	}
 	return true
@@ -226,5 +267,7 @@ func (d *dispatcher) isFenced(v *rkcyv1.Visit) bool {
 	if len(d.fenced) == 0 || !d.fenced[v.GetTxn().GetReplyTo().GetEdge()] {
 		return false
 	}
-	return v.GetVisit() == 0 && v.GetAttempt() == 1 && (v.GetTxn().GetIdempotency() == nil || v.GetCheckIdempotency())
+	// A visit that has passed the check of its key comes from the key's coordinator, which has admitted it already.
+	fromEdge := v.GetTxn().GetIdempotency() == nil || v.GetCheckIdempotency()
+	return fromEdge && v.GetVisit() == 0 && v.GetAttempt() == 1
 }

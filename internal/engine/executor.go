@@ -68,13 +68,17 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	to := x.env.partition(topic, partition)
-	if paused := x.env.cfg.Paused; to == nil && yieldsToPause(v) && paused != nil && paused(concern, partition) {
+	paused := x.env.cfg.Paused
+	mayYield := to == nil && paused != nil && yieldsToPause(v)
+	if mayYield && paused(concern, partition) {
 		x.env.stats.Shed++
 		x.reject(p, v, txn.Errorf(errcode.Unavailable,
 			"Concern %s is paused, and too many transactions of this edge are already waiting; nothing took effect",
 			concern).With(errdetail.Concern, concern))
 		return
 	}
+	// A visit in memory would be lost in a crash, so it must run in this batch. If it cannot, or if a long saga would
+	// keep the batch from being committed, it takes the log even to a partition of this engine.
 	if to == nil || x.env.logRouting || x.out.isFull() || x.env.mustYield(v) {
 		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
@@ -108,6 +112,7 @@ func (x *executor) sendThroughLog(p *partition, to record.TopicPartition, v *rkc
 // through the log, and the waiters stay until the next batch.
 func (x *executor) drain() {
 	for !x.env.halted {
+		// Waiters go first, because they have arrived before the local visits, and commands keep their order.
 		switch {
 		case len(x.wakeups) > 0 && !x.out.isFull():
 			w := shift(&x.wakeups)
@@ -120,6 +125,7 @@ func (x *executor) drain() {
 			x.out.origin = origin.Origin{}
 			x.out.reserved -= l.reserved
 			if x.out.mustPause() {
+				// Unlike a waiter, the visit has no state record, so it cannot stay in memory until the next batch.
 				x.sendThroughLog(l.part, l.part.tp, l.visit)
 				continue
 			}

@@ -42,7 +42,7 @@ type loadWaiter struct {
 
 // deadlineMs returns the time after which the visit is rejected, in Unix ms.
 func (w *loadWaiter) deadlineMs() int64 {
-	if w.err != nil || w.visit.GetCheckIdempotency() && protocol.IsAccepted(w.visit) {
+	if w.err != nil || (w.visit.GetCheckIdempotency() && protocol.IsAccepted(w.visit)) {
 		return never
 	}
 	return protocol.WaitLimitMs(w.visit)
@@ -128,11 +128,10 @@ type loadWaiters struct {
 
 // request requests the instances that a visit to p needs and that are not in memory. If it returns fetches, the visit
 // must wait for them, and retain the needed instances.
-func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit) (fetches []*fetch, needed []instanceRef) {
+func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind) (fetches []*fetch, needed []instanceRef) {
 	l := lw.loader
-	var target *rkcyv1.Step
-	if protocol.UsesInstance(v) {
-		target = protocol.Target(v)
+	target := kind.Needed
+	if target != nil {
 		if l.needsLoad(p, v, target) {
 			fetches = append(fetches, l.request(p, target.GetKey()))
 		} else if f := p.loads.awaitedFetch(target.GetKey()); f != nil {
@@ -142,8 +141,9 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit) (fetches []*fetch,
 	// A function that has not begun waits for the prefetches of its hints, because its run would only be discarded. One
 	// that has begun holds locks, so it waits only if it cannot continue, and then for all its outstanding calls at once.
 	begun := len(v.GetSteps()) > 0
-	hinted := !begun && l.fetches > 0 && v.GetReloads() < maxReloads && protocol.IsIsolated(v.GetTxn()) && !protocol.IsCommand(v)
-	if own := len(fetches); hinted || begun && own > 0 {
+	isFunction := kind.Isolated && !kind.Command
+	hinted := isFunction && !begun && l.fetches > 0 && v.GetReloads() < maxReloads
+	if own := len(fetches); hinted || (begun && own > 0) {
 		for _, steps := range protocol.Upcoming(v) {
 			for _, s := range steps {
 				at := lw.env.ownerOfCall(v, s, target)
@@ -151,6 +151,7 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit) (fetches []*fetch,
 					continue
 				}
 				needed = append(needed, instanceRef{at, s.GetKey()})
+				// A hint may be wrong, so it starts a load only if the visit has to wait anyway.
 				if l.needsLoad(at, v, s) && (begun || own > 0 || at.loads.instances[s.GetKey()] != nil) {
 					fetches = append(fetches, l.request(at, s.GetKey()))
 				}
@@ -212,7 +213,7 @@ func (lw *loadWaiters) afterFetch(f *fetch) {
 	failed := !f.lookup && lw.loader.errOf(p, f.key) != nil
 	for _, w := range f.waiters {
 		w.pending--
-		if w.pending == 0 || w.pending > 0 && failed {
+		if w.pending == 0 || (w.pending > 0 && failed) { // a negative count means that it has been scheduled
 			lw.scheduleResume(w)
 		}
 	}

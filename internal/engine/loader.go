@@ -172,10 +172,12 @@ func (l *loader) prefetch(m *message) {
 	switch key := v.GetTxn().GetIdempotency().GetKey(); {
 	case v.GetCheckIdempotency() && l.needsLookup(m.part, key):
 		l.requestLookup(m.part, key)
-	case !v.GetCheckIdempotency() && protocol.UsesInstance(v):
-		target = protocol.Target(v)
+	case !v.GetCheckIdempotency():
+		target = protocol.KindOf(v).Needed
 	}
-	if v.GetTxn().GetIdempotency().GetProbe() || v.GetVisit() == 0 && v.GetTxn().GetNotBeforeMs() > l.env.nowMs {
+	// A probe only asks for the record of its key, and the rows of a delayed transaction may be evicted before it starts.
+	startsLater := v.GetVisit() == 0 && v.GetTxn().GetNotBeforeMs() > l.env.nowMs
+	if v.GetTxn().GetIdempotency().GetProbe() || startsLater {
 		return
 	}
 	if target != nil && l.needsLoad(m.part, v, target) {
@@ -221,15 +223,19 @@ func (env *environment) ownerOfCall(v *rkcyv1.Visit, s, except *rkcyv1.Step) *pa
 }
 
 // hasTarget reports whether a visit to p can run without a load.
-func (p *partition) hasTarget(v *rkcyv1.Visit) bool {
-	return !protocol.UsesInstance(v) || p.has(v, protocol.Target(v))
+func (p *partition) hasTarget(v *rkcyv1.Visit, kind protocol.Kind) bool {
+	return kind.Needed == nil || p.has(v, kind.Needed)
 }
 
 // has reports whether a call of v can run without a load: its instance is cached, or is known not to exist. A claim
 // needs only the lock. Its holder still loads the instance, which the scheduled call is likely to use.
 func (p *partition) has(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return protocol.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) || p.cacheAbsence(s) ||
-		s.GetCommand() == protocol.CommandClaim && !protocol.IsHolder(v)
+	if protocol.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) {
+		return true
+	}
+	absent := p.cacheAbsence(s)
+	needsOnlyLock := s.GetCommand() == protocol.CommandClaim && !protocol.IsHolder(v)
+	return absent || needsOnlyLock
 }
 
 // apply ends a fetch with the result of its Load.

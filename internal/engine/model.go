@@ -7,17 +7,24 @@ import (
 )
 
 // writes reports whether a visit needs an exclusive lock on its instance.
-func (c *Concern) writes(v *rkcyv1.Visit) (write bool, err error) {
-	target, steps := protocol.Target(v), v.GetSteps()
-	if protocol.IsCommand(v) {
+func (c *Concern) writes(v *rkcyv1.Visit, kind protocol.Kind) (write bool, err error) {
+	target, steps := kind.Needed, v.GetSteps()
+	switch {
+	case target == nil:
+		return false, nil
+	case kind.Command:
 		steps = []*rkcyv1.Step{target}
-	} else {
-		write = protocol.ExpectsWrite(v, target) || isPage(target) && target.GetAccess() == rkcyv1.Access_ACCESS_WRITE
+	default:
+		// A page has no command to ask, so its target carries the lock mode of the call that opens it.
+		writesPage := isPage(target) && target.GetAccess() == rkcyv1.Access_ACCESS_WRITE
+		write = writesPage || protocol.ExpectsWrite(v, target)
 	}
 	for _, step := range steps {
-		if step != target && (step.GetResult() != nil || !protocol.SameInstance(step, target)) {
+		outstandingHere := step.GetResult() == nil && protocol.SameInstance(step, target)
+		if step != target && !outstandingHere {
 			continue
 		}
+		// The model decides, not the step, which another version of the application may have recorded.
 		command, unknown := c.Model.Command(step.GetCommand())
 		if unknown != nil {
 			return false, protocol.StepError(unknown, step)

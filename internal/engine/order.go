@@ -29,7 +29,7 @@ func hintsOf(v *rkcyv1.Visit) (hints []*rkcyv1.Step, hot int) {
 // the run should be discarded, so that the attempt can start at a better instance. The run holds no locks yet.
 func (r *run) learn(out function.Outcome) (discard bool) {
 	v, heat := r.v, &r.x.env.heat
-	if r.resumed || len(v.GetHints()) > 0 || !protocol.IsIsolated(v.GetTxn()) {
+	if r.resumed || len(v.GetHints()) > 0 || !r.isolated {
 		return false
 	}
 	heat.matters = heat.matters || out.State == function.Suspended
@@ -75,7 +75,9 @@ func (r *run) isBadStart() bool {
 	for i, h := range hints {
 		switch e := r.find(h); {
 		case e == nil: // Config.StrictReplay has deferred the call
-		case e.blocked && e.part != nil && e.part.isBusy(r.v, h), e.Committed != nil && i >= hot && outstanding:
+		case e.blocked && e.part != nil && e.part.isBusy(r.v, h):
+			return true
+		case e.Committed != nil && i >= hot && outstanding:
 			return true
 		case e.blocked:
 			outstanding = true
@@ -128,7 +130,10 @@ func (env *environment) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.St
 		others, fromHot = hints[:at], at >= hot
 	}
 	for _, h := range others {
-		if p := env.reach(from, env.ownerOf(h.GetConcern(), h.GetKey())); p == nil && fromHot || p != nil && p.isBusy(v, h) {
+		p := env.reach(from, env.ownerOf(h.GetConcern(), h.GetKey()))
+		leavesHotLocked := p == nil && fromHot
+		waitsWithLocks := p != nil && p.isBusy(v, h)
+		if leavesHotLocked || waitsWithLocks {
 			return h
 		}
 	}

@@ -20,18 +20,20 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 	x.sent = x.sent[:0]
 	x.out.origin.Follow(v)
 	turns := v.GetTurns()
-	v.Turns = nil
+	v.Turns = nil                     // a retry, or the next step of a saga, starts without them
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
 		return &rkcyv1.Marker{
 			TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, CutNumber: x.out.cutNumber, EndsTurns: len(turns) > 0,
 		}
 	}
 	for _, at := range v.GetParticipants() {
-		if x.resolveLocally(at, marker()) {
+		resolved := x.resolveLocally(at, marker())
+		if resolved {
 			continue
 		}
 		m := marker()
 		x.out.sendMarker(at, m)
+		// If another worker responds, it repeats the marker, so that its response cannot overtake it.
 		x.sent = append(x.sent, driver.SentMarker{To: at, Marker: m})
 	}
 	for _, at := range turns {
@@ -39,25 +41,36 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 		if protocol.IsParticipant(v, at.GetTopic(), at.GetPartition()) || x.env.retired[at.GetTopic()] != "" {
 			continue
 		}
-		if !x.resolveLocally(at, marker()) {
-			x.out.sendMarker(at, marker())
-		}
+		x.deliver(at, marker())
 	}
 	return x.sent
+}
+
+// deliver applies a marker if possible, and otherwise sends it.
+func (x *executor) deliver(at *rkcyv1.Participant, m *rkcyv1.Marker) {
+	resolved := x.resolveLocally(at, m)
+	if !resolved {
+		x.out.sendMarker(at, m)
+	}
 }
 
 // resolveLocally applies a marker without a message, if possible, and reports whether it has.
 func (x *executor) resolveLocally(at *rkcyv1.Participant, m *rkcyv1.Marker) bool {
 	own := x.env.partitions[tpOf(at)]
-	return own != nil && !x.env.logRouting && !x.out.isFull() && x.resolveLocks(own, m)
+	// A marker is small, but the changes that it commits can be large. A full batch therefore sends it even to its own
+	// partition. If the batch fills up halfway, that message resolves the remaining locks.
+	if own == nil || x.env.logRouting || x.out.isFull() {
+		return false
+	}
+	return x.resolveLocks(own, m)
 }
 
 // repeatMarkers applies or sends the markers that an outcome may have overtaken. Responses wait for the messages of their
 // worker, so a retry is acknowledged only after the markers, like the original request.
 func (x *executor) repeatMarkers(o *rkcyv1.Outcome) {
 	for _, c := range o.GetMarkers() {
-		if x.env.isCurrent(c.GetTo()) && !x.resolveLocally(c.GetTo(), c.GetMarker()) {
-			x.out.sendMarker(c.GetTo(), c.GetMarker())
+		if x.env.isCurrent(c.GetTo()) {
+			x.deliver(c.GetTo(), c.GetMarker())
 		}
 	}
 	o.Markers = nil // they may have filled the batch, and must leave room for the outcome in the next one
@@ -72,13 +85,19 @@ func (env *environment) isCurrent(at *rkcyv1.Participant) bool {
 // end ends the transaction of a visit to p, whose locks have been released, with a response.
 func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	p.touched = true
-	switch sent := x.respond(p, v, r); {
+	sent := x.respond(p, v, r)
+	switch {
 	case sent && isPendingOutcome(isAwaited(v), r) && !x.env.cfg.outcomesOff:
+		// The outcome is still on its way to the key's coordinator. A backup taken meanwhile could have the changes
+		// without the key, and a retry after a recovery would run the transaction again.
 		x.out.saveOutcome(p, v, r)
 	case v.GetTxn().GetPending():
+		// Delete its pending record, or a recovery would resume the transaction.
 		x.out.endPending(p, v.GetTxn().GetId())
 	}
-	if m := x.env.current; m != nil && m.visit == v { // another driver may have passed parts of v to a new transaction
+	// If the transaction has ended with the message that brought it, the decoder can reuse its memory. That is safe
+	// only with the plain driver, because the others may have passed parts of v to a new transaction.
+	if m := x.env.current; m != nil && m.visit == v {
 		_, m.ended = x.env.cfg.driverOf(v).(driver.Isolated)
 	}
 }
@@ -103,14 +122,16 @@ func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (s
 // and releases its locks. A repeated marker does nothing. resolveLocks returns false if the batch has
 // filled up during a commit; the remaining locks then stay until the marker is applied again.
 func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
-	if m.GetEndsTurns() {
+	if m.GetEndsTurns() { // the marker of an attempt that restarts lacks the flag, because its transaction keeps its turns
 		p.locks.EndTurns(txn.ID(m.GetTxnId()), m.GetAttempt(), func(s *locktable.Entry) { x.scheduleWake(p, s) })
 	}
 	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Entry) bool {
-		if m.GetCommit() && x.out.mustPause() {
+		if m.GetCommit() && x.out.mustPause() { // an abort writes no change, so it always fits
 			return false
 		}
 		p.touched = true
+		// The change gets the marker's cut number, not this engine's, so that databases apply the whole transaction at
+		// once.
 		if m.GetCommit() && l.Change != nil {
 			p.refreshIntent(l, x.env.cfg.limits.instance())
 			x.out.write(p, l.Change, m.GetCutNumber())
@@ -123,7 +144,7 @@ func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
 // fail aborts the unit of a visit to p, and asks its driver what follows.
 func (x *executor) fail(p *partition, v *rkcyv1.Visit, cause driver.Cause, err *txn.Error) {
 	p.touched = true
-	if cause == driver.Shed {
+	if cause == driver.Shed { // only the statistics tell it from other transient failures
 		x.env.stats.Shed++
 		cause = driver.Transient
 	}
@@ -147,18 +168,21 @@ func (x *executor) abort(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 // visit is well-formed, and has only arrived at the wrong partition.
 func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	if _, err := protocol.IDFromBytes(v.GetTxn().GetId()); err != nil {
-		return
+		return // neither a marker nor a response could name the transaction
 	}
 	p.touched = true
+	// Aborting a saga here would leave its finished steps without their compensations.
 	if protocol.HasEffects(v) && protocol.CheckVisit(v) == nil {
 		v.Tries++
-		if v.GetTries() < maxReroutes {
+		if v.GetTries() < maxReroutes { // workers that disagree about the route must not pass it around forever
 			x.forward(p, v)
 		} else {
 			x.fail(p, v, driver.Persistent, txn.Errorf(errcode.Internal, "invalid visit: %w", cause))
 		}
 		return
 	}
+	// Drop the invalid addresses. A committed record that cannot be delivered would stop this worker and its
+	// successors.
 	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {
 		return at.GetTopic() == "" || at.GetPartition() < 0
 	})
@@ -167,7 +191,7 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 		v.Txn.ReplyTo = nil
 	}
 	err := txn.AsError(cause)
-	if err.Code != errcode.Unimplemented {
+	if err.Code != errcode.Unimplemented { // that error names its remedy, an upgrade; any other is not the fault of the client
 		err = txn.Errorf(errcode.Internal, "invalid transaction: %w", cause)
 	}
 	x.release(v, false)

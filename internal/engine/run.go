@@ -38,6 +38,8 @@ type run struct {
 	p    *partition
 	v    *rkcyv1.Visit
 	unit *rkcyv1.Step
+	// isolated is true unless the unit is a step of a saga.
+	isolated bool
 	// target names the instance whose lock the visit was granted, or is nil.
 	target *rkcyv1.Step
 	// resumed is true if an earlier visit of the attempt has made calls.
@@ -56,6 +58,8 @@ type run struct {
 	failed bool
 	// callBytes is protocol.CallsSize(v). changeBytes is the size that the changes would have as locks.
 	callBytes, changeBytes int
+	// maxCallBytes is the limit for callBytes.
+	maxCallBytes int
 	// hits counts the opened instances that needed no load.
 	hits uint64
 
@@ -115,22 +119,23 @@ type entry struct {
 }
 
 // newRun begins a run, which is valid until the next one begins.
-func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) *run {
+func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind protocol.Kind) *run {
 	r := &x.run
 	spare := r.recycle()
-	*r = run{x: &x.parts, p: p, v: v, unit: unit, resumed: len(v.GetSteps()) > 0, callBytes: protocol.CallsSize(v)}
-	r.spare, r.entries, r.opened = spare, spare.entries, spare.opened
-	x.runner.arena.Reset()
-	if !r.resumed {
-		v.Steps = spare.steps
+	*r = run{
+		x: &x.parts, p: p, v: v, unit: unit, isolated: kind.Isolated, target: kind.Needed,
+		resumed: len(v.GetSteps()) > 0, callBytes: protocol.CallsSize(v), maxCallBytes: x.env.cfg.sizeLimit(v),
+		spare: spare, entries: spare.entries, opened: spare.opened,
 	}
-	if protocol.UsesInstance(v) {
-		r.target = protocol.Target(v)
+	x.runner.arena.Reset()
+	if !r.resumed { // most transactions end in their first run, so their steps need no memory of their own
+		v.Steps = spare.steps
 	}
 	for _, s := range v.GetSteps() {
 		if s.GetResult() == nil {
 			r.outstanding++
 		}
+		// Deferred steps are added only after the function has returned, so one of them proves that it has.
 		r.returned = r.returned || protocol.IsDeferred(s)
 	}
 	return r
@@ -139,7 +144,7 @@ func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) *run
 // recycle returns the memory of a run that has ended.
 func (r *run) recycle() spareMemory {
 	s := r.spare
-	if s.pool == nil {
+	if s.pool == nil { // the engine's first run
 		return spareMemory{
 			pool: make([]entry, pooledEntries), steps: make([]*rkcyv1.Step, 0, pooledEntries),
 			entries: make([]*entry, 0, pooledEntries), opened: make([]*entry, 0, pooledEntries), byName: map[instanceName]*entry{},
@@ -148,7 +153,7 @@ func (r *run) recycle() spareMemory {
 	for i := range min(len(r.entries), len(s.pool)) {
 		s.pool[i] = entry{Copy: seam.Copy{Notes: s.pool[i].Notes[:0]}}
 	}
-	if len(s.byName) > pooledEntries {
+	if len(s.byName) > pooledEntries { // a map never shrinks, so clearing a large one would slow down every later run
 		s.byName = map[instanceName]*entry{}
 	}
 	clear(s.byName)
@@ -177,6 +182,8 @@ func (r *run) run() function.Outcome {
 		if err := r.runOutstanding(); err != nil {
 			return r.abort(err)
 		}
+		// A replay costs as much as the whole function so far, so it waits until all calls have results. A failed call
+		// is the exception: the function will probably give up, which saves the visits for the others.
 		if r.outstanding > 0 && !r.failed {
 			return function.Outcome{State: function.Suspended}
 		}
@@ -186,14 +193,16 @@ func (r *run) run() function.Outcome {
 			if err := r.addConstraints(); err != nil {
 				return r.abort(err)
 			}
-			if r.outstanding > 0 {
+			if r.outstanding > 0 { // a constraint or an index update belongs elsewhere, and can still fail the unit
 				out = function.Outcome{State: function.Suspended}
 			}
 		}
-		r.failed = false
+		r.failed = false // the function has had the chance to see the calls that failed while it ran
 		if out.State == function.Invalid {
 			return r.abort(out.Err)
 		}
+		// Only StrictReplay leaves calls outstanding that could run here, in order to force a replay. Otherwise another
+		// round would get no further.
 		if out.State != function.Suspended || !r.x.env.cfg.StrictReplay {
 			return out
 		}
@@ -203,7 +212,9 @@ func (r *run) run() function.Outcome {
 // abort returns the outcome for an error that ends the unit and that its function cannot handle. If the error is a
 // constraint violation, a saga can handle it like any other error of the unit.
 func (r *run) abort(err *txn.Error) function.Outcome {
-	if slices.ContainsFunc(r.v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetOwner() != "" && s.GetResult().GetError() != nil }) {
+	// Only the steps that the model has added have an owner.
+	isViolation := func(s *rkcyv1.Step) bool { return s.GetOwner() != "" && s.GetResult().GetError() != nil }
+	if slices.ContainsFunc(r.v.GetSteps(), isViolation) {
 		return function.Outcome{State: function.Failed, Err: err}
 	}
 	return function.Outcome{State: function.Invalid, Err: err}
@@ -214,12 +225,16 @@ func (r *run) runUnit() function.Outcome {
 	if r.unit.GetFunction() != "" {
 		return r.runFunction()
 	}
+	// A command runs like a function with one call, because it can add steps that need further visits. The call is a
+	// copy, so that its result does not become part of the unit, which a restart runs again.
 	if len(r.v.GetSteps()) == 0 {
 		s, unit := r.Arena().Step(), r.unit
 		s.Concern, s.Key, s.Command, s.Access = unit.GetConcern(), unit.GetKey(), unit.GetCommand(), unit.GetAccess()
 		s.NewKey, s.AsCaller = unit.GetNewKey(), unit.GetAsCaller()
 		s.Payload = r.unit.GetPayload()
-		if r.unit.GetResult() == nil { // only the first read of a wait checks the precondition
+		// A unit has a result if its saga waits for the instance to change, and reads it again. The precondition
+		// applies only to the first read, since the awaited change would violate it.
+		if r.unit.GetResult() == nil {
 			s.Precondition = r.unit.GetPrecondition()
 		}
 		if err := r.add(s, true); err != nil {
@@ -245,7 +260,7 @@ func (r *run) runFunction() function.Outcome {
 	r.watch = runner.beginFunction(r.v, r.unit)
 	out := r.x.env.cfg.Functions.Run(r.v, r)
 	r.unwatch()
-	if r.diverged {
+	if r.diverged { // the function may have ignored the error that Call returned
 		out.State = function.Diverged
 	}
 	runner.functionFinished(r.p, r.v, r.unit, out)
@@ -262,25 +277,39 @@ func (r *run) unwatch() {
 
 // Call implements function.Host.
 func (r *run) Call(s *rkcyv1.Step, payload proto.Message) error {
-	if r.watch == 0 { // a deferred call in a function that was abandoned; it must not touch the engine
+	// If the watchdog abandons a function, unwatch ends its goroutine, which still runs the function's defer statements.
+	// The engine has been discarded by then, so their calls must not touch it.
+	if r.watch == 0 {
 		return function.ErrSuspended
 	}
+	// The watchdog may abandon only the code of the application, never the engine in the middle of a change.
 	r.unwatch()
+	// If the call runs now, the model can use the message instead of decoding the payload.
 	r.x.runner.typed, r.x.runner.payload = s, payload
-	var err error
-	r.diverged = r.returned
-	if r.diverged {
-		err = txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: "+
-			"it makes an additional call, %s; if it was not being upgraded, make it deterministic",
-			r.unit.GetFunction(), protocol.Describe(s))
-	} else if r.mustWaitForIndex(s) {
-		err = function.ErrSuspended
-	} else if failure := r.add(s, !r.x.env.cfg.StrictReplay || len(r.v.GetSteps()) >= strictCalls); failure != nil {
-		err = failure
-	}
+	err := r.addCall(s)
 	r.x.runner.typed, r.x.runner.payload = nil, nil
 	r.watch = r.x.runner.beginFunction(r.v, r.unit)
 	return err
+}
+
+// addCall records a new call of the function, and runs it if possible.
+func (r *run) addCall(s *rkcyv1.Step) error {
+	// The constraints have been derived from the calls of the run that returned. A further write would escape them.
+	if r.returned {
+		r.diverged = true
+		return txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: "+
+			"it makes an additional call, %s; if it was not being upgraded, make it deterministic",
+			r.unit.GetFunction(), protocol.Describe(s))
+	}
+	// The call is not even recorded, because steps on one instance run in order. The replay makes it again.
+	if r.mustWaitForIndex(s) {
+		return function.ErrSuspended
+	}
+	forcesReplay := r.x.env.cfg.StrictReplay && len(r.v.GetSteps()) < strictCalls
+	if err := r.add(s, !forcesReplay); err != nil {
+		return err
+	}
+	return nil
 }
 
 // Take returns the result of s as a decoded message if s is the last call on its instance and returned that instance.
@@ -295,14 +324,21 @@ func (r *run) Take(s *rkcyv1.Step) (result proto.Message) {
 // mustWaitForIndex reports whether s reads an index that an outstanding call may change. The steps that update
 // the index exist only once that call has run, and must precede s.
 func (r *run) mustWaitForIndex(s *rkcyv1.Step) bool {
-	if r.outstanding == 0 || s.GetCommand() != indextree.CommandScan && s.GetCommand() != indextree.CommandLookup {
+	if r.outstanding == 0 || !readsIndex(s) {
 		return false
 	}
 	// An engine that serves neither the index nor the indexed Concern has to wait for every write.
 	indexed, known := r.x.env.indexed[s.GetConcern()]
 	return slices.ContainsFunc(r.v.GetSteps(), func(earlier *rkcyv1.Step) bool {
-		return earlier.GetResult() == nil && earlier.GetAccess() != rkcyv1.Access_ACCESS_READ && (earlier.GetConcern() == indexed || !known)
+		outstandingWrite := earlier.GetResult() == nil && earlier.GetAccess() != rkcyv1.Access_ACCESS_READ
+		return outstandingWrite && (earlier.GetConcern() == indexed || !known)
 	})
+}
+
+// readsIndex reports whether the result of s depends on the steps that the model adds to earlier calls. It goes by the
+// name of the command, because this engine may have no model of the index to ask.
+func readsIndex(s *rkcyv1.Step) bool {
+	return s.GetCommand() == indextree.CommandScan || s.GetCommand() == indextree.CommandLookup
 }
 
 // add records a step. If now is true, it also runs the step if possible, together with any steps that it adds.
@@ -326,7 +362,7 @@ func (r *run) record(s *rkcyv1.Step) *txn.Error {
 // grow adds bytes to r.callBytes, and returns an error if the transaction then exceeds its size limit.
 func (r *run) grow(bytes int) *txn.Error {
 	r.callBytes += bytes
-	return r.x.env.cfg.checkSize(r.v, r.callBytes)
+	return checkSize(r.callBytes, r.maxCallBytes)
 }
 
 // runOutstanding runs the outstanding calls that can run here. The visit's target goes first, because only the
@@ -364,39 +400,48 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		return err
 	}
 	e, err := r.entryOf(s)
-	if err != nil || e.blocked {
+	if err != nil || e.blocked { // a call must not overtake an earlier one on its instance
 		return err
 	}
 	c, err := e.part.concern.Model.Command(s.GetCommand())
 	if err != nil {
 		return protocol.StepError(err, s)
 	}
-	write := e.write || !c.ReadOnly() || e.Committed == nil && r.unit.GetFunction() != "" && protocol.ExpectsWrite(r.v, s)
+	// If earlier runs show that the function writes this instance, even its first read needs the exclusive lock. Two
+	// transactions that shared the lock could not both upgrade it, and one would restart.
+	firstCall := e.Committed == nil
+	writesLater := firstCall && r.unit.GetFunction() != "" && protocol.ExpectsWrite(r.v, s)
+	write := e.write || !c.ReadOnly() || writesLater
 	e.blocked = !r.canRun(e, s, write)
 	if e.blocked {
 		return nil
 	}
 	e.write = write
-	if e.Committed == nil {
+	if firstCall {
 		r.open(e)
 	}
 	before, size := protocol.StepSize(s), r.sizeOfChange(e)
-	if s.GetCommand() == indextree.CommandLookup { // its result depends on the deferred steps
+	// The index of a unique field is updated only after the function has returned. To see the transaction's own writes,
+	// a lookup consults the deferred steps in the visit.
+	if s.GetCommand() == indextree.CommandLookup {
 		r.gather()
 	}
 	added, err := r.x.runner.run(r, e, c, s)
 	if err != nil {
 		return protocol.StepError(err, s)
 	}
-	if e.awaited != nil {
+	if e.awaited != nil { // the call lacks a page and has had no effect; it runs again after a visit to that page
 		e.blocked = true
 		return nil
 	}
 	r.outstanding--
 	r.changeBytes += r.sizeOfChange(e) - size
-	if failure := s.GetResult().GetError(); failure != nil && s.GetOwner() != "" {
-		return protocol.ErrorFromProto(failure)
-	} else if failure != nil {
+	if failure := s.GetResult().GetError(); failure != nil {
+		// The function cannot handle the error of an added step. It has not made that call, and the write that caused
+		// it must not commit without it.
+		if s.GetOwner() != "" {
+			return protocol.ErrorFromProto(failure)
+		}
 		r.failed = true
 	}
 	for _, update := range added {
@@ -420,6 +465,7 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 		return e, nil
 	}
 	part := r.p
+	// The visit was routed to its target, and was admitted here. Only the other instances need the router.
 	if !protocol.SameInstance(s, r.target) {
 		topic, partition, err := r.x.env.cfg.Router.Route(s.GetConcern(), s.GetKey())
 		if err != nil {
@@ -433,11 +479,14 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 	} else {
 		e = &entry{}
 	}
-	e.first, e.key, e.part, e.blocked = s, s.GetKey(), part, part == nil
+	e.first = s
+	e.key = s.GetKey()
+	e.part = part
+	e.blocked = part == nil
 	r.entries = append(r.entries, e)
 	if len(r.entries) > maxLinearEntries {
 		r.byName = r.spare.byName
-		for _, e := range r.entries[len(r.byName):] {
+		for _, e := range r.entries[len(r.byName):] { // all of them the first time, and then only the new one
 			r.byName[instanceName{e.first.GetConcern(), e.key}] = e
 		}
 	}
@@ -458,9 +507,11 @@ func (r *run) find(s *rkcyv1.Step) *entry {
 
 // canRun reports whether a call on an instance of this engine can run now.
 func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
-	// The size of one change is bounded, so a run always has room for its first instance.
-	alone := len(r.opened) == 0 || len(r.opened) == 1 && r.opened[0] == e
-	return (alone || !r.x.out.isFullWith(r.changeBytes)) && r.isAvailable(e, s, write)
+	// A run's changes must fit into its batch, so a large transaction continues in the next one. Its first instance is
+	// exempt, or it might never progress. The size of one change is bounded, and sizeLimits allows for it.
+	alone := len(r.opened) == 0 || (len(r.opened) == 1 && r.opened[0] == e)
+	hasRoom := alone || !r.x.out.isFullWith(r.changeBytes)
+	return hasRoom && r.isAvailable(e, s, write)
 }
 
 // isAvailable reports whether an instance of this engine is in memory, and the transaction need not wait for it.
@@ -468,6 +519,8 @@ func (r *run) isAvailable(e *entry, s *rkcyv1.Step, write bool) bool {
 	x, p := r.x, e.part
 	// A transaction that already has access to an instance is ahead of its waiters.
 	admitted := e.Committed != nil || protocol.SameInstance(s, r.target)
+	// A call in passing skips admit, so it would miss a cancellation that only p has seen. Leaving it outstanding sends
+	// the visit there, to be rejected. A hot instance is left for last, so that it need not be locked.
 	if !admitted && (p.site.Cancelled(r.v) || r.postpones(s)) {
 		return false
 	}
@@ -477,9 +530,10 @@ func (r *run) isAvailable(e *entry, s *rkcyv1.Step, write bool) bool {
 	switch {
 	case x.env.cfg.locksOff:
 		return true
-	case admitted:
+	case admitted: // only a holder can be in the way, such as another reader if this call upgrades the lock
 		return !p.locks.Conflicts(r.v, e.key, write)
 	}
+	// Ask respects the waiters too. A stream of runs that went past them could starve them.
 	return p.locks.Ask(r.v, e.key, write) == locktable.Granted
 }
 
@@ -492,16 +546,19 @@ func (r *run) open(e *entry) {
 	if !p.instances.IsRetained(e.key) { // a loaded instance is retained until the end of the batch
 		r.hits++
 	}
-	e.visit, e.lock = r.v.GetVisit()+r.visits(), p.locks.Find(protocol.AgeOf(r.v), e.key)
-	e.Committed, e.Current = committed, cmp.Or(e.lock.Intent(), committed)
-	if e.lock != nil {
+	e.visit = r.v.GetVisit() + r.visits()
+	e.Committed = committed
+	// A transaction that returns to an instance must see its own writes, which its earlier visit has left in the lock.
+	e.lock = p.locks.Find(protocol.AgeOf(r.v), e.key)
+	e.Current = cmp.Or(e.lock.Intent(), committed)
+	if e.lock != nil { // it may have scheduled calls without changing the value, and then has no intent
 		e.Calls = e.lock.Change.GetCalls()
 	}
 	if e.lock.Intent() != nil {
 		e.Change = e.lock.Change
 	}
 	r.opened = append(r.opened, e)
-	r.changeBytes += r.x.env.cfg.sizeOfLock(e.key, nil)
+	r.changeBytes += r.x.env.cfg.sizeOfLock(e.key, nil) // even a read leaves a lock if the run is suspended
 }
 
 // visits returns the number of instances that the run has visited.
@@ -517,6 +574,8 @@ func (r *run) gather() {
 		if !e.stale {
 			continue
 		}
+		// Only an instance that was written before has constraints to replace. Searching for every instance would take
+		// quadratic time.
 		if e.lock.Intent() != nil || e.gathered {
 			owner := protocol.OwnerOf(e.first.GetConcern(), e.key)
 			v.Constraints = slices.DeleteFunc(v.Constraints, func(s *rkcyv1.Step) bool { return s.GetOwner() == owner })
@@ -531,13 +590,17 @@ func (r *run) gather() {
 func (r *run) addConstraints() *txn.Error {
 	r.gather()
 	scheduled := r.v.GetTxn().GetScheduled()
+	// A scheduled call commits together with the claim of its name, so that it has no effect if it was cancelled or
+	// replaced meanwhile. The claim is added once, and not if it is the whole unit.
 	claims := scheduled != nil && !r.returned && !protocol.OnlyClaims(r.v)
 	if len(r.v.GetConstraints()) == 0 && !claims {
 		return nil
 	}
 	steps, from := r.v.GetConstraints(), len(r.v.GetSteps())
 	r.v.Constraints, r.returned = nil, true
-	slices.SortStableFunc(steps, func(a, b *rkcyv1.Step) int { // "read", then "delete", then "create"
+	// Transactions that lock instances in the same order rarely restart. On one instance, the reverse order of the
+	// names gives "read", then "delete", then "create".
+	slices.SortStableFunc(steps, func(a, b *rkcyv1.Step) int {
 		return cmp.Or(protocol.CompareInstances(a, b), cmp.Compare(b.GetCommand(), a.GetCommand()))
 	})
 	if claims { // it does not load its instance, so no step may follow it there
@@ -556,6 +619,7 @@ func (r *run) addConstraints() *txn.Error {
 // canReload reports whether a suspended run should be discarded, so that it holds no locks while its uncached instances
 // are loaded. That is possible only if no earlier visit of the attempt has made calls.
 func (r *run) canReload() bool {
+	// Each run can miss other instances. After a few, the transaction keeps its locks and results, so that it ends.
 	if r.resumed || r.v.GetReloads() >= maxReloads {
 		return false
 	}
@@ -563,6 +627,7 @@ func (r *run) canReload() bool {
 	if r.unit.GetFunction() == "" && !slices.ContainsFunc(r.entries, func(e *entry) bool { return e.awaited != nil }) {
 		return false
 	}
+	// If a load has just failed, starting over would only repeat it. The visit to that instance reports the error.
 	failed := func(e *entry) bool { return e.Committed == nil && r.x.loader.errOf(e.part, e.key) != nil }
 	return slices.ContainsFunc(r.entries, r.misses) && !slices.ContainsFunc(r.entries, failed)
 }

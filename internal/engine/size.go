@@ -105,9 +105,14 @@ func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 
-// checkSize returns an error if n bytes exceed the size limit for the transaction of v.
-func (cfg *Config) checkSize(v *rkcyv1.Visit, n int) *txn.Error {
-	if limit := cfg.driverOf(v).SizeLimit(v, cfg.limits.record); n > limit {
+// sizeLimit returns the size limit for the transaction of v, in bytes.
+func (cfg *Config) sizeLimit(v *rkcyv1.Visit) int {
+	return cfg.driverOf(v).SizeLimit(v, cfg.limits.record)
+}
+
+// checkSize returns an error if a transaction of n bytes exceeds its sizeLimit.
+func checkSize(n, limit int) *txn.Error {
+	if n > limit {
 		return protocol.ErrTooLarge("transaction", n, limit)
 	}
 	return nil
@@ -115,5 +120,5 @@ func (cfg *Config) checkSize(v *rkcyv1.Visit, n int) *txn.Error {
 
 // checkVisit returns an error if a visit is too large to be sent or suspended.
 func (cfg *Config) checkVisit(v *rkcyv1.Visit) *txn.Error {
-	return cfg.checkSize(v, protocol.VisitSize(v))
+	return checkSize(protocol.VisitSize(v), cfg.sizeLimit(v))
 }

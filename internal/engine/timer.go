@@ -63,7 +63,7 @@ func (l *loader) timerNeedsLoad(p *partition, t *timers.Timer) bool {
 	case p.loads.awaitedFetch(t.Key) != nil:
 		return true
 	}
-	return (t.Err != nil || !p.hasTarget(t.Visit)) && l.isUntried(p, t.Key)
+	return (t.Err != nil || !p.hasTarget(t.Visit, protocol.KindOf(t.Visit))) && l.isUntried(p, t.Key)
 }
 
 // resume continues the visit of a timer that is due.

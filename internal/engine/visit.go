@@ -29,41 +29,53 @@ func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 
 // runUnit runs the unit of a visit as far as this engine can, and then commits, aborts or suspends it.
 func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
-	if !p.hasTarget(v) {
+	kind := protocol.KindOf(v)
+	// The visit has waited for its load, so the instance is missing only if that has failed. A later load may succeed.
+	// Any other cause is a bug, which a retry would not cure.
+	if !p.hasTarget(v, kind) {
 		cause := driver.Persistent
-		if _, key := protocol.Instance(v); p.site.LoadFailed(key) {
+		if p.site.LoadFailed(kind.Target.GetKey()) {
 			cause = driver.Transient
 		}
 		x.fail(p, v, cause, p.site.Missing(v))
 		return
 	}
+	// An attempt that has not run yet holds no locks, so it can still wait elsewhere without blocking others or dying.
 	if hint := x.env.betterStart(p, v); hint != nil {
 		v.Target = hint
 		x.forward(p, v)
 		return
 	}
-	if !x.beginAttempt(p, v) {
+	// A visit that may have killed earlier owners is parked until its attempt is on record, or else dead-lettered.
+	mayRun := x.beginAttempt(p, v)
+	if !mayRun {
 		return
 	}
-	r := x.newRun(p, v, unit)
+	r := x.newRun(p, v, unit, kind)
 	out := r.runWatched()
 	x.crashes.endAttempt(out.State != function.Suspended)
+	// Running again is cheaper than making other transactions wait for the database behind our locks.
 	if out.State == function.Suspended && r.canReload() {
 		x.reload(r)
 		return
 	}
-	if r.learn(out) {
+	// The first run has revealed the function's instances. If it has met them in a bad order, it starts over at the
+	// best one. That happens only once, because the transaction keeps its hints.
+	badStart := r.learn(out)
+	if badStart {
 		r.discard()
 		v.Target = nil
 		x.start(p, v)
 		return
 	}
-	if out.State != function.Returned || !protocol.IsIsolated(v.GetTxn()) {
+	// The next run overwrites the memory of the steps. A saga, a suspended transaction and a retry all outlive it.
+	endsHere := out.State == function.Returned && kind.Isolated
+	if !endsHere {
 		r.detach(&out)
 	}
 	x.env.countVisits(r)
 	x.env.stats.Cache.Hits += r.hits
-	if r.interrupted != 0 {
+	if r.interrupted != 0 { // whatever the function has made of the error, its time is up
 		x.rejectInterrupted(r)
 		return
 	}
@@ -87,11 +99,11 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 // an upgrade. Its driver may then wait for that.
 func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	switch {
-	case err.Code == errcode.DataLoss:
+	case err.Code == errcode.DataLoss: // the stored state is damaged, so a retry helps only after a repair
 		x.fail(p, v, driver.Persistent, err)
-	case err.Code == errcode.Unavailable:
+	case err.Code == errcode.Unavailable: // such as an index that is still being built
 		x.fail(p, v, driver.Transient, err)
-	case err.Code != errcode.Unimplemented, x.env.cfg.StrictReplay:
+	case err.Code != errcode.Unimplemented, x.env.cfg.StrictReplay: // a unit test has no upgrade to wait for
 		x.reject(p, v, err)
 	default:
 		x.fail(p, v, driver.Outdated, err)
@@ -106,7 +118,9 @@ func (x *executor) suspend(r *run) {
 	if e := r.find(v.GetTarget()); e != nil && r.misses(e) {
 		x.env.stats.Reruns++
 	}
-	r.gather()
+	r.gather() // the entries end with the run, so their deferred steps must travel in the visit
+	// Check the sizes while the transaction can still fail. A committed record that the brokers refuse would stop the
+	// partition for good.
 	err := x.env.cfg.checkVisit(v)
 	for _, e := range r.opened {
 		if err == nil {
@@ -117,9 +131,11 @@ func (x *executor) suspend(r *run) {
 		}
 	}
 	if err != nil {
-		x.reject(p, v, err)
+		x.reject(p, v, err) // this also releases the locks that the loop has taken
 		return
 	}
+	// The number identifies the visit in state records, and 0 means that the attempt has not begun. It must therefore
+	// grow even if no call has run.
 	v.Visit += max(r.visits(), 1)
 	x.forward(p, v)
 }
@@ -130,6 +146,8 @@ func (x *executor) reload(r *run) {
 	var needed []instanceRef
 	var contended *entry
 	for _, e := range r.entries {
+		// The cached instances are retained too. In a small cache, the missing ones could otherwise displace them, and
+		// each run would miss what the last one had.
 		if e.part != nil {
 			needed = append(needed, instanceRef{e.part, e.key})
 		}
@@ -147,7 +165,8 @@ func (x *executor) reload(r *run) {
 	x.env.stats.Reruns++
 	// Single commands must keep their order, and readers do not change what the others miss.
 	mayCompete := r.unit.GetFunction() != "" && r.unit.GetAccess() != rkcyv1.Access_ACCESS_READ
-	if contended == nil || !mayCompete || !x.env.hasRoomToWait(contended.part, contended.key) {
+	takesTurn := contended != nil && mayCompete && x.env.checkRoomToWait(contended.part, contended.key) == nil
+	if !takesTurn {
 		x.awaitLoads(r.p, r.v, fetches, needed)
 		return
 	}
@@ -162,14 +181,20 @@ func (r *run) discard() { r.v.Steps, r.v.Constraints = nil, nil }
 
 // lock locks an instance that a run has opened, and stores its write intent.
 func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
-	if e.lock != nil && e.change == nil && (e.lock.Write || !e.write) {
+	// The lock of an earlier visit needs no new state record, unless its intent or its mode has changed.
+	strongEnough := e.lock != nil && (e.lock.Write || !e.write)
+	if strongEnough && e.change == nil {
 		return
 	}
+	// The run has checked this before each call, and nothing else has happened since. A conflict means that isolation
+	// is broken, so the partition must stop.
 	if !x.env.cfg.locksOff && e.part.locks.Conflicts(v, e.key, e.write) {
 		invariant.Fail(e.part.tp, "transaction %s has called instance %q, on which another transaction holds a conflicting lock",
 			txn.ID(v.GetTxn().GetId()), e.key)
 	}
+	// The change is cloned, because it is in the run's memory.
 	x.out.updateLock(e.part, e.part.locks.Acquire(v, e.visit, e.key, e.write, codec.Clone(e.change)))
+	// Each participant gets one marker, which releases all the locks of the attempt there.
 	if !protocol.IsParticipant(v, e.part.tp.Topic, e.part.tp.Partition) {
 		v.Participants = append(v.Participants, e.part.self)
 	}
@@ -180,28 +205,36 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 // any request that a client sends after receiving the response follows them.
 func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 	p, v, d := r.p, r.v, x.env.cfg.driverOf(r.v)
+	// A result that is too large to be sent must fail the unit now. After the commit, nothing may fail.
 	if err := d.CheckResult(v, result, x.env.cfg.limits.record); err != nil {
 		x.reject(p, v, err)
 		return
 	}
+	// An explained transaction must change nothing. A read-only unit may commit, so that a saga gets as far as its
+	// first write.
 	if v.GetTxn().GetExplain() && r.unit.GetAccess() != rkcyv1.Access_ACCESS_READ {
 		x.endExplained(p, v, result.GetValue())
 		return
 	}
 	x.env.countCommit(r)
 	for i, e := range r.opened {
-		// Most instances need no lock. An instance that the transaction has already locked gets a new write intent,
-		// because the marker may be applied only after a takeover. A change that does not fit into the batch waits
-		// for a marker.
 		switch {
-		case e.lock != nil, e.change != nil && i > 0 && x.out.mustPause():
+		case e.lock != nil:
+			// The marker commits whatever intent the lock has, perhaps only after a takeover. Writing the change
+			// directly would let an older intent overwrite it.
 			x.lock(v, e)
-		case e.change != nil:
+		case e.change == nil: // it was only read, and the decision needs no lock
+		case i > 0 && x.out.mustPause():
+			// The batch is full, so a marker writes the change in a later one. Until then, the lock keeps others from
+			// seeing half of the transaction. sizeLimits allows for the first change.
+			x.lock(v, e)
+		default:
 			x.out.write(e.part, e.change, x.out.cutNumber)
 		}
 	}
 	v.Visit += r.visits()
-	x.follow(p, d.Committed(p.site, v, result, x.release(v, true)))
+	markers := x.release(v, true)
+	x.follow(p, d.Committed(p.site, v, result, markers))
 }
 
 // endExplained aborts a transaction that is only explained, before its first effect. value is what it would return.
@@ -218,6 +251,7 @@ func (x *executor) endExplained(p *partition, v *rkcyv1.Visit, value []byte) {
 func (x *executor) restartDiverged(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	x.env.stats.Mismatches++
 	v.Mismatches++
+	// A function that is not deterministic would restart forever. In a unit test, a lucky retry would hide the bug.
 	if v.GetMismatches() >= maxMismatches || x.env.cfg.StrictReplay {
 		x.fail(p, v, driver.Diverged, err)
 		return

@@ -91,10 +91,11 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	if err := checkSaga(v); err != nil {
 		return err
 	}
-	if v.GetCheckIdempotency() && Target(v) == nil {
+	target := Target(v)
+	if v.GetCheckIdempotency() && target == nil {
 		return nil
 	}
-	if err := checkInstance(Target(v)); err != nil {
+	if err := checkInstance(target); err != nil {
 		return fmt.Errorf("target of the visit: %w", err)
 	}
 	return nil
@@ -144,27 +145,50 @@ func Unit(v *rkcyv1.Visit) *rkcyv1.Step {
 	return s
 }
 
-// IsCommand reports whether the unit of v is a single command that has not run yet.
-func IsCommand(v *rkcyv1.Visit) bool {
-	s := v.GetTxn().GetCall()
-	if IsSaga(v.GetTxn()) {
-		s = SagaStep(v)
-	}
-	return len(v.GetSteps()) == 0 && (s.GetCommand() != "" && s.GetFunction() == "" || OnlyClaims(v))
+// Kind describes what a visit is about to do. It follows from the visit, and is valid until that changes.
+type Kind struct {
+	// Isolated is true unless the transaction is a saga.
+	Isolated bool
+	// Command is true if the unit is a single command that has not run yet.
+	Command bool
+	// Target names the instance that is visited. For a function, it is the first call that the function makes or is
+	// expected to make on that instance. It is nil if the function is to start in the coordinator partition of its
+	// idempotency key.
+	Target *rkcyv1.Step
+	// Needed is Target if the visit needs that instance, and nil if the instance only selects a partition.
+	Needed *rkcyv1.Step
 }
 
-// Target returns a step that names the instance that v visits. For a function, it is the first call that the
-// function makes or is expected to make on that instance. It is nil if the function is to start in the coordinator
-// partition of its idempotency key.
-func Target(v *rkcyv1.Visit) *rkcyv1.Step {
-	switch hints := v.GetHints(); {
-	case IsCommand(v):
-		return Unit(v)
-	case v.GetTarget() == nil && len(hints) > 0:
-		return hints[0]
+// KindOf returns the kind of a visit.
+func KindOf(v *rkcyv1.Visit) Kind {
+	k := Kind{Isolated: IsIsolated(v.GetTxn()), Target: v.GetTarget()}
+	step := v.GetTxn().GetCall()
+	if !k.Isolated {
+		step = SagaStep(v)
 	}
-	return v.GetTarget()
+	namesCommand := step.GetCommand() != "" && step.GetFunction() == ""
+	k.Command = len(v.GetSteps()) == 0 && (namesCommand || OnlyClaims(v))
+	if k.Command {
+		k.Target = Unit(v)
+		k.Needed = k.Target
+		return k
+	}
+	if hints := v.GetHints(); k.Target == nil && len(hints) > 0 {
+		k.Target = hints[0]
+	}
+	// Between its steps, a saga only replays its function, which touches no instance.
+	betweenSteps := !k.Isolated && step == nil
+	if k.Target.GetAccess() != rkcyv1.Access_ACCESS_NONE && !betweenSteps {
+		k.Needed = k.Target
+	}
+	return k
 }
+
+// IsCommand returns the Kind.Command of v.
+func IsCommand(v *rkcyv1.Visit) bool { return KindOf(v).Command }
+
+// Target returns the Kind.Target of v.
+func Target(v *rkcyv1.Visit) *rkcyv1.Step { return KindOf(v).Target }
 
 // Instance returns the Concern and key of the instance that v visits.
 func Instance(v *rkcyv1.Visit) (concern, key string) {
@@ -173,10 +197,7 @@ func Instance(v *rkcyv1.Visit) (concern, key string) {
 }
 
 // UsesInstance reports whether v needs its instance. Otherwise the instance only selects a partition.
-func UsesInstance(v *rkcyv1.Visit) bool {
-	s := Target(v)
-	return IsCommand(v) || s != nil && s.GetAccess() != rkcyv1.Access_ACCESS_NONE && (!IsSaga(v.GetTxn()) || SagaStep(v) != nil)
-}
+func UsesInstance(v *rkcyv1.Visit) bool { return KindOf(v).Needed != nil }
 
 // Destination returns the Concern and the routing key of the partition that must process v.
 func Destination(v *rkcyv1.Visit, router Router) (concern, key string) {
@@ -321,17 +342,19 @@ func DeadlineMs(v *rkcyv1.Visit) int64 {
 	return v.GetTxn().GetDeadlineMs()
 }
 
+// Reserve returns the part of a timeout that a wait must leave for what follows it.
+func Reserve(timeout time.Duration) time.Duration { return min(timeout/10, time.Second) }
+
 // WaitLimitMs returns the time after which a visit no longer waits or starts, in Unix ms. For a transaction without
 // locks, this is shortly before its deadline. Queues serve the oldest first, so under lasting overload every
 // transaction would otherwise start with no time left, and none would commit.
 func WaitLimitMs(v *rkcyv1.Visit) int64 {
-	const maxReserveMs = 1000
 	deadline := DeadlineMs(v)
 	if !CanShed(v) || IsAccepted(v) { // accepted work gets more time with its next attempt
 		return deadline
 	}
-	timeoutMs := max(deadline-v.GetTxn().GetSubmitTimeMs(), 0)
-	reserveMs := min(timeoutMs/10, maxReserveMs)
+	timeoutMs := min(max(deadline-v.GetTxn().GetSubmitTimeMs(), 0), txn.MaxTimeout.Milliseconds())
+	reserveMs := Reserve(time.Duration(timeoutMs) * time.Millisecond).Milliseconds()
 	if len(v.GetTurns()) > 0 { // its turn may have come just before the limit, and it must still reach its first lock
 		reserveMs /= 2
 	}

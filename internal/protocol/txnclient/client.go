@@ -73,7 +73,7 @@ func InstanceShare(maxInFlight int) int { return max(16, maxInFlight-maxInFlight
 
 // timeoutWithin returns the timeout of a transaction whose caller waits for the given time. It is a little shorter, so
 // that the caller of a transaction that expires in a queue learns that it had no effect.
-func timeoutWithin(wait time.Duration) time.Duration { return wait - min(wait/10, time.Second) }
+func timeoutWithin(wait time.Duration) time.Duration { return wait - protocol.Reserve(wait) }
 
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
