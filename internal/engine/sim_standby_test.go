@@ -13,6 +13,8 @@ type simStandbys struct {
 	on bool
 	// offerChecksOff installs a preloaded row even if the copy has evicted the instance since the row was read.
 	offerChecksOff bool
+	// ownerChecksOff does the same in the cache of an owner.
+	ownerChecksOff bool
 	// offers lists the rows that owners have read. Each may be offered at any later time, to any engine.
 	offers []Offer
 	// preloaded counts the rows that owners have installed.
@@ -82,6 +84,9 @@ func (cl *simCluster) preload(e *Engine, concern string) {
 		if s.rng.IntN(4) > 0 {
 			continue
 		}
+		if st.ownerChecksOff {
+			o.Version = o.View.Lookup(o.Key, false, nil).Version
+		}
 		e.loader.offer(o, (*cache.Table).Preload) // unlike Engine.Preload, even if the tiny cache is full
 	}
 	st.preloaded += e.Status().Instances - before
@@ -147,7 +152,10 @@ func TestSimulationFindsStalePreloadedRow(t *testing.T) {
 		t.Skip("a negative control that needs many seeds")
 	}
 	t.Parallel()
-	for name, bug := range map[string]simStandbys{"standby": {on: true, offerChecksOff: true}} {
+	for name, bug := range map[string]simStandbys{
+		"standby": {on: true, offerChecksOff: true},
+		"owner":   {on: true, ownerChecksOff: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(1000) {
 				if _, err := runSeed(t, seed, func(s *sim) { s.cluster.standbys = bug }); err != nil {
