@@ -53,6 +53,8 @@ type Config struct {
 	// History makes each outcome record include its transaction and its calls.
 	History bool
 	Router  protocol.Router
+	// ProcessTopics lists the current process topics of the platform. It may omit those in Concerns.
+	ProcessTopics []string
 
 	// RecordBytes is the size limit of a transaction with its results; see sizeLimits. The default is
 	// txnlimit.MaxRecordBytes.

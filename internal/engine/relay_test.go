@@ -126,3 +126,17 @@ func TestDropDeclinesHeldRecords(t *testing.T) {
 		t.Errorf("Drop declined %d records, want 1", len(declined))
 	}
 }
+
+// A response must not overtake the marker for a Concern that only other processors serve.
+func TestOutcomeRepeatsMarkersForUnservedConcern(t *testing.T) {
+	e := newStepper(t, 0).Engine
+	e.env.cfg.ProcessTopics = []string{"unserved"}
+	marker := &rkcyv1.Marker{TxnId: make([]byte, 16), Attempt: 1, Commit: true}
+	e.executor.repeatMarkers(&rkcyv1.Outcome{Markers: []*rkcyv1.SentMarker{
+		{To: &rkcyv1.Participant{Topic: "unserved"}, Marker: marker},
+		{To: &rkcyv1.Participant{Topic: "deleted"}, Marker: marker},
+	}})
+	if sent := e.out.effects.Messages; len(sent) != 1 || sent[0].Topic != "unserved" {
+		t.Errorf("sent %v, want one marker, to the topic that still exists", sent)
+	}
+}

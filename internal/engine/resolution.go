@@ -78,8 +78,11 @@ func (x *executor) repeatMarkers(o *rkcyv1.Outcome) {
 
 // isCurrent reports whether a participant has not been retired. A retired one has received all its markers.
 func (env *environment) isCurrent(at *rkcyv1.Participant) bool {
-	c := env.cfg.Concerns[at.GetTopic()]
-	return c != nil && c.Retired == nil
+	if c := env.cfg.Concerns[at.GetTopic()]; c != nil {
+		return c.Retired == nil
+	}
+	// Either only other processors serve the topic, or it was retired long ago and may no longer exist.
+	return slices.Contains(env.cfg.ProcessTopics, at.GetTopic())
 }
 
 // end ends the transaction of a visit to p, whose locks have been released, with a response.

@@ -254,6 +254,9 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
 	cfg.Stream.MaxMessageBytes = topology.MessageBytes(v.GetConfig())
+	for _, c := range v.GetConfig().GetConcerns() {
+		cfg.ProcessTopics = append(cfg.ProcessTopics, names.ProcessTopic(c.GetName()))
+	}
 	serve := func(c Concern, placeholder *model.Concern) {
 		name := c.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{

@@ -105,6 +105,8 @@ type Config struct {
 	History, TraceCalls bool
 	// Router maps instances to process partitions. It is required.
 	Router protocol.Router
+	// ProcessTopics lists the topics that Router can return, including those that only other processors serve.
+	ProcessTopics []string
 	// Loader reads instances that are not cached. It is required.
 	Loader Loader
 	// Tables reads the same database as Loader. If it is nil, creating an instance with a chosen key always needs a load.
