@@ -35,7 +35,7 @@ const envStadium = "RKCY_CHAOS_STADIUM"
 var buyersPerBurst = flag.Int("buyers", 2000, "number of buyers in each burst of the sale scenario")
 
 // paymentTime is how long the payment provider takes to respond.
-const paymentTime = 200 * time.Millisecond
+const paymentTime = 2 * time.Second
 
 // stadiumFile is the platform file, which leaves every setting at its default.
 const stadiumFile = `name: %s
