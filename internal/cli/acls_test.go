@@ -448,7 +448,7 @@ func TestACLsCommand(t *testing.T) {
 		"--principal", "storage=User:CN=store", "--json").out), &acls); err != nil {
 		t.Fatal(err)
 	}
-	for _, a := range acls { // the storage role submits the inbox's commands
+	for _, a := range acls { // the storage role submits the batches of jobs
 		if a.Principal != "User:CN=store" || a.Resource == "topic" && a.Operation == "Write" &&
 			!strings.Contains(a.Name, ".platform.platform.") && !strings.HasSuffix(a.Name, ".process.") {
 			t.Errorf("%+v", a)

@@ -35,8 +35,8 @@ func newErase(app node.Application) *cobra.Command {
 		Short: "Erase the data of deleted instances",
 		Long: `Erase the data of deleted instances.
 
-Delete the instances first. The command then removes their data from the transaction history, the
-idempotency records and the inbox, and shows when it will have expired from the topics and the
+Delete the instances first. The command then removes their data from the transaction history and
+the idempotency records, and shows when it will have expired from the topics and the
 edges. It records the erasure in the audit log, without the keys. This cannot be undone.
 
 The command changes nothing if an instance exists, an unfinished transaction names one, a
@@ -92,7 +92,7 @@ func (f *eraseFlags) parse(app node.Application, args []string) error {
 
 func (f *eraseFlags) run(ctx context.Context, out io.Writer, l *platformAccess) (err error) {
 	cfg := erasure.Config{
-		Log: l.log, Names: l.router.Names(), Targets: map[string]*pg.Target{}, Primary: l.cfg.Primary().GetName(),
+		Log: l.log, Names: l.router.Names(), Targets: map[string]*pg.Target{},
 		History: quantity.Duration(l.cfg.GetStorage().GetHistory()) > 0, Wait: f.wait, Now: time.Now,
 		Auditor: admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }}),
 	}
@@ -144,8 +144,8 @@ func (f *eraseFlags) print(out io.Writer, program string, r *erasure.Result) err
 		if f.request.DryRun {
 			verb = "to erase"
 		}
-		line("%s: %s in the history, %s in idempotency records, %s in the inbox",
-			verb, plural(r.Transactions, "transaction"), plural(r.Responses, "response"), plural(r.Commands, "command"))
+		line("%s: %s in the history, %s in idempotency records",
+			verb, plural(r.Transactions, "transaction"), plural(r.Responses, "response"))
 	}
 	for _, key := range r.Unseen {
 		line("warning: the history has no transaction on %s %q; check the key, unless it was erased before", f.request.Concern, key)
@@ -188,8 +188,6 @@ type eraseResult struct {
 	Transactions int `json:"transactions"`
 	// Responses counts the responses erased from idempotency records. It is 0 with --check.
 	Responses int `json:"responses"`
-	// Commands counts the commands deleted from the inbox. It is 0 with --check.
-	Commands int `json:"commands"`
 	// Unseen lists the requested keys that appear in no transaction in the history. They may be misspelled, or
 	// may have been erased before.
 	Unseen []string `json:"unseen"`
@@ -209,7 +207,7 @@ type erasedStore struct {
 func eraseResultOf(r *erasure.Result) eraseResult {
 	out := eraseResult{
 		ID: r.ID, Time: deadlineText(r.Time), Complete: r.Deadline.IsZero(), Deadline: deadlineText(r.Deadline),
-		Transactions: r.Transactions, Responses: r.Responses, Commands: r.Commands, Unseen: append([]string{}, r.Unseen...),
+		Transactions: r.Transactions, Responses: r.Responses, Unseen: append([]string{}, r.Unseen...),
 	}
 	for _, s := range r.Stores {
 		out.Stores = append(out.Stores, erasedStore{Name: s.Name, State: string(s.State), Deadline: deadlineText(s.Deadline)})

@@ -52,8 +52,8 @@ publishes the config Concerns that the brokers lack. With --until, it replays th
 the database up to that time, for example to just before a bad release. The database or backup
 must be older than that time. "--until now" replays all that remains of the log.
 
-With --clone, the database or backup may come from another platform or environment. The pending
-commands in its inbox are cancelled, and schedules, sources and change handlers start paused.`,
+With --clone, the database or backup may come from another platform or environment. Its schedules,
+sources and change handlers start paused.`,
 		Example: fmt.Sprintf("  %[1]s log recover --dry-run\n  %[1]s log recover --reason \"Kafka cluster lost\"\n"+
 			"  %[1]s log recover --backup backups/monday --until 2026-03-03T14:05:00Z\n"+
 			"  %[1]s log recover --clone --backup backups/monday -f staging.yaml", app.Name),
@@ -202,7 +202,7 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 	}
 	if from := plan.From.Log; !plan.Restores && (from.Platform != plan.Log.Platform || from.Environment != plan.Log.Environment) {
 		lines = append(lines, fmt.Sprintf(
-			"warning: platform %s in %s can never use this database again, and its pending inbox commands are cancelled; "+
+			"warning: platform %s in %s can never use this database again; "+
 				"make sure that the address is that of a copy", from.Platform, from.Environment))
 	}
 	if len(plan.Resumed) > 0 {

@@ -168,7 +168,6 @@ func Stream(p platformfile.Config, client string, logger *slog.Logger) kafka.Con
 // It must be safe for concurrent use.
 type Target interface {
 	writer.IndexedTarget
-	sink.Inbox
 	query.Target
 	processor.Loader
 	processor.Follower

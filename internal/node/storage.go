@@ -13,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
-	"github.com/rocketcycle/rocketcycle/internal/flows/inbox"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
@@ -89,7 +88,6 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 	if !n.cfg.writes(n.cfg.Platform.Primary()) {
 		return
 	}
-	c.Go(func() { n.serveInbox(ctx, router, c) })
 	n.startJobs(ctx, router, c)
 }
 
@@ -164,24 +162,7 @@ func (c Config) eventEncoder(concern string) changehandler.Encoder {
 	return e
 }
 
-// serveInbox serves the inbox of the primary database until ctx is done.
-func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *components) {
-	// Wait until the node has read its own announcement in the platform topic. It then knows every pause that
-	// was published before it joined.
-	if !await(ctx, n.member.Announced()) {
-		return
-	}
-	primary := n.cfg.Platform.Primary().GetName()
-	cfg := inbox.Config{
-		Table: n.targets[primary], Concerns: n.cfg.Application.Concerns, Logger: n.cfg.Logger,
-		Connect:           func(ctx context.Context) (inbox.Client, error) { return n.storageClient(ctx, router, c) },
-		Paused:            func() bool { return n.member.TargetPaused(primary) },
-		IdempotencyWindow: func() time.Duration { return topology.IdempotencyWindow(router.Config()) },
-	}
-	inbox.Run(ctx, cfg)
-}
-
-// storageClient returns the client through which the inbox, jobs and index builds submit transactions. On a node with the
+// storageClient returns the client through which jobs and index builds submit transactions. On a node with the
 // edge role, this is the edge's client. Otherwise storageClient opens a session that lasts until ctx
 // is done.
 func (n *Node) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -129,24 +128,6 @@ func newCustomer(ctx context.Context, runner txn.Runner, numbers *postgres.Seque
 	return err
 }
 
-// fromSQL sells two pieces through the inbox, in a database transaction.
-func fromSQL(t *testing.T, db *pgxpool.Pool) {
-	t.Helper()
-	sale, err := os.ReadFile("testdata/inbox.sql")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := db.Exec(t.Context(), string(sale)); err != nil {
-		t.Fatal(err)
-	}
-	for answers := ""; answers != "OK OK"; {
-		if err := db.QueryRow(t.Context(),
-			"SELECT coalesce(string_agg(code, ' '), '') FROM rkcy_inbox WHERE answered IS NOT NULL").Scan(&answers); err != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
 func TestImportedShop(t *testing.T) {
 	dsn := platformtest.Database(t)
 	db, err := pgxpool.New(t.Context(), dsn)
@@ -260,8 +241,6 @@ func TestImportedShop(t *testing.T) {
 		t.Errorf("a column that the platform does not have: %v", err)
 	}
 	others(t, db, p)
-	fromSQL(t, db)
-	sold[1].Add(2)
 	everybody()
 	numbers, err := postgres.OpenSequence(dsn, "shop.wallet_id_seq")
 	if err != nil {

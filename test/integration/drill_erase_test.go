@@ -190,7 +190,6 @@ type erased struct {
 	Deadline     time.Time `json:"deadline"`
 	Transactions int       `json:"transactions"`
 	Responses    int       `json:"responses"`
-	Commands     int       `json:"commands"`
 }
 
 func (d *drill) erase(args ...string) (out erased) {
@@ -246,10 +245,8 @@ func TestDrillErase(t *testing.T) {
 		trade{lhs: characters[1], rhs: "partner", gold: 1000}.request()); err == nil {
 		t.Fatal("a character was overdrawn")
 	}
-	must(value[int64](d.system,
-		`INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
 	testkit.Eventually(t, "the scan finds the text in the tables", func() error {
-		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_inbox", "rkcy_outcome"}
+		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_outcome"}
 		if got := d.tablesWithPersonal(); !slices.Equal(got, want) {
 			return fmt.Errorf("it is in %v, want %v", got, want)
 		}
@@ -257,7 +254,7 @@ func TestDrillErase(t *testing.T) {
 	})
 
 	d.command("instance", "erase", "player", player, "--reason", "ticket 4711").want(t, exitRefused, "still exists")
-	for _, id := range []string{characters[0], characters[2]} {
+	for _, id := range characters {
 		must(audit.Call(t.Context(), c.DeleteCharacter, &rpgv1.DeleteCharacterRequest{Id: id}))
 	}
 	must(audit.Call(t.Context(), c.DeletePlayer, &rpgv1.DeletePlayerRequest{Id: player}))
@@ -291,8 +288,8 @@ func TestDrillErase(t *testing.T) {
 	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(t, 0)
 
 	d.command(append([]string{"instance", "erase", "--dry-run", "character"}, characters...)...).want(t, 0, "nothing was changed")
-	if got := d.erase(append([]string{"character"}, characters...)...); got.Transactions == 0 || got.Responses < 3 || got.Commands != 1 {
-		t.Errorf("erased %+v, want transactions, at least 3 responses and 1 command", got)
+	if got := d.erase(append([]string{"character"}, characters...)...); got.Transactions == 0 || got.Responses < 3 {
+		t.Errorf("erased %+v, want transactions and at least 3 responses", got)
 	}
 	last := d.erase("player", player)
 	if wait := time.Until(last.Deadline); wait < 7*24*time.Hour || wait > 8*24*time.Hour {
@@ -325,7 +322,7 @@ func TestDrillErase(t *testing.T) {
 	defer target.Close()
 	check := func() (remaining []string) {
 		report, err := erasure.Check(t.Context(), erasure.Config{
-			Log: d.stream(), Names: d.names(), Targets: map[string]*pg.Target{"main": target}, Primary: "main",
+			Log: d.stream(), Names: d.names(), Targets: map[string]*pg.Target{"main": target},
 			Now: func() time.Time { return last.Deadline.Add(time.Second) },
 		}, last.ID)
 		must(nil, err)

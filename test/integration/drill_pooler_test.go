@@ -56,10 +56,8 @@ func TestDrillPoolerServesEveryFeature(t *testing.T) {
 			fmt.Sprint(len(d.ledger.pairs)*2*fortune))
 		d.command("db", "sql", `COMMIT; DELETE FROM "character"`).want(t, exitRefused, "read-only")
 		d.command("db", "sql", "--write", "SET search_path = nowhere").want(t, exitRefused, "SET LOCAL")
-		d.command("db", "sql", "--write", `INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ('player', `+
-			`'mailed', 'create', '{"id": "mailed", "username": "mailed"}')`).want(t, 0)
-		d.await("OK", "db", "sql", "SELECT code, error FROM rkcy_inbox")
-		d.await("mailed", "instance", "list", "player")
+		d.command("db", "sql", "--write", "CREATE TABLE note AS SELECT 'written' AS text").want(t, 0)
+		d.command("db", "sql", "TABLE note").want(t, 0, "written")
 		d.await("committed", "txn", "list", "--ended", "--key", payer)
 		d.await("through a connection pooler", "doctor", "--data-dir", t.TempDir())
 	})

@@ -355,19 +355,9 @@ func TestDrillStagingPointedAtProduction(t *testing.T) {
 	p.stop()
 
 	staging.dsn = d.copyDatabase()
-	number, err := value[int64](staging,
-		"INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number",
-		d.ledger.pairs[0].payer)
-	if err != nil {
-		t.Fatal(err)
-	}
 	staging.command("log", "recover", "--yes").want(t, exitRefused, "recover --clone")
 	staging.runRecover("--clone", "--yes")
 	staging.checkRecovered(d.ledger)
-	if text, err := value[string](staging, "SELECT error FROM rkcy_inbox WHERE number = $1", number); err != nil ||
-		!strings.Contains(text, "cloned") {
-		t.Errorf("the pending command has the error %q, want a cancellation (%v)", text, err)
-	}
 }
 
 // A recovery that fails before its last step leaves a platform that does not start, and can be repeated.

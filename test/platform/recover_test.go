@@ -47,8 +47,8 @@ func (w *scene) startNewLog() {
 	}
 }
 
-// Each run of a schedule takes effect once, whether it was due during an outage or was lost with the log. Pauses, the
-// audit log and the successes in the inbox are kept as well.
+// Each run of a schedule takes effect once, whether it was due during an outage or was lost with the log. Pauses and
+// the audit log are kept as well.
 func TestRecoveryKeepsObligations(t *testing.T) {
 	t.Parallel()
 	w, ctx := newScene(t), t.Context()
@@ -95,9 +95,6 @@ func TestRecoveryKeepsObligations(t *testing.T) {
 		return len(saved.GetSchedules()) == 2 && len(saved.GetSchedules()[0].GetRuns()) == 2
 	})
 	p.stop()
-	// The database has the response to this command, but not its effect.
-	must(target.Pool().Exec(ctx, `INSERT INTO rkcy_inbox (concern, key, command, payload, begun, answered, code)
-VALUES ('character', 'c2', 'Fund', '{"currency": {"gold": 7}}', now(), now(), 'OK')`))
 	target.Close()
 
 	// Kafka is wiped, and the outage lasts three hours.
@@ -108,10 +105,6 @@ VALUES ('character', 'c2', 'Fund', '{"currency": {"gold": 7}}', now(), now(), 'O
 	w.ahead.Store(0)
 	p = w.start(node.AllRoles())
 	runUntil(5)
-	testkit.Until(t, "the inbox has repeated the command", func() bool {
-		c, err := p.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "c2"})
-		return err == nil && c.GetCurrency().GetGold() == 107
-	})
 	state, err := registry.Read(ctx, w.stream, w.cfg.Names())
 	must(nil, err)
 	if state.SchedulePaused("salary") == nil || !slices.ContainsFunc(state.Operations, func(op *rkcyv1.Operation) bool {

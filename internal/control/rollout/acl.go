@@ -49,7 +49,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		l.add("group", l.names.ProcessGroup(), false, "Read")
 		l.add("group", own+"storage.", true, "Describe")
 	case "storage":
-		// The inbox and jobs submit transactions.
+		// Jobs and index builds submit transactions.
 		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}})
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
 		l.add("group", own+"storage.", true, "Read")

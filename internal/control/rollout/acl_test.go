@@ -24,7 +24,7 @@ func TestACLsOfRoles(t *testing.T) {
 	for _, role := range rollout.ACLRoles() {
 		redrives := role == "edge" || role == "portal" || role == registry.RoleAdmin
 		for topic, want := range map[string]bool{
-			names.ProcessTopic("player"):    true, /* storage submits what the inbox has */
+			names.ProcessTopic("player"):    true, /* storage submits the batches of jobs */
 			names.DeadLetterTopic("player"): redrives || role == "process",
 			names.StorageTopic("player"):    role == "process" || role == registry.RoleAdmin,
 		} {

@@ -87,19 +87,10 @@ func (m *Mask) empty(in proto.Message) bool {
 
 // Name sets the mask to the fields that are present in the resource's JSON.
 func (m *Mask) Name(in proto.Message, resource []byte) {
-	if paths := Named(resource, m.Resource.Message()); paths != nil {
-		m.Set(in, paths)
-	}
-}
-
-// Named returns the paths of the fields present in a message's JSON, or nil if the JSON is not an
-// object.
-func Named(resource []byte, md protoreflect.MessageDescriptor) []string {
 	var object map[string]any
-	if json.Unmarshal(resource, &object) != nil {
-		return nil
+	if json.Unmarshal(resource, &object) == nil {
+		m.Set(in, named([]string{}, "", object, m.Resource.Message()))
 	}
-	return named([]string{}, "", object, md)
 }
 
 // Set sets the mask to paths, omitting m.Keys.

@@ -238,16 +238,6 @@ func (c *Client) RunFor(ctx context.Context, s txn.Step, wait time.Duration) (*t
 	return c.run(ctx, s, waitMode{until: timer.C, accept: true})
 }
 
-// TryFor is like RunFor with a positive duration, except that processors do not retry the
-// transaction during an outage: it fails, as with Run. It is intended for callers that retry with
-// an idempotency key until they get a result.
-func (c *Client) TryFor(ctx context.Context, s txn.Step, wait time.Duration) (*txn.Result, error) {
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	result, _, err := c.run(ctx, s, waitMode{until: timer.C})
-	return result, err
-}
-
 // waitMode controls how long a caller waits for a response. The zero value waits until the context
 // is done.
 type waitMode struct {

@@ -512,13 +512,12 @@ func TestOnlyUnawaitedTransactionsAreAccepted(t *testing.T) {
 		return nil
 	}
 	_, run := c.Run(t.Context(), oneStep())
-	_, try := c.TryFor(t.Context(), oneStep(), time.Minute)
 	_, submit := c.Submit(t.Context(), oneStep())
 	_, _, runFor := c.RunFor(t.Context(), oneStep(), time.Minute)
-	if err := errors.Join(run, try, submit, runFor); err != nil {
+	if err := errors.Join(run, submit, runFor); err != nil {
 		t.Fatal(err)
 	}
-	for i, want := range []bool{false, false, true, true} {
+	for i, want := range []bool{false, true, true} {
 		if got := log.sent[i].GetTxn().GetAccepted(); got != want {
 			t.Errorf("transaction %d: accepted is %v, want %v", i, got, want)
 		}

@@ -93,7 +93,7 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 
 // checkDeleted returns an obstacle if a database has, or may have, data of one of the instances in its tables.
 func (p *platform) checkDeleted(ctx context.Context, r Request) error {
-	return p.eachTarget(func(name string, t *pg.Target) error {
+	return p.eachTarget(func(_ string, t *pg.Target) error {
 		// While a change is rejected, the table keeps the older row. That row may contain data of an
 		// erased instance: its own, its entry in an index, or one of its unique values.
 		if rejected, err := t.RejectedRows(ctx); err != nil {
@@ -109,11 +109,7 @@ func (p *platform) checkDeleted(ctx context.Context, r Request) error {
 			return obstacle(fmt.Sprintf("%s %q still exists; delete the instances first",
 				r.Concern, slices.Min(slices.Collect(maps.Keys(found)))))
 		}
-		_, pending, err := pg.Eraser{Target: t}.CountCommands(ctx, r.Concern, r.Keys)
-		if err == nil && pending > 0 && name == p.Primary {
-			return obstacle("its inbox has commands for the instances that have not run yet; wait for their responses")
-		}
-		return err
+		return nil
 	})
 }
 

@@ -3,7 +3,7 @@
 // Records cannot be removed from the middle of a topic, so erasure relies on every copy having a
 // bounded lifetime. Erase first establishes a time after which no new copy is made: the instances are
 // deleted, no unfinished transaction names them, and every reader has consumed their records. It then
-// deletes the copies in the history, the idempotency records and the inbox, and records the time in the
+// deletes the copies in the history and the idempotency records, and records the time in the
 // audit log. The erasure is complete when no store has anything from before that time. Check tests only
 // this condition, so it does not need the erased keys.
 //

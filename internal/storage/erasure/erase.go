@@ -31,8 +31,6 @@ type Config struct {
 	Names topology.Names
 	// Targets maps the name of every published storage target to its database.
 	Targets map[string]*pg.Target
-	// Primary is the name of the primary target.
-	Primary string
 	// History is true if the platform records a transaction history.
 	History bool
 	// Wait limits the time for which Erase waits for readers and transactions. Check ignores it.
@@ -67,8 +65,6 @@ type Result struct {
 	Transactions int
 	// Responses counts the responses removed from idempotency records, in all targets.
 	Responses int
-	// Commands counts the commands removed from the inboxes of all targets.
-	Commands int
 	// Unseen lists the keys that appear in no transaction in the history. They may be misspelled.
 	Unseen []string
 }
@@ -93,7 +89,7 @@ func open(ctx context.Context, cfg Config) (*platform, error) {
 	}
 	p := &platform{Config: cfg, state: state, published: state.Current.GetConfig()}
 	p.Names = topology.NewNames(p.published)
-	for _, name := range append([]string{cfg.Primary}, p.published.GetStorageTargets()...) {
+	for _, name := range p.published.GetStorageTargets() {
 		if cfg.Targets[name] == nil {
 			return nil, txn.Errorf(errcode.FailedPrecondition,
 				"the address of storage target %s is not known; use a platform file that has the addresses of all targets", name)
@@ -110,7 +106,7 @@ func open(ctx context.Context, cfg Config) (*platform, error) {
 	return p, err
 }
 
-// Erase removes the data of deleted instances from the history, the idempotency records and the inbox,
+// Erase removes the data of deleted instances from the history and the idempotency records,
 // and reports when the data will have expired from the other stores. It changes nothing, and returns an
 // error with errcode.FailedPrecondition, if an instance exists or if a store could keep the data
 // indefinitely. If it is interrupted, it can be repeated.
@@ -221,7 +217,7 @@ func (r Request) appearsIn(text string) bool {
 	})
 }
 
-// remove erases the instances' data from the outcome records and the inbox of every
+// remove erases the instances' data from the outcome records of every
 // storage target, and counts the affected entries in result. In a dry run it only counts them.
 func (p *platform) remove(ctx context.Context, r Request, result *Result) error {
 	instances, unseen := make([]history.Instance, len(r.Keys)), map[string]bool{}
@@ -249,19 +245,13 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 	if p.History {
 		result.Unseen = slices.Sorted(maps.Keys(unseen))
 	}
-	return p.eachTarget(func(name string, t *pg.Target) error {
+	return p.eachTarget(func(_ string, t *pg.Target) error {
 		responses, err := history.NewTable(t.Pool()).Erase(ctx, ids, slices.Collect(maps.Keys(idempotencyKeys)), r.DryRun)
 		if err != nil {
 			return err
 		}
 		result.Responses += responses
-		e := pg.Eraser{Target: t}
-		commands, _, err := e.CountCommands(ctx, r.Concern, r.Keys)
-		result.Commands += commands
-		if err != nil || r.DryRun {
-			return err
-		}
-		return e.DeleteCommands(ctx, r.Concern, r.Keys, name != p.Primary) // only the primary's commands ever run
+		return nil
 	})
 }
 

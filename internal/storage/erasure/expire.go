@@ -14,7 +14,7 @@ import (
 // expireInterval is the time between deletions of expired rows, and the time limit of each.
 const expireInterval = 10 * time.Minute
 
-// Expire periodically deletes the expired outcome records and inbox commands of a storage target, except
+// Expire periodically deletes the expired outcome records of a storage target, except
 // while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database. history is the
 // retention of the history.
 func Expire(

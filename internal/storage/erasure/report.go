@@ -178,9 +178,8 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 			strings.Join(kept, ", "))
 	}
 	err = p.eachTarget(func(name string, t *pg.Target) error {
-		records, commands, err := pg.Eraser{Target: t}.Before(ctx, at)
+		records, err := pg.Eraser{Target: t}.Before(ctx, at)
 		add("idempotency records in "+name, records, at.Add(topology.IdempotencyWindow(p.published)))
-		add("inbox in "+name, commands, at.Add(pg.InboxRetention))
 		return err
 	})
 	add("audit log", mention != nil, time.UnixMilli(mention.GetTimeMs()).Add(registry.AuditRetention+registry.SnapshotInterval))

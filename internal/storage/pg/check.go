@@ -22,7 +22,7 @@ var (
 		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
 	}
 	// platformTables adds the two tables in which other programs leave work for the platform.
-	platformTables = slices.Concat(positionTables, stateTables, []string{inboxTable, changedTable})
+	platformTables = slices.Concat(positionTables, stateTables, []string{changedTable})
 )
 
 // found describes a column that exists in the database.

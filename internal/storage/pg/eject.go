@@ -63,22 +63,19 @@ AND pg_get_function_identity_arguments(oid) = CASE proname WHEN '` + insertedFun
 // unfinished lists the kinds of work that would be lost with the platform's tables.
 var unfinished = []struct{ rows, problem string }{
 	{rejectedTable, `%d rows were rejected, so the tables lack their changes; see the application's "status" command`},
-	{inboxTable + " WHERE answered IS NULL",
-		"%d commands in " + inboxTable + " have not been processed yet; run the application until they have"},
 	{pendingTable, `%d sagas or delayed transactions have not ended; let them end or cancel them, as listed by "txn list"`},
 }
 
 // Eject removes the platform from a database, in one transaction. It drops the platform's tables, functions
 // and triggers, and the tables of indexes on imported tables, and returns the names of the dropped tables.
 // The caller must have checked that the platform has stopped, and that all its changes are written. Eject
-// fails if there are rejected rows, unprocessed inbox commands or pending transactions.
+// fails if there are rejected rows or pending transactions.
 //
 // Eject calls beforeCommit, unless it is nil, as its last step, and drops nothing if that fails.
 func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped []string, err error) {
 	err = t.transact(ctx, func(tx pgx.Tx) error {
-		// Without the lock, another program could add a command to the inbox after it has been found empty.
-		if _, err := tx.Exec(ctx, "LOCK TABLE "+
-			strings.Join([]string{positionTable, pendingTable, rejectedTable, inboxTable}, ", ")); err != nil {
+		// Without the lock, a storage worker could add unfinished work after the tables have been found empty.
+		if _, err := tx.Exec(ctx, "LOCK TABLE "+positionTable+", "+pendingTable+", "+rejectedTable); err != nil {
 			return fmt.Errorf("cannot read the platform's tables in this database: %w", err)
 		}
 		for _, u := range unfinished {

@@ -41,7 +41,7 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 			tables[pgtype.Quote(c.Table)] = true
 		}
 	}
-	written := strings.Join(slices.Concat(slices.Sorted(maps.Keys(tables)), stateTables, []string{inboxTable}), ", ")
+	written := strings.Join(slices.Concat(slices.Sorted(maps.Keys(tables)), stateTables), ", ")
 	position := strings.Join(positionTables, ", ")
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),

@@ -97,14 +97,10 @@ func TestEraserDeletesOnlyExpiredRows(t *testing.T) {
 SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, false, now(), now(),
     '{1}', '{1}', '{}', ''
 FROM generate_series(0, 2500) AS n`)
-	execute(t, dsn, `INSERT INTO rkcy_inbox (concern, key, command, created, answered) VALUES
-('thing', 'a', 'delete', now() - interval '9 days', now() - interval '8 days'),
-    ('thing', 'a', 'delete', now(), now() - interval '50 minutes'),
-('thing', 'a', 'delete', now() - interval '9 days', NULL)`)
 	wantBefore := func(age time.Duration, want bool) {
 		t.Helper()
-		if records, commands, err := e.Before(t.Context(), time.Now().Add(-age)); records != want || commands != want || err != nil {
-			t.Errorf("Before(%v ago) = %v, %v, %v; want %v", age, records, commands, err, want)
+		if got, err := e.Before(t.Context(), time.Now().Add(-age)); got != want || err != nil {
+			t.Errorf("Before(%v ago) = %v, %v; want %v", age, got, err, want)
 		}
 	}
 	wantBefore(time.Hour, true)
@@ -113,15 +109,6 @@ FROM generate_series(0, 2500) AS n`)
 	}
 	wantBefore(time.Hour, false)
 	wantBefore(0, true)
-	if all, pending, err := e.CountCommands(t.Context(), "thing", []string{"a"}); all != 2 || pending != 1 || err != nil {
-		t.Errorf("CountCommands = %d, %d, %v; want 2, 1", all, pending, err)
-	}
-	if err := e.DeleteCommands(t.Context(), "thing", []string{"a"}, false); err != nil {
-		t.Fatal(err)
-	}
-	if all, pending, err := e.CountCommands(t.Context(), "thing", []string{"a"}); all != 1 || pending != 1 || err != nil {
-		t.Errorf("after DeleteCommands, CountCommands = %d, %d, %v; want only the pending command", all, pending, err)
-	}
 }
 
 // A row stays for as long as either a retry or the history needs it.

@@ -130,7 +130,7 @@ func startupParameters(runtime map[string]string) map[string]string {
 }
 
 // CheckPooler reports whether the target's address leads to a connection pooler. It returns an error
-// if that pooler cannot run two transactions at once, which the inbox and migrations require.
+// if that pooler cannot run two transactions at once, which migrations require.
 func CheckPooler(ctx context.Context, t *Target) (pooled bool, err error) {
 	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		pooled = isPooled(tx.Conn())

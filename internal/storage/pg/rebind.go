@@ -10,7 +10,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -44,18 +43,6 @@ WHERE p.log_id = $6 AND p.cut_number = $7`
 	// still found.
 	resetKeys     = `UPDATE ` + outcomeTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
 	resetRejected = `UPDATE ` + rejectedTable + ` SET generation = 1, partition = 0`
-	cancelInbox   = `UPDATE ` + inboxTable +
-		` SET answered = now(), code = $1, error = 'the database was cloned while the command was pending' WHERE answered IS NULL`
-	// abandonInbox fails the inbox commands that have started but have no response. Running one again could apply
-	// it twice, because the database may have its effect but not its idempotency record.
-	abandonInbox = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1,
- error = 'the platform was recovered while the command was running, so its outcome is unknown; check the instance before you repeat it'
-WHERE answered IS NULL AND begun IS NOT NULL`
-	// repeatInbox makes the inbox submit the commands again that succeeded around or after the time of the position,
-	// whose transactions the database may lack. One that it has gets its stored outcome, so only commands that
-	// started less than $1 ago are repeated. The margin covers the length of a round, and clock skew.
-	repeatInbox = `UPDATE ` + inboxTable + ` SET answered = NULL, code = NULL, result = NULL, error = NULL
-WHERE code = 'OK' AND begun > now() - $1::interval AND answered > (SELECT time FROM ` + positionTable + `) - interval '1 minute'`
 
 	selectKeyRows = `SELECT key_terms, CASE WHEN hashed THEN records END FROM ` + outcomeTable
 )
@@ -133,18 +120,9 @@ func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
 	return nil
 }
 
-// Discard selects the unfinished work that Rebind drops.
-type Discard struct {
-	// Inbox cancels the commands in the inbox that have not started.
-	Inbox bool
-	// Pending deletes the delayed transactions and running sagas.
-	Pending bool
-}
-
-// Rebind binds the database to the beginning of a new log, and keeps its instances. It fails the
-// started commands in the inbox, and repeats those whose success may be lost, if the idempotency window
-// allows that. It returns sink.ErrStale if the database is not at from.
-func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, window time.Duration, discard Discard) error {
+// Rebind binds the database to the beginning of a new log, and keeps its instances. If discardPending is true, it deletes
+// the delayed transactions and running sagas. It returns sink.ErrStale if the database is not at from.
+func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, discardPending bool) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error {
 		if err := setPosition(ctx, tx, from, sink.Position{Log: log}); err != nil {
 			return err
@@ -156,16 +134,10 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, w
 		work.Queue(resetAppliedOffsets)
 		work.Queue(resetKeys)
 		work.Queue(resetRejected)
-		work.Queue(abandonInbox, errcode.Name(errcode.DataLoss))
-		if discard.Pending {
+		work.Queue(resetFrontier)
+		if discardPending {
 			work.Queue(deleteAllPending)
 		}
-		if discard.Inbox {
-			work.Queue(cancelInbox, errcode.Name(errcode.Cancelled))
-		} else {
-			work.Queue(repeatInbox, window/2)
-		}
-		work.Queue(resetFrontier) // last, because repeatInbox reads the position's time
 		return tx.SendBatch(ctx, work).Close()
 	})
 	if err != nil {

@@ -61,12 +61,7 @@ func (r rejection) storableReason() string {
 		reason += "; the instance is new, and does not overwrite a row that has an equal key or unique value: " +
 			"delete either that row or the instance"
 	}
-	return storableText(reason)
-}
-
-// storableText replaces what a text column cannot hold.
-func storableText(s string) string {
-	return strings.ReplaceAll(strings.ToValidUTF8(s, "\uFFFD"), "\x00", "\uFFFD")
+	return strings.ReplaceAll(strings.ToValidUTF8(reason, "\uFFFD"), "\x00", "\uFFFD")
 }
 
 // sift writes changes in an open transaction, except for those whose rows the database rejects. It

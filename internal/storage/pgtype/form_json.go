@@ -29,12 +29,6 @@ func jsonForm(s string) (string, error) {
 	return s, cmp.Or(checkEscapes(s), checkNumbers(s))
 }
 
-// CheckJSON returns an error if a jsonb column cannot hold s.
-func CheckJSON(s string) error {
-	_, err := jsonForm(s)
-	return err
-}
-
 // errExpands is the error for a value that grows too much when its numbers are written without exponents.
 var errExpands = fmt.Errorf("the numbers have more than %d digits in all", txnlimit.MaxRecordBytes)
 

@@ -24,11 +24,6 @@ const maxListed = 10_000
 // brokerTimeout limits a request for metadata or offsets.
 const brokerTimeout = 30 * time.Second
 
-// inboxLoss describes the commands that pg.Target.Rebind cannot repeat.
-const inboxLoss = "inbox commands that were inserted after a backup are lost, " +
-	"and those that succeeded after the database's position are repeated only if they " +
-	"began less than half of idempotency_window ago; check the others, and insert them again"
-
 // Losses describes what a recovery discards.
 type Losses struct {
 	// Known describes what was found in the old log, one kind of loss per entry.

@@ -161,9 +161,6 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	}
 	pending = resumable(pending)
 	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From, pending)
-	if !p.cfg.Clone {
-		p.Losses.Unknown = append(p.Losses.Unknown, inboxLoss)
-	}
 	if p.discards() {
 		p.Losses.discard(pending)
 	} else {
@@ -458,9 +455,8 @@ func (p *Plan) write(ctx context.Context, records []record.Record) error {
 // they are marked as diverged. The primary comes last, and its database transaction is the commit point of the
 // recovery.
 func (p *Plan) rebind(ctx context.Context, detached sink.Position) error {
-	discard := pg.Discard{Inbox: p.cfg.Clone, Pending: p.discards()}
 	for _, name := range p.Rebound {
-		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, topology.IdempotencyWindow(p.config), discard); err != nil {
+		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, p.discards()); err != nil {
 			return fmt.Errorf("storage target %s: %w", name, err)
 		}
 	}

@@ -58,11 +58,6 @@ func (memory) Read(context.Context, bool, func(postgres.Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL; set Config.DSN to platformtest.Database(t)")
 }
 
-// Serve implements sink.Inbox. The in-memory target never has requests.
-func (memory) Serve(context.Context, func(context.Context, []sink.InboxRequest) []sink.InboxResponse) (int, error) {
-	return 0, nil
-}
-
 // Close implements node.Target. It keeps the data, which other nodes still use.
 func (memory) Close() {}
 
@@ -176,14 +171,6 @@ func (o outage) Changed(ctx context.Context, since string) (map[string][]string,
 		return nil, "", err
 	}
 	return o.Target.Changed(ctx, since)
-}
-
-// Serve implements sink.Inbox.
-func (o outage) Serve(ctx context.Context, run func(context.Context, []sink.InboxRequest) []sink.InboxResponse) (int, error) {
-	if err := o.check(); err != nil {
-		return 0, err
-	}
-	return o.Target.Serve(ctx, run)
 }
 
 // CheckSchema implements node.Target.
