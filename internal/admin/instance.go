@@ -122,8 +122,6 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	out.Partition, out.Offset, out.TxnId = change.partition, change.offset, change.txnID
 	committed := primary
 	switch {
-	case change.offset >= 0 && known && s.Matches(concern, key, change.instance, primary):
-		out.Source = "feed" // keep the row as the committed state, because its read-only columns are current
 	case change.offset >= 0:
 		committed, out.Source = change.instance, "feed"
 	case committed != nil:

@@ -167,8 +167,7 @@ func yieldsToOutcomeLimit(p *partition, v *rkcyv1.Visit) bool {
 // instance, and ends the wait if the database is stalled because it rejects the instance's row.
 func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
 	s := protocol.Target(v)
-	_, unflushed := p.instances.LastChange(s.GetKey())
-	return protocol.IsCommand(v) && s.GetCommand() == txn.CommandDelete && unflushed
+	return protocol.IsCommand(v) && s.GetCommand() == txn.CommandDelete && p.instances.IsUnflushed(s.GetKey())
 }
 
 // shed rejects a visit because a memory limit is reached.

@@ -390,7 +390,7 @@ func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
 func TestPanicInTheModelFailsItsTransaction(t *testing.T) {
 	x := newTable(t)
 	x.redefine("alpha", func(def *concern.Definition) {
-		def.Keep = func(_, _ proto.Message) error { panic("on purpose") }
+		def.Fit = func(time.Time, proto.Message) error { panic("on purpose") }
 	})
 	s := x.send(0, "alpha/k0 Append")
 	x.rest()

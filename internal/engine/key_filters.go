@@ -93,7 +93,7 @@ func (k *keyFilters) nextScan() *KeyScan {
 	var next *Concern
 	for _, p := range k.env.sorted {
 		c := p.concern
-		if !p.instances.NeedsScan() || c.Retired != nil || c.Model.Traits().Shared || k.stamps[c.Name()] == "" {
+		if !p.instances.NeedsScan() || c.Retired != nil || k.stamps[c.Name()] == "" {
 			continue
 		}
 		if due := k.dueMs[c.Name()]; due <= k.env.nowMs && (next == nil || due < k.dueMs[next.Name()]) {

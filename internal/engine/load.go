@@ -106,7 +106,7 @@ func (l *loader) start(q *loadQueue) *Load {
 		l.queues.size--
 		switch f := shift(&q.fetches); {
 		case f.part.loads.dropped:
-		case f.forVisit && !f.isAwaited() && !f.refresh: // its visits have expired or were shed, so a slow database is spared the work
+		case f.forVisit && !f.isAwaited(): // its visits have expired or were shed, so a slow database is spared the work
 			l.end(f)
 		default:
 			load.keys, load.fetches = append(load.keys, f.key), append(load.fetches, f)

@@ -154,29 +154,6 @@ func TestOldRowIsNotInstalled(t *testing.T) {
 	}
 }
 
-func TestOldRowDoesNotReplaceAChangeInARefresh(t *testing.T) {
-	s := newStepper(t, 0)
-	s.step(s.request("Look", "a"))
-	p := s.env.partitions[s.tp]
-	s.Step(Input{Now: stepTime, Stale: map[string][]string{"alpha": {"a"}}})
-	slow := s.startLoad(map[string]*rkcyv1.Instance{"alpha/a": p.instances.Peek("a")})
-	s.step(s.request("Append", "a"))
-	s.flush()
-	s.Step(Input{Now: stepTime, Loads: []*Load{slow}})
-	if got := p.instances.Peek("a").GetVersion(); got != 2 {
-		t.Errorf("version %d, want 2", got)
-	}
-}
-
-func TestRowThatChangesDuringItsLoadIsReadAgain(t *testing.T) {
-	s := newStepper(t, 0)
-	s.Step(Input{Now: stepTime, Records: []record.Record{s.request("Look", "a")}})
-	slow := s.startLoad(map[string]*rkcyv1.Instance{"alpha/a": {Version: 1}})
-	s.Step(Input{Now: stepTime, Stale: map[string][]string{"alpha": {"a"}}})
-	s.Step(Input{Now: stepTime, Loads: []*Load{slow}})
-	s.startLoad(nil)
-}
-
 func TestLoadsAreBatchedAndBounded(t *testing.T) {
 	s := newStepper(t, 0)
 	for i := range 3 * maxLoadKeys {

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"slices"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
@@ -14,12 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// refreshPause is the pause after a stale row could not be read.
-	refreshPause = time.Second
-	// maxPrefetches is the number of queued fetches above which the loader adds none that no visit waits for.
-	maxPrefetches = 10_000
-)
+// maxPrefetches is the number of queued fetches above which the loader adds none that no visit waits for.
+const maxPrefetches = 10_000
 
 // instanceRef names an instance, or an idempotency key, in a partition that the engine owns.
 type instanceRef struct {
@@ -36,11 +31,6 @@ type fetch struct {
 	instanceRef
 	// lookup is true if the key is an idempotency key.
 	lookup bool
-	// refresh is true if the instance is in memory, and another program has changed its row. change and unflushed
-	// are then the results of cache.Table.LastChange at the time of the request.
-	refresh   bool
-	change    uint64
-	unflushed bool
 	// filtered is true if the partition has had a filter ever since the request. If the row is missing, the engine
 	// therefore learns when another program inserts it.
 	filtered bool
@@ -73,8 +63,6 @@ type loader struct {
 	failed map[instanceRef]error
 	// lookups holds the results for idempotency keys. They are valid until records are next evicted.
 	lookups map[instanceRef]*KeyLookup
-	// refreshMs is the earliest time to read stale rows again, in Unix ms.
-	refreshMs int64
 }
 
 func newLoader(env *environment) *loader {
@@ -87,14 +75,8 @@ func (l *loader) request(p *partition, key string) *fetch {
 		return f
 	}
 	f := &fetch{instanceRef: instanceRef{p, key}, filtered: p.instances.HasFilter()}
-	f.refresh = p.instances.Has(key)
-	if f.refresh {
-		f.change, f.unflushed = p.instances.LastChange(key)
-	} else {
-		l.env.stats.Cache.Misses++
-	}
+	l.env.stats.Cache.Misses++
 	p.instances.Retain(key)
-	p.instances.ClearStale(key)
 	p.loads.instances[key] = f
 	l.fetches++
 	l.queues.add(p.concern.Name(), f)
@@ -248,27 +230,20 @@ func (l *loader) apply(f *fetch, load *Load) {
 	}
 	if err := load.rows.ErrOf(f.key); err != nil {
 		l.failed[f.instanceRef] = err
-		if f.refresh {
-			p.instances.MarkStale(f.key)
-			l.refreshMs = l.env.nowMs + refreshPause.Milliseconds()
-		}
 		return
 	}
 	l.env.stats.Cache.Loads++
+	if p.instances.Has(f.key) { // it got into memory during the load, so the row may be out of date
+		return
+	}
 	row := load.rows.Instances[f.key]
 	if row == nil {
 		row = load.rows.Deleted.Absent(f.key)
 	}
-	switch {
-	case !p.instances.Has(f.key):
-		l.checkFilter(p, f.key, row)
-		p.instances.Load(f.key, row)
-		if row.GetVersion() == 0 && f.filtered && !p.instances.IsAbsent(f.key) {
-			p.instances.KeepAbsent(f.key)
-		}
-	case f.refresh:
-		change, _ := p.instances.LastChange(f.key)
-		p.instances.Refresh(f.key, row, !f.unflushed && change == f.change, p.concern.Model.Merge)
+	l.checkFilter(p, f.key, row)
+	p.instances.Load(f.key, row)
+	if row.GetVersion() == 0 && f.filtered && !p.instances.IsAbsent(f.key) {
+		p.instances.KeepAbsent(f.key)
 	}
 }
 
@@ -286,35 +261,6 @@ func (l *loader) offer(o Offer, install func(*cache.Table, string, *rkcyv1.Insta
 		if p.instances.View() == o.View && !p.instances.Has(o.Key) && o.View.StillMissing(o.Key, o.Version) {
 			l.checkFilter(p, o.Key, o.Instance)
 			install(p.instances, o.Key, o.Instance)
-		}
-	}
-}
-
-// invalidate marks as stale the instances whose rows other programs have changed. The keys argument
-// maps Concern names to instance keys.
-func (l *loader) invalidate(keys map[string][]string, all bool) {
-	for _, p := range l.env.sorted {
-		if all && p.concern.Model.Traits().Shared {
-			p.instances.InvalidateAll()
-		}
-	}
-	for concern, some := range keys {
-		for _, key := range some {
-			if p := l.env.ownerOf(concern, key); p != nil {
-				p.instances.Invalidate(key)
-			}
-		}
-	}
-}
-
-// refresh requests the rows of stale instances. It leaves most of each queue to the instances that visits wait for.
-func (l *loader) refresh() {
-	if l.env.nowMs < l.refreshMs {
-		return
-	}
-	for _, p := range l.env.sorted {
-		for _, key := range p.instances.StaleKeys(max(maxLoadKeys-l.queues.size, 0)) {
-			l.request(p, key)
 		}
 	}
 }

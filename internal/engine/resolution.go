@@ -136,7 +136,6 @@ func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
 		// The change gets the marker's cut number, not this engine's, so that databases apply the whole transaction at
 		// once.
 		if m.GetCommit() && l.Change != nil {
-			p.refreshIntent(l, x.env.cfg.limits.instance())
 			x.out.write(p, l.Change, m.GetCutNumber())
 		}
 		x.scheduleWake(p, s)

@@ -181,9 +181,6 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		return nil
 	}
 	r.p.instances.Restore(c.GetKey(), c.GetAfter(), rec.Sequence)
-	if r.p.concern.Model.Traits().Shared { // another program may since have changed the columns that it owns
-		r.p.instances.MarkStale(c.GetKey())
-	}
 	return nil
 }
 

@@ -542,7 +542,7 @@ func (r *run) open(e *entry) {
 	p, committed := e.part, &e.stored
 	cached, _ := p.instances.Get(e.key) // empty if the key is new
 	committed.Value, committed.Version = cached.Value, cached.Version
-	committed.DeletedVersion, committed.Incarnation = cached.DeletedVersion, cached.Incarnation
+	committed.DeletedVersion = cached.DeletedVersion
 	if !p.instances.IsRetained(e.key) { // a loaded instance is retained until the end of the batch
 		r.hits++
 	}

@@ -225,16 +225,6 @@ func TestUndoOfDeleteRestoresValue(t *testing.T) {
 	x.wantPaths(deposit, 1, "alpha/k0")
 }
 
-func TestSagaCannotDeleteSharedRow(t *testing.T) {
-	x := newTable(t)
-	x.redefine("alpha", func(d *concern.Definition) { d.Keep = func(_, _ proto.Message) error { return nil } })
-	refused := x.submitAs(request{saga: true}, "alpha/k0 delete")
-	last := x.submitAs(request{saga: true}, "alpha/k0 delete noundo")
-	x.restAll()
-	wantCode(t, refused, errcode.InvalidArgument)
-	wantCode(t, last, 0)
-}
-
 // Deleting the account would destroy the credit, although the saga would report it as kept.
 func TestUndoOfCreateKeepsIrreversibleStep(t *testing.T) {
 	x := newTable(t)

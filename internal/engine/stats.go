@@ -77,8 +77,7 @@ type CacheStats struct {
 	// Hits counts the uses of instances that needed no load. Misses counts the instances that had to be requested from
 	// the database; transactions that wait for the same instance share one miss.
 	Hits, Misses uint64
-	// Loads counts the keys that were read from the database. Unlike Misses, it omits failed reads, and includes those that
-	// refresh the columns of other programs.
+	// Loads counts the keys that were read from the database. Unlike Misses, it omits failed reads.
 	Loads     uint64
 	Evictions uint64
 }

@@ -30,10 +30,6 @@ type Input struct {
 	// Applied maps each process partition to the sequence number of the last change that the
 	// database has applied.
 	Applied map[record.TopicPartition]uint64
-	// Stale maps Concern names to the keys of rows that other programs have changed.
-	Stale map[string][]string
-	// AllStale is set if other programs may have changed any row.
-	AllStale bool
 	// Offers are rows that direct reads have loaded.
 	Offers []Offer
 	// Loads are queries that Engine.Loads has returned, and that have been run.
@@ -108,7 +104,6 @@ func (e *Engine) syncDatabase(in *Input) {
 	if in.Stamps != nil {
 		e.loader.filters.update(in.Stamps)
 	}
-	e.loader.invalidate(in.Stale, in.AllStale)
 	for _, load := range in.Loads {
 		e.endLoad(load)
 	}
@@ -127,12 +122,11 @@ func (e *Engine) advance(tp record.TopicPartition, applied uint64) {
 	}
 }
 
-// prefetch requests the rows that new messages are expected to need, and those of stale instances.
+// prefetch requests the rows that new messages are expected to need.
 func (e *Engine) prefetch(messages []*message) {
 	for _, m := range messages {
 		e.loader.prefetch(m)
 	}
-	e.loader.refresh()
 }
 
 // begin sets the time, and resumes the work that has waited for a load or for room in a batch.

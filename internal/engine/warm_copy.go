@@ -112,14 +112,7 @@ func (w *WarmCopy) Advance(applied record.AppliedOffset) error {
 
 // Trim evicts the instances that the database has, until those that remain take at most limit bytes. It always drops
 // the deleted ones. Unflushed changes are not counted.
-func (w *WarmCopy) Trim(limit int64) {
-	if w.r.p.concern.Model.Traits().Shared {
-		// Other programs change these rows without a record in the log, and a change can carry outdated values of
-		// their columns. Keep only the unflushed changes, which the next owner compares with their rows.
-		limit = 0
-	}
-	w.r.p.instances.Trim(limit)
-}
+func (w *WarmCopy) Trim(limit int64) { w.r.p.instances.Trim(limit) }
 
 // DropUnused is cache.Table.DropUnused.
 func (w *WarmCopy) DropUnused(bytes int64) (freed int64) { return w.r.p.instances.DropUnused(bytes) }

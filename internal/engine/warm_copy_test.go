@@ -1,11 +1,8 @@
 package engine
 
 import (
-	"slices"
 	"strings"
 	"testing"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -71,24 +68,20 @@ func TestWarmCopyRejectsChangedLog(t *testing.T) {
 }
 
 func TestWarmCopyEvictsOnlyWhatTheDatabaseHas(t *testing.T) {
-	shared := enginetest.ListDefinition("list")
-	shared.Keep = func(_, _ proto.Message) error { return nil }
 	log := append(changesOf(t, 0, "a", "b", "c"), record.Record{Offset: 3, Sequence: 4, Value: marshal(&rkcyv1.Change{Key: "b"})})
 	for _, test := range []struct {
 		name    string
-		def     concern.Definition
 		applied int64
 		limit   int64
 		want    string
 	}{
-		{"nothing applied", enginetest.ListDefinition("list"), 0, 0, "abc"},
-		{"deletion not applied", enginetest.ListDefinition("list"), 3, 0, "b"},
-		{"all applied", enginetest.ListDefinition("list"), 4, 1 << 20, "ac"},
-		{"room for one", enginetest.ListDefinition("list"), 4, 400, "c"},
-		{"other programs write the table", shared, 1, 1 << 20, "bc"},
+		{"nothing applied", 0, 0, "abc"},
+		{"deletion not applied", 3, 0, "b"},
+		{"all applied", 4, 1 << 20, "ac"},
+		{"room for one", 4, 400, "c"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			w := warmCopyOf(t, test.def, log)
+			w := warmCopyOf(t, enginetest.ListDefinition("list"), log)
 			//nolint:gosec // never negative
 			if err := w.Advance(record.AppliedOffset{Next: test.applied, Number: uint64(test.applied)}); err != nil {
 				t.Fatal(err)
@@ -98,9 +91,8 @@ func TestWarmCopyEvictsOnlyWhatTheDatabaseHas(t *testing.T) {
 			for _, key := range []string{"a", "b", "c"} {
 				if instance := w.r.p.instances.Peek(key); instance != nil {
 					got += key
-					stale := slices.Contains(w.r.p.instances.StaleKeys(3), key)
-					if (instance.GetVersion() == 0) != (key == "b") || stale != (test.def.Keep != nil) {
-						t.Errorf("%s has version %d, and stale is %v", key, instance.GetVersion(), stale)
+					if (instance.GetVersion() == 0) != (key == "b") {
+						t.Errorf("%s has version %d", key, instance.GetVersion())
 					}
 				}
 			}

@@ -172,7 +172,7 @@ func New(def concern.Definition) (*Concern, error) {
 }
 
 func traitsOf(def concern.Definition) seam.Traits {
-	t := seam.Traits{Name: def.Name, Shared: def.Keep != nil}
+	t := seam.Traits{Name: def.Name}
 	if def.IndexOf != nil {
 		t.Source = def.IndexOf.Name
 	}

@@ -112,7 +112,7 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if err != nil {
 		return err
 	}
-	out.Returned = !c.readOnly && after != nil && result == after && s.Definition.Keep == nil
+	out.Returned = !c.readOnly && after != nil && result == after
 	if !out.Returned {
 		out.Result, _, err = call.Arena.Encode(result)
 		if err != nil {
@@ -147,15 +147,6 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 // store validates the instance that a handler has produced, and returns its encoding, or nil if it is deleted.
 func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, err error) {
 	w, key := call.Instance, call.Step.GetKey()
-	if s.Definition.Keep != nil {
-		var same proto.Message // stays nil if the transaction has deleted the committed instance
-		if sameIncarnation(w.Current, w.Committed) {
-			same, _ = s.decode(w.Committed, key) // cannot fail: the transaction's first command has decoded it
-		}
-		if err := s.Definition.Keep(instance, same); err != nil {
-			return nil, err
-		}
-	}
 	value, unknown, err := s.encode(call, instance)
 	// Compensations may introduce unknown fields, because they restore what their saga has removed.
 	if unknown && !protocol.Undoing(call.Visit) {
@@ -181,9 +172,11 @@ func (s *Concern) write(call *seam.Call, value []byte, events []*rkcyv1.Event, r
 	change.Origin = w.Change.GetOrigin()
 	if value != nil {
 		after.Value, after.Version = value, last+1 // the version increases only once per transaction
-		after.Incarnation = w.Current.GetIncarnation()
 		if w.Current.GetVersion() == 0 && repair == nil {
-			change.Origin, after.Incarnation = s.begin(call.Visit, w.Committed)
+			change.Origin = rkcyv1.Origin_ORIGIN_CREATED
+			if w.Committed.GetVersion() > 0 { // the transaction has deleted another instance with this key
+				change.Origin = rkcyv1.Origin_ORIGIN_REPLACED
+			}
 		}
 	} else if s.Definition.Mapping.Index == nil {
 		after.DeletedVersion = last

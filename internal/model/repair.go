@@ -35,7 +35,7 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 	if s.Definition.Mapping.InsertOnly {
 		return s.errInsertOnly()
 	}
-	in, key, base := &rkcyv1.RepairPayload{}, call.Step.GetKey(), call.Instance.Current
+	in, key := &rkcyv1.RepairPayload{}, call.Step.GetKey()
 	if err := decodePayload(call.Step.GetPayload(), "payload", protocol.CommandRepair, in); err != nil {
 		return err
 	}
@@ -48,13 +48,11 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 			return err
 		}
 	}
-	in.Before.Incarnation, in.After.Incarnation = base.GetIncarnation(), base.GetIncarnation() // a repair keeps the row
-	in.Before = s.Merge(in.GetBefore(), base)
 	before, failure := s.decode(in.GetBefore(), key)
 	if failure != nil {
 		return failure
 	}
-	after, failure := s.decode(s.Merge(in.GetAfter(), base), key)
+	after, failure := s.decode(in.GetAfter(), key)
 	if failure != nil {
 		return failure
 	}

@@ -16,10 +16,6 @@ func (s *Concern) builtInUndo(v *rkcyv1.Visit, c *Command, call *rkcyv1.Step, co
 	undone := protocol.Compensates(v)
 	switch {
 	case call.GetOwner() != "": // the call maintains a constraint or an index
-	case c.Name == txn.CommandDelete && s.Definition.Keep != nil && protocol.HasBuiltInUndo(protocol.Unit(v)):
-		return nil, txn.Errorf(errcode.InvalidArgument,
-			"a saga cannot undo the delete of a %s, because other programs own some of its columns; "+
-				"delete it last, and use WithoutCompensation", s.Definition.Name)
 	case !protocol.HasBuiltInUndo(undone):
 	case c.Name == txn.CommandCreate:
 		return s.restore, nil // ValidateCreate could reject the old value, or replace it with initial values

@@ -170,7 +170,6 @@ type Target interface {
 	writer.IndexedTarget
 	query.Target
 	processor.Loader
-	processor.Follower
 	processor.TableScanner
 	// Load is LoadWithDeleted without the deleted versions.
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)

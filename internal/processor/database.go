@@ -61,10 +61,6 @@ type database struct {
 	// applied maps each process partition to the sequence number of the last change that the
 	// database has applied.
 	applied map[record.TopicPartition]uint64
-	// stale maps Concern names to the keys of rows that other programs have changed.
-	stale map[string][]string
-	// allStale is set if other programs may have changed any row.
-	allStale bool
 	// stamps is the last result of TableScanner.Stamps, and is never modified. The fill method does not clear it, because a
 	// new engine needs it too.
 	stamps map[string]string
@@ -80,9 +76,9 @@ func newDatabase(m *member) *database {
 // fill moves the results of background work since the last call into the engine's input.
 func (d *database) fill(in *engine.Input) {
 	d.mu.Lock()
-	in.Applied, in.Stale, in.AllStale = d.applied, d.stale, d.allStale
+	in.Applied = d.applied
 	in.Loads, in.KeyScans, in.Stamps = d.endedLoads, d.endedScans, d.stamps
-	d.applied, d.stale, d.allStale, d.endedLoads, d.endedScans = nil, nil, false, nil, nil
+	d.applied, d.endedLoads, d.endedScans = nil, nil, nil
 	d.mu.Unlock()
 	for _, scan := range in.KeyScans {
 		delete(d.scans, scan)
@@ -236,61 +232,5 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 		d.mu.Lock()
 		d.applied = applied
 		d.mu.Unlock()
-	}
-}
-
-// Follower is implemented by a Loader that shares its tables with other programs; see
-// concern.Definition.Keep.
-type Follower interface {
-	// Changed returns, by Concern, the keys of the rows that other programs have changed after the
-	// given position. It also returns the position to pass to the next call. If the given position
-	// is empty or comes from another database, the map is nil, which means that any row may have
-	// changed.
-	Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error)
-}
-
-// changePollInterval is the time between polls of the database for changes made by other programs.
-const changePollInterval = 100 * time.Millisecond
-
-// pollChanges collects the keys of rows that other programs have changed, until ctx ends. It
-// returns at once if no Concern shares its table or the Loader is not a Follower.
-func (d *database) pollChanges(ctx context.Context) {
-	follower, ok := d.member.cfg.Loader.(Follower)
-	shared := false
-	for _, c := range d.member.p.served {
-		shared = shared || c.Model.Traits().Shared
-	}
-	if !ok || !shared {
-		return
-	}
-	mark := ""
-	tick := time.NewTicker(changePollInterval)
-	defer tick.Stop()
-	for {
-		readCtx, cancel := context.WithTimeout(ctx, d.member.cfg.LoadTimeout)
-		keys, now, err := follower.Changed(readCtx, mark)
-		cancel()
-		if err == nil {
-			mark = now
-			d.mu.Lock()
-			if d.stale == nil {
-				d.stale = map[string][]string{}
-			}
-			for name, changed := range keys {
-				d.stale[name] = append(d.stale[name], changed...)
-			}
-			d.allStale = d.allStale || keys == nil
-			d.mu.Unlock()
-			if keys == nil || len(keys) > 0 {
-				signal(d.member.wake)
-			}
-		} else if ctx.Err() == nil {
-			d.member.cfg.Logger.Debug("cannot read the changes made by other programs", "error", err)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
 	}
 }

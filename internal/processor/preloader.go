@@ -121,7 +121,7 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 		var view *cache.View
 		if at := pl.p.views.get(tp); at != nil {
 			view = at.view
-		} else if c.Definition.Keep == nil { // a standby keeps no rows that other programs can change
+		} else {
 			view = pl.p.standby.view(tp)
 		}
 		if view != nil && !view.Closed() && pl.done[tp] != weak.Make(view) {

@@ -209,7 +209,6 @@ func (w *worker) run(ctx context.Context) (err error) {
 	}()
 	w.member.wg.Go(func() { w.member.keepLease(base) })
 	w.member.wg.Go(func() { w.reporter.run(base) })
-	w.member.wg.Go(func() { w.database.pollChanges(base) })
 	w.member.wg.Go(func() { w.database.pollStamps(base) })
 	if w.first {
 		w.member.wg.Go(func() { w.p.standby.run(base, w.member) })

@@ -57,10 +57,6 @@ type Definition struct {
 	// place to the value that would be read back from the table, and fails if the table cannot
 	// store it.
 	Fit func(effective time.Time, m proto.Message) error
-	// Keep, if set, protects the columns that other programs own. It copies their values from the
-	// previous state (before) to the new state (after), and fails if the command changed one. A nil
-	// state means that the instance does not exist.
-	Keep func(after, before proto.Message) error
 
 	// If Before is true, each change also carries the previous state, for use by change handlers.
 	Before bool
@@ -165,10 +161,6 @@ func (d Definition) Validate() error {
 	for _, x := range d.Indexes {
 		if !validName.MatchString(x.Name) || x.Value == nil {
 			errs = append(errs, fmt.Errorf("index %q needs a name that matches %s, and a Value function", x.Name, validName))
-		}
-		if d.Keep != nil {
-			errs = append(errs, fmt.Errorf(
-				"index %q would miss the rows that other programs write; remove the index or the read-only columns", x.Name))
 		}
 	}
 	for _, r := range d.References {

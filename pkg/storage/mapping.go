@@ -60,9 +60,6 @@ type Column struct {
 	Index bool
 	// NotNull is true if Encode never returns nil for the column. Key implies it.
 	NotNull bool
-	// ReadOnly is true if another program owns the column. The platform writes it only when it
-	// inserts a row.
-	ReadOnly bool
 }
 
 // The columns that the platform adds to a table.
@@ -89,8 +86,8 @@ func (m Mapping) Validate() error {
 	if m.Existing && len(m.Children) > 0 {
 		errs = append(errs, errors.New("an existing table cannot have child tables; unset Mapping.Existing, or remove Mapping.Children"))
 	}
-	if shared, _ := m.Shared(); m.InsertOnly && (!m.Existing || shared) {
-		errs = append(errs, errors.New("an insert-only table must be an existing table without read-only columns"))
+	if m.InsertOnly && !m.Existing {
+		errs = append(errs, errors.New("an insert-only table must be an existing table"))
 	}
 	tables := map[string]bool{m.Table: true}
 	for _, c := range m.Children {
@@ -140,17 +137,6 @@ func (m Mapping) KeyColumns() (key []Column) {
 		}
 	}
 	return key
-}
-
-// Shared reports whether the table is shared with other programs, which own its read-only columns.
-// The first result is true if any column is read-only, and the second if every column outside the
-// key is.
-func (m Mapping) Shared() (some, all bool) {
-	all = true
-	for _, c := range m.Columns {
-		some, all = some || c.ReadOnly, all && (c.ReadOnly || c.Key)
-	}
-	return some, some && all
 }
 
 // KeyOf returns the instance key of a row, or "" if a key column does not hold a string.

@@ -87,37 +87,6 @@ func (shopWallets) Pay(_ concern.Context, w *shop.Wallet, in *shop.Order) (*shop
 	return w, nil
 }
 
-// others acts as an admin tool that sets prices and adds a product while customers are buying.
-func others(t *testing.T, db *pgxpool.Pool, p *platformtest.Platform) {
-	t.Helper()
-	price := func(product string) (*shop.Stock, error) { return txn.Do(t.Context(), p, shop.StockRead(product)) }
-	if s, err := price("6"); txn.CodeOf(err) != errcode.NotFound {
-		t.Errorf("product 6: %v, %v", s, err)
-	}
-	if _, err := db.Exec(t.Context(),
-		"INSERT INTO shop.stock VALUES (6, 0, 7, 'b2'); UPDATE shop.stock SET price = 12 WHERE id < 6"); err != nil {
-		t.Fatal(err)
-	}
-	if s, err := price("6"); err != nil || s.GetPrice() != 7 {
-		t.Errorf("product 6: %v, %v", s, err)
-	}
-	for product := 1; product <= products; product++ {
-		for {
-			s, err := price(fmt.Sprint(product))
-			if err != nil {
-				t.Fatal(err)
-			}
-			if s.GetPrice() == 12 {
-				break
-			}
-		}
-	}
-	update := shop.StockUpdate(&shop.Stock{Id: "6", Price: 8}, "price")
-	if _, err := txn.Do(t.Context(), p, update); err == nil || !strings.Contains(err.Error(), "only other programs change column price") {
-		t.Errorf("the platform changes a price: %v", err)
-	}
-}
-
 // newCustomer creates a wallet with a key from the sequence.
 func newCustomer(ctx context.Context, runner txn.Runner, numbers *postgres.Sequence) error {
 	id, err := numbers.Next(ctx)
@@ -240,7 +209,6 @@ func TestImportedShop(t *testing.T) {
 	if _, err := db.Exec(t.Context(), "UPDATE shop.stock SET shelf = 'b2'"); err != nil {
 		t.Errorf("a column that the platform does not have: %v", err)
 	}
-	others(t, db, p)
 	everybody()
 	numbers, err := postgres.OpenSequence(dsn, "shop.wallet_id_seq")
 	if err != nil {
@@ -267,9 +235,6 @@ func TestImportedShop(t *testing.T) {
 	want := fmt.Sprint(products*100000-total, " ", customers*1000000-10*total)
 	if have := ask("SELECT (SELECT sum(amount) FROM shop.stock) || ' ' || (SELECT sum(cents) FROM shop.wallet)"); have != want {
 		t.Errorf("the tables have %s, want %s after %d pieces were sold before and %d after", have, want, sold[0].Load(), sold[1].Load())
-	}
-	if have := ask("SELECT string_agg(DISTINCT price::text, ' ' ORDER BY price::text) FROM shop.stock"); have != "12 7" {
-		t.Errorf("the prices of others are %s", have)
 	}
 	if have := ask("SELECT string_agg(DISTINCT shelf, ' ') FROM shop.stock"); have != "b2" {
 		t.Errorf("the column of others has %s", have)

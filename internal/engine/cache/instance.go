@@ -14,20 +14,18 @@ import (
 // The Value of an instance from a Table must not be modified. It stays valid, but keeps a whole block of the table
 // in memory, so copy it to keep it beyond the batch.
 type Instance struct {
-	Value                                []byte
-	Version, DeletedVersion, Incarnation uint64
+	Value                   []byte
+	Version, DeletedVersion uint64
 }
 
 // InstanceOf converts a message, which may be nil. The result shares its value.
 func InstanceOf(m *rkcyv1.Instance) Instance {
-	return Instance{m.GetValue(), m.GetVersion(), m.GetDeletedVersion(), m.GetIncarnation()}
+	return Instance{m.GetValue(), m.GetVersion(), m.GetDeletedVersion()}
 }
 
 // Proto returns the instance as a message, with a copy of its value.
 func (in Instance) Proto() *rkcyv1.Instance {
-	return &rkcyv1.Instance{
-		Value: bytes.Clone(in.Value), Version: in.Version, DeletedVersion: in.DeletedVersion, Incarnation: in.Incarnation,
-	}
+	return &rkcyv1.Instance{Value: bytes.Clone(in.Value), Version: in.Version, DeletedVersion: in.DeletedVersion}
 }
 
 // SizeOf returns the memory that a cached instance takes, in bytes, including its share of unused space.
@@ -39,17 +37,17 @@ func SizeOf(key string, instance *rkcyv1.Instance) int64 {
 func charge(itemBytes int) int64 { return int64(entryBytes + itemBytes + itemBytes/wasteShare) }
 
 // An item is a key with one state of its instance. It consists of the key and the value, each preceded by its length,
-// and then the three numbers. All integers are varints.
+// and then the two versions. All integers are varints.
 type item []byte
 
 func itemSize(key string, in Instance) int {
 	return protowire.SizeBytes(len(key)) + protowire.SizeBytes(len(in.Value)) +
-		protowire.SizeVarint(in.Version) + protowire.SizeVarint(in.DeletedVersion) + protowire.SizeVarint(in.Incarnation)
+		protowire.SizeVarint(in.Version) + protowire.SizeVarint(in.DeletedVersion)
 }
 
 func appendItem(to []byte, key string, in Instance) item {
 	to = protowire.AppendBytes(protowire.AppendString(to, key), in.Value)
-	return binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(to, in.Version), in.DeletedVersion), in.Incarnation)
+	return binary.AppendUvarint(binary.AppendUvarint(to, in.Version), in.DeletedVersion)
 }
 
 func (it item) key() []byte {
@@ -68,8 +66,6 @@ func (it item) decode() (in Instance, size int) {
 	in.Version, n = protowire.ConsumeVarint(it[size:])
 	size += n
 	in.DeletedVersion, n = protowire.ConsumeVarint(it[size:])
-	size += n
-	in.Incarnation, n = protowire.ConsumeVarint(it[size:])
 	return in, size + n
 }
 

@@ -63,7 +63,6 @@ func (m *model) instance() *rkcyv1.Instance {
 	}
 	return &rkcyv1.Instance{
 		Value: bytes.Repeat([]byte{byte(m.rng.Uint32())}, size), Version: 1 + m.rng.Uint64N(1000),
-		Incarnation: m.rng.Uint64() >> m.rng.IntN(65),
 	}
 }
 
@@ -199,7 +198,7 @@ func (m *model) check() {
 
 func same(a, b *rkcyv1.Instance) bool {
 	return (a == nil) == (b == nil) && bytes.Equal(a.GetValue(), b.GetValue()) && a.GetVersion() == b.GetVersion() &&
-		a.GetDeletedVersion() == b.GetDeletedVersion() && a.GetIncarnation() == b.GetIncarnation()
+		a.GetDeletedVersion() == b.GetDeletedVersion()
 }
 
 // footprint returns the size of the table's blocks, entries and buckets.

@@ -32,8 +32,6 @@ type Table struct {
 
 	// pendingPins is the set of keys that were pinned before their instances were loaded.
 	pendingPins map[string]bool
-	// stale is the set of keys whose rows another program has changed.
-	stale map[string]bool
 	// retained counts, by key, the calls of Retain that have not been released.
 	retained map[string]int
 	// keepsAbsent is false if no entry is kept.
@@ -58,7 +56,7 @@ type write struct {
 func NewTable(partition record.TopicPartition) *Table {
 	t := &Table{
 		partition: partition, seed: maphash.MakeSeed(),
-		pendingPins: map[string]bool{}, stale: map[string]bool{}, retained: map[string]int{},
+		pendingPins: map[string]bool{}, retained: map[string]int{},
 	}
 	t.view = newView(t)
 	t.empty()
@@ -221,14 +219,10 @@ func (t *Table) Applied() uint64 { return t.applied }
 // Unflushed returns the number of instances with a change that the database lacks.
 func (t *Table) Unflushed() int { return t.unflushed }
 
-// LastChange returns the sequence number of an instance's last change since it was cached, or 0, and reports whether
-// the database lacks that change.
-func (t *Table) LastChange(key string) (number uint64, unflushed bool) {
-	if id := t.find(key); id != none {
-		e := t.entries.at(id)
-		return e.change, e.in(unflushedList)
-	}
-	return 0, false
+// IsUnflushed reports whether an instance has a change that the database lacks.
+func (t *Table) IsUnflushed(key string) bool {
+	id := t.find(key)
+	return id != none && t.entries.at(id).in(unflushedList)
 }
 
 // Advance records that the database has all changes up to a sequence number, and unpins their
@@ -293,70 +287,3 @@ func (t *Table) AddIntent(key string, id txn.ID) { t.view.addIntent(intent{key, 
 
 // RemoveIntent reverses AddIntent. If the transaction has committed, call Write first.
 func (t *Table) RemoveIntent(key string, id txn.ID) { t.view.removeIntent(intent{key, id}) }
-
-// MarkStale requests that the row of an instance be read again.
-func (t *Table) MarkStale(key string) { t.stale[key] = true }
-
-// ClearStale records that the row of an instance is about to be read.
-func (t *Table) ClearStale(key string) { delete(t.stale, key) }
-
-// Invalidate records that another program has changed the row of an instance. If the instance is being loaded, that load
-// may return the old row, so it is marked as stale too.
-func (t *Table) Invalidate(key string) {
-	t.view.invalidate()
-	if t.Has(key) || t.IsRetained(key) {
-		t.MarkStale(key)
-	}
-}
-
-// InvalidateAll invalidates every instance in memory or being loaded.
-func (t *Table) InvalidateAll() {
-	t.view.invalidate()
-	for key := range t.retained {
-		t.MarkStale(key)
-	}
-	for id := lists; id < t.entries.end(); id++ {
-		if e := t.entries.at(id); !e.in(freeList) {
-			t.MarkStale(string(t.arena.item(e.at).key()))
-		}
-	}
-}
-
-// StaleKeys returns at most limit keys of stale instances, in any order.
-func (t *Table) StaleKeys(limit int) (keys []string) {
-	for key := range t.stale {
-		switch {
-		case len(keys) == limit:
-			return keys
-		case t.Has(key):
-			keys = append(keys, key)
-		case !t.IsRetained(key): // an evicted instance is loaded afresh on its next use
-			delete(t.stale, key)
-		}
-	}
-	return keys
-}
-
-// Refresh updates a cached instance from its database row. current is true if the row has all changes of the instance.
-// Otherwise the row is out of date except for the columns that other programs own. Refresh then calls merge, which must
-// return the instance with those columns copied from the row.
-func (t *Table) Refresh(key string, row *rkcyv1.Instance, current bool, merge func(instance, row *rkcyv1.Instance) *rkcyv1.Instance) {
-	id := t.find(key)
-	for i, w := range t.writes {
-		if w.id == id && w.before != nil {
-			merged := appendItem(nil, key, InstanceOf(merge(w.before.proto(), row)))
-			t.view.mu.Lock()
-			t.writes[i].before = merged
-			t.view.mu.Unlock()
-		}
-	}
-	if current {
-		t.Load(key, row)
-		return
-	}
-	merged := merge(t.Peek(key), row)
-	t.view.mu.Lock()
-	t.store(id, key, InstanceOf(merged))
-	t.view.mu.Unlock()
-	t.compact()
-}

@@ -99,7 +99,6 @@ func (t *Table) evict(id entryID) bool {
 	if e.pending != 0 || t.IsRetained(key) {
 		return false
 	}
-	delete(t.stale, key)
 	t.account(e, -1)
 	t.view.mu.Lock()
 	defer t.view.mu.Unlock()

@@ -32,7 +32,7 @@ type View struct {
 	intents map[intent]struct{}
 	// intentCounts maps an instance key to its number of write intents.
 	intentCounts map[string]int
-	// version increases when an instance leaves the view or another program changes a row.
+	// version increases when an instance leaves the view.
 	version uint64
 	// changed is closed at the next commit or removal of an intent. It is nil if no reader waits.
 	changed chan struct{}
@@ -143,13 +143,6 @@ func (v *View) Closed() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.table == nil
-}
-
-// invalidate makes StillMissing false for all earlier lookups.
-func (v *View) invalidate() {
-	v.mu.Lock()
-	v.version++
-	v.mu.Unlock()
 }
 
 func (v *View) addIntent(i intent) {

@@ -14,7 +14,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -54,12 +53,6 @@ func (l *Lock) Intent() *rkcyv1.Instance {
 		return nil
 	}
 	return l.Change.GetAfter()
-}
-
-// SetIntent replaces the instance that a commit writes.
-func (l *Lock) SetIntent(intent *rkcyv1.Instance) {
-	l.Change = codec.Clone(l.Change)
-	l.Change.After = intent
 }
 
 // Bytes returns the size that was last passed to Update or Restore.

@@ -21,9 +21,6 @@ type Model interface {
 	Traits() *Traits
 	// Command returns the command with the given name, or an error with errcode.Unimplemented.
 	Command(name string) (Command, *txn.Error)
-	// Merge returns the instance to, with the values that other programs own replaced by those of from. It modifies
-	// neither, and returns to itself if there is nothing to replace. It is needed only if Traits.Shared is set.
-	Merge(to, from *rkcyv1.Instance) *rkcyv1.Instance
 }
 
 // Traits is what the engine must know about a Concern in order to schedule and cache its calls.
@@ -33,8 +30,6 @@ type Traits struct {
 	Source string
 	// Derived lists the Concerns whose Source is this one.
 	Derived []string
-	// Shared is set if other programs write the table too, so that a cached instance can become stale.
-	Shared bool
 }
 
 // Command is an operation on one instance.

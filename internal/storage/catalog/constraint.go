@@ -40,25 +40,19 @@ func (r *reviewer) constraints() {
 
 // check adds the rule that every row meets a condition. what describes the source of the condition.
 func (r *reviewer) check(name, what, expr, remedy string) {
-	err := r.parse(expr, func(storage.Column) bool { return true })
-	if err == nil && r.parse(expr, func(c storage.Column) bool { return !c.ReadOnly }) != nil &&
-		r.parse(expr, func(c storage.Column) bool { return c.ReadOnly || c.Key }) != nil {
-		err = errors.New("the constraint spans columns that the platform writes and columns that other programs write, " +
-			"so concurrent changes could violate it")
-	}
-	if err != nil {
+	if err := r.parse(expr); err != nil {
 		r.add(Acceptable, name, remedy, "%s cannot be checked before the commit: CHECK %s: %s", what, expr, err)
 		return
 	}
 	r.enforce(name, what, &rkcyv1.ConcernOptions{Check: []*rkcyv1.Check{{Name: name, Expression: expr}}})
 }
 
-// parse returns an error unless the platform can evaluate a condition from the columns that keep selects.
-func (r *reviewer) parse(expr string, keep func(storage.Column) bool) error {
-	if err := pgtype.ParseCheck(expr, r.types(keep)); err != nil {
+// parse returns an error unless the platform can evaluate a condition from the mapped columns.
+func (r *reviewer) parse(expr string) error {
+	if err := pgtype.ParseCheck(expr, r.types(func(storage.Column) bool { return true })); err != nil {
 		return err
 	}
-	if pgtype.ParseCheck(expr, r.types(func(c storage.Column) bool { return keep(c) && r.Table.Column(c.Name).Collation == "" })) != nil {
+	if pgtype.ParseCheck(expr, r.types(func(c storage.Column) bool { return r.Table.Column(c.Name).Collation == "" })) != nil {
 		return errors.New("it uses a column with a nondeterministic collation")
 	}
 	return nil
@@ -76,21 +70,15 @@ func (r *reviewer) find(schema, table string) *Use {
 }
 
 // managed reports whether the platform decides which rows the table has. u may be nil.
-func managed(u *Use) bool { return u != nil && !u.ReadOnly && !u.InsertOnly }
+func managed(u *Use) bool { return u != nil && !u.InsertOnly }
 
 func (r *reviewer) foreignKey(k Constraint) {
 	parent := r.find(k.Schema, k.Table)
-	owned := slices.ContainsFunc(k.Columns, r.owns) && !r.InsertOnly
+	owned := slices.ContainsFunc(k.Columns, r.maps) && !r.InsertOnly
 	// If the platform deletes the parents, their rule referenced_by applies, and the target never cascades.
 	if !managed(parent) && (k.OnDelete == "c" && !r.InsertOnly || owned && acts(k.OnDelete)) {
 		r.add(Acceptable, k.Name, "change the foreign key to ON DELETE NO ACTION",
 			"foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform",
-			k.Name, r.Table.Name, k.Table)
-	}
-	// The platform never changes a key, but other programs can.
-	if owned && acts(k.OnUpdate) && parent != nil && parent.ReadOnly {
-		r.add(Acceptable, k.Name, "change the foreign key to ON UPDATE NO ACTION",
-			"foreign key %s makes PostgreSQL change rows of %s when a key of %s changes, bypassing the platform",
 			k.Name, r.Table.Name, k.Table)
 	}
 	if !slices.ContainsFunc(k.Columns, func(name string) bool { return !r.staysNull(name) }) {
@@ -140,7 +128,7 @@ func (r *reviewer) reference(k Constraint, parent *Use) (columns []string, why, 
 		if k.Schema != "public" {
 			name = k.Schema + "." + name
 		}
-		return nil, name + " is not imported", "import " + name + " too (as read-only, if other programs change it)"
+		return nil, name + " is not imported", "import " + name + " too"
 	}
 	key := parent.keyColumns()
 	if !subset(key, k.Refers) || !subset(k.Refers, key) {
@@ -175,7 +163,7 @@ func textFormat(typ string) string {
 // leadsBack reports whether foreign keys that are not deferrable lead from a table that the platform
 // writes to the table under review.
 func (r *reviewer) leadsBack(from Use, seen map[*Table]bool) bool {
-	if from.Table == r.Table || from.ReadOnly || seen[from.Table] {
+	if from.Table == r.Table || seen[from.Table] {
 		return from.Table == r.Table
 	}
 	seen[from.Table] = true
@@ -193,7 +181,7 @@ func (r *reviewer) referrers() {
 			r.enforce(k.Name, fmt.Sprintf("foreign key %s of table %s", k.Name, k.Table),
 				&rkcyv1.ConcernOptions{ReferencedBy: []string{k.Name}})
 		}
-		if i := slices.IndexFunc(k.Refers, func(name string) bool { return r.owns(name) && !slices.Contains(key, name) }); i >= 0 {
+		if i := slices.IndexFunc(k.Refers, func(name string) bool { return r.maps(name) && !slices.Contains(key, name) }); i >= 0 {
 			r.add(Acceptable, k.Name, "make it refer to the key",
 				"foreign key %s of table %s refers to column %s, so PostgreSQL can reject a change of that column after the commit",
 				k.Name, k.Table, k.Refers[i])

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -77,7 +76,7 @@ func (r *reviewer) incomparable(x Index, where string) string {
 		switch typ := r.Table.Column(name).Type; {
 		case name == "":
 			return "it is on an expression"
-		case !r.owns(name):
+		case !r.maps(name):
 			return "the platform does not write " + name
 		case typ == pgtype.JSONB, strings.HasSuffix(typ, "[]"):
 			return "the platform cannot compare values of type " + typ
@@ -89,7 +88,7 @@ func (r *reviewer) incomparable(x Index, where string) string {
 		return errCustom.Error()
 	}
 	if where != "" {
-		if err := r.parse(where, func(c storage.Column) bool { return !c.ReadOnly }); err != nil {
+		if err := r.parse(where); err != nil {
 			return "WHERE " + where + ": " + err.Error()
 		}
 	}

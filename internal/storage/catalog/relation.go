@@ -66,7 +66,7 @@ func (r *reviewer) key() {
 		case c.Collation != "":
 			r.add(Fatal, "", "give the column a deterministic collation",
 				"column %s of its key has the nondeterministic collation %s, so different keys can name the same row", name, c.Collation)
-		case c.Generated != "" && !r.ReadOnly:
+		case c.Generated != "":
 			r.add(Fatal, "", "run ALTER COLUMN ... DROP EXPRESSION",
 				"column %s of its key is generated, so the platform cannot insert a row with a given key", name)
 		default:
@@ -84,7 +84,7 @@ func (r *reviewer) key() {
 			r.add(Fatal, "", "create the index with the default operator class and collation",
 				"index %s of its key has its own way of comparing %s, so different keys can name the same row",
 				x.Name, strings.Join(x.Inexact, ", "))
-		case !x.Immediate && !r.ReadOnly:
+		case !x.Immediate:
 			r.add(Fatal, "", "create the constraint again as NOT DEFERRABLE",
 				"constraint %s on its key is deferrable, which INSERT ... ON CONFLICT does not support", x.Name)
 		}
@@ -115,7 +115,7 @@ func (r *reviewer) changes() {
 				"publication %s can make PostgreSQL reject updates and deletions in %s", name, p.Name)
 		}
 		if p.Subscribed {
-			r.add(Acceptable, "subscription", "remove the table from the subscription, or make it read-only",
+			r.add(Acceptable, "subscription", "remove the table from the subscription",
 				"logical replication writes to %s, and the platform would miss changes to its own columns", p.Name)
 		}
 	}
@@ -160,7 +160,7 @@ func (r *reviewer) triggers() {
 		} else {
 			r.add(Acceptable, t.Name, "drop the trigger",
 				"trigger %s (%s) runs after the commit, and only once for several changes of a row; "+
-					"it must not fail, and any column that it changes must be read-only or omitted", t.Name, t.Function)
+					"it must not fail, and any column that it changes must be omitted", t.Name, t.Function)
 		}
 	}
 }

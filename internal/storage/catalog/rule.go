@@ -22,8 +22,6 @@ type Use struct {
 	Columns []storage.Column
 	// Labels holds the enum labels that the Concern allows, by column name.
 	Labels map[string][]string
-	// ReadOnly is true if the platform never writes to the table.
-	ReadOnly bool
 	// InsertOnly is true if the platform only appends rows. The key in Columns then has no column in the table.
 	InsertOnly bool
 }
@@ -63,15 +61,13 @@ func Rules(u Use, all []Use) []Rule {
 		return r.rules
 	}
 	r.key()
-	if !u.ReadOnly {
-		r.writes()
-		r.partitions()
-		r.columns()
-		r.constraints()
-		r.indexes()
-		r.triggers()
-	}
-	if !u.ReadOnly && !u.InsertOnly {
+	r.writes()
+	r.partitions()
+	r.columns()
+	r.constraints()
+	r.indexes()
+	r.triggers()
+	if !u.InsertOnly {
 		r.changes()
 		r.referrers()
 	}
@@ -204,11 +200,6 @@ func (u Use) keyColumns() (names []string) {
 // maps reports whether the named column is mapped.
 func (u Use) maps(name string) bool {
 	return slices.ContainsFunc(u.Columns, func(c storage.Column) bool { return c.Name == name })
-}
-
-// owns reports whether the named column is mapped and is not read-only.
-func (u Use) owns(name string) bool {
-	return slices.ContainsFunc(u.Columns, func(c storage.Column) bool { return c.Name == name && !c.ReadOnly })
 }
 
 // reviewer collects the rules for one table.

@@ -130,7 +130,6 @@ type Constraint struct {
 	Table      string   `json:"table"`
 	Refers     []string `json:"refers"`
 	OnDelete   string   `json:"on_delete"` // pg_constraint.confdeltype
-	OnUpdate   string   `json:"on_update"` // pg_constraint.confupdtype
 	Match      string   `json:"match"`     // pg_constraint.confmatchtype
 	Period     bool     `json:"period"`
 	Deferrable bool     `json:"deferrable"`

@@ -76,7 +76,7 @@ SELECT CASE WHEN c.oid IS NOT NULL THEN json_build_object(
       'custom', EXISTS (SELECT FROM pg_depend e WHERE e.classid = 'pg_constraint'::regclass AND e.objid = o.oid AND e.refclassid = ANY ('{pg_proc,pg_operator}'::regclass[])),
       'schema', (SELECT nspname FROM pg_namespace WHERE oid = p.relnamespace), 'table', p.relname,
       'refers', (SELECT json_agg(a.attname ORDER BY k.n) FROM unnest(o.confkey) WITH ORDINALITY AS k(num, n) JOIN pg_attribute a ON a.attrelid = o.confrelid AND a.attnum = k.num),
-      'on_delete', o.confdeltype, 'on_update', o.confupdtype, 'match', o.confmatchtype,
+      'on_delete', o.confdeltype, 'match', o.confmatchtype,
       'period', to_jsonb(o) -> 'conperiod', 'deferrable', o.condeferrable
     ) ORDER BY o.conname, o.conrelid)
     FROM pg_constraint o LEFT JOIN pg_class p ON p.oid = o.confrelid

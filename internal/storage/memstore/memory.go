@@ -57,9 +57,8 @@ type rejectedChange struct {
 
 // memoryRow is an instance as encoded by its mapping.
 type memoryRow struct {
-	rows        storage.Rows
-	version     uint64
-	incarnation uint64
+	rows    storage.Rows
+	version uint64
 }
 
 var _ sink.Target = (*Memory)(nil)
@@ -179,7 +178,7 @@ func (m *Memory) write(concern string, c *rkcyv1.Change, rows storage.Rows) {
 	if a := c.GetAfter(); a.GetVersion() == 0 {
 		delete(m.rows[concern], c.GetKey())
 	} else {
-		m.rows[concern][c.GetKey()] = memoryRow{rows: rows, version: a.GetVersion(), incarnation: a.GetIncarnation()}
+		m.rows[concern][c.GetKey()] = memoryRow{rows: rows, version: a.GetVersion()}
 	}
 }
 
@@ -206,7 +205,7 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 		return nil, err
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(message)
-	return &rkcyv1.Instance{Value: value, Version: r.version, Incarnation: r.incarnation}, err
+	return &rkcyv1.Instance{Value: value, Version: r.version}, err
 }
 
 // Position implements sink.Target.

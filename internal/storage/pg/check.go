@@ -21,8 +21,8 @@ var (
 	stateTables = []string{
 		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
 	}
-	// platformTables adds the two tables in which other programs leave work for the platform.
-	platformTables = slices.Concat(positionTables, stateTables, []string{changedTable})
+	// platformTables adds the table that only the write guards change.
+	platformTables = slices.Concat(positionTables, stateTables, []string{insertionTable})
 )
 
 // found describes a column that exists in the database.
@@ -72,14 +72,6 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 			}
 			errs = append(errs, w.differences(m.Concern, have[w.table], unique[w.table])...)
 		}
-	}
-	silent, err := t.unwatched(ctx)
-	if err != nil {
-		return schemaError(err)
-	}
-	for _, m := range silent {
-		errs = append(errs, fmt.Errorf("table %s has no trigger %s, which records changes by other programs, "+
-			"or it is outdated or not enabled with ALWAYS on every partition", nameOf(m), changedTable))
 	}
 	if len(errs) > 0 {
 		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))
@@ -145,8 +137,6 @@ type wantedTable struct {
 	table   string // quoted for SQL
 	columns []storage.Column
 	primary []string // primary key columns, sorted by name
-	// readOnly is true if the platform inserts no rows, so columns that it does not know need no default.
-	readOnly bool
 }
 
 // written returns the columns that a write passes for a mapping's own table, including those of the platform.
@@ -167,10 +157,9 @@ func wanted(m storage.Mapping) []wantedTable {
 	if m.InsertOnly {
 		columns, key = slices.DeleteFunc(columns, func(c storage.Column) bool { return c.Key }), nil
 	}
-	_, readOnly := m.Shared()
-	out := []wantedTable{{nameOf(m), columns, key, readOnly}}
+	out := []wantedTable{{nameOf(m), columns, key}}
 	for _, c := range m.Children {
-		w := wantedTable{pgtype.Quote(c.Table), slices.Clone(c.Columns), []string{c.Columns[c.KeyIndex()].Name}, false}
+		w := wantedTable{pgtype.Quote(c.Table), slices.Clone(c.Columns), []string{c.Columns[c.KeyIndex()].Name}}
 		if i := c.RowKeyIndex(); i >= 0 {
 			w.columns[i].NotNull = true
 			w.primary = append(w.primary, c.RowKey)
@@ -207,7 +196,7 @@ func (w wantedTable) differences(concern string, have []found, unique [][]string
 		fault("column %s is not the primary key", strings.Join(w.primary, ", "))
 	}
 	for _, f := range have {
-		if !wanted[f.name] && f.notNull && f.unfilled && !w.readOnly {
+		if !wanted[f.name] && f.notNull && f.unfilled {
 			fault("column %s is NOT NULL without a default, and the mapping of %s does not know it", f.name, concern)
 		}
 	}

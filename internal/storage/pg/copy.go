@@ -42,9 +42,9 @@ type probe struct {
 }
 
 // queueProbe adds the statements that fill in a probe for changes. It returns nil if the changes are
-// too few to be copied, or if other programs write the table too.
+// too few to be copied, or if the table is imported.
 func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
-	if len(changes) < minBulkRows || t.mapping.Existing || t.tracked() {
+	if len(changes) < minBulkRows || t.mapping.Existing {
 		return nil
 	}
 	var created []string

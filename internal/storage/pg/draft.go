@@ -73,14 +73,6 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 			}
 		}
 	}
-	silent, err := t.unwatched(ctx)
-	if err != nil {
-		return "", schemaError(err)
-	}
-	for _, m := range silent {
-		up.WriteString(watch(m))
-		fmt.Fprintf(&down, "DROP TRIGGER %s ON %s;\n", changedTable, nameOf(m))
-	}
 	if up.Len() == 0 {
 		return "", nil
 	}
@@ -195,7 +187,7 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 			continue
 		}
 		unused = append(unused, f)
-		if value := zeros[f.typ]; f.notNull && f.unfilled && value != "" && !w.readOnly {
+		if value := zeros[f.typ]; f.notNull && f.unfilled && value != "" {
 			filled[f.name] = fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET DEFAULT %s;", table, pgtype.Quote(f.name), value)
 			have[i].unfilled = false
 		}

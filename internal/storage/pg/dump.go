@@ -196,12 +196,8 @@ func Restore(ctx context.Context, t *Target, file string, version int) error {
 		"--no-tablespaces", "--", file); err != nil {
 		return err
 	}
-	// Empty changedTable, because its PostgreSQL transaction IDs mean nothing on another server. Then run ANALYZE,
-	// because a dump contains no planner statistics.
-	for _, sql := range []string{"DELETE FROM " + changedTable, "ANALYZE"} {
-		if _, err := t.pool.Exec(ctx, sql); err != nil {
-			return fmt.Errorf("postgres: the database is restored, but %s has failed; run that statement yourself: %w", sql, Describe(err))
-		}
+	if _, err := t.pool.Exec(ctx, "ANALYZE"); err != nil { // a dump contains no planner statistics
+		return fmt.Errorf("postgres: the database is restored, but ANALYZE has failed; run that statement yourself: %w", Describe(err))
 	}
 	return nil
 }

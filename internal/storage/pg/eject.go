@@ -20,9 +20,7 @@ const (
 )
 
 // Guards returns statements that make PostgreSQL reject writes by other programs to existing
-// tables: updates of mapped columns that are not read-only, inserts, deletes and truncation.
-// Inserts remain allowed if the table has read-only columns and no unique values. If all columns
-// are read-only, only truncation is rejected.
+// tables: updates of mapped columns, inserts, deletes and truncation.
 //
 // writer is a database role used only by storage workers. If it is "", the guard prevents mistakes
 // but can be bypassed deliberately. Use Grant to run the statements and Eject to undo them.
@@ -41,7 +39,9 @@ END $$`}
 		if !m.Existing || m.InsertOnly { // the platform never reads an insert-only table, so any program may change it
 			continue
 		}
-		statements = append(statements, createGuard(guardFunction, nameOf(m), guardedEvents(m, mappings), m.Concern, writer))
+		// Other programs may still update the columns that have no field.
+		events := rowEvents + " OF " + columnList("", columnNames(m.Columns))
+		statements = append(statements, createGuard(guardFunction, nameOf(m), events, m.Concern, writer))
 	}
 	return statements
 }
@@ -87,7 +87,7 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 				return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: "+u.problem, n)
 			}
 		}
-		functions, err := queryNames(ctx, tx, readOwnFunctions, []string{guardFunction, ownGuard, changedTable, insertedFunction})
+		functions, err := queryNames(ctx, tx, readOwnFunctions, []string{guardFunction, ownGuard, insertedFunction})
 		if err != nil {
 			return err
 		}

@@ -48,11 +48,11 @@ func (k foreignKey) acts() bool { return k.action != noAction && k.action != res
 
 // managedBy returns the fields managed and hidden, given the mapping of the child Concern.
 func (k foreignKey) managedBy(child storage.Mapping) (managed, hidden bool) {
-	if _, readOnly := child.Shared(); readOnly || child.InsertOnly {
+	if child.InsertOnly {
 		return false, false
 	}
 	if k.fromChildTable || slices.ContainsFunc(child.Columns, func(c storage.Column) bool {
-		return !c.ReadOnly && slices.Contains(k.columns, c.Name)
+		return slices.Contains(k.columns, c.Name)
 	}) {
 		return true, false
 	}

@@ -3,8 +3,6 @@ package pg
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -25,6 +23,8 @@ const (
 	passGuard = "SELECT set_config('" + guardSetting + "', 'on', true)"
 	// guardLock is the advisory lock that serializes the installation of guards.
 	guardLock = 0x726b6379_67756172
+	// rowEvents lists the trigger events that change rows. A list of columns may follow.
+	rowEvents = "INSERT OR DELETE OR UPDATE"
 
 	createOwnGuard = `CREATE OR REPLACE FUNCTION ` + ownGuard + `() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -49,52 +49,19 @@ END $$`
 	readUnguarded = `SELECT t.name FROM unnest($1::text[]) AS t(name) WHERE to_regclass(t.name) IS NOT NULL
 AND EXISTS (SELECT to_regclass(t.name)::oid UNION SELECT relid FROM pg_partition_tree(to_regclass(t.name))
     EXCEPT SELECT tgrelid FROM pg_trigger WHERE tgname = '` + ownGuard + `' AND tgenabled IN ('O', 'A'))`
-	// readPartialGuards lists the tables whose guard does not reject all updates. 16 is the bit for UPDATE.
-	readPartialGuards = `SELECT t.name FROM unnest($1::text[]) AS t(name)
-JOIN pg_trigger ON tgrelid = to_regclass(t.name) AND tgname = '` + ownGuard + `' WHERE tgtype & 16 = 0 OR tgattr::text <> ''`
 )
 
-// guardedEvents returns the event list of the guard trigger on m's table: the operations that other
-// programs must not perform.
-func guardedEvents(m storage.Mapping, mappings []storage.Mapping) string {
-	shared, all := m.Shared()
-	if all {
-		return "TRUNCATE"
-	}
-	events := "TRUNCATE OR DELETE OR UPDATE"
-	// Name the columns only in these cases, because PostgreSQL cannot drop or retype a column that a trigger
-	// names.
-	if shared || m.Existing {
-		var own []string
-		for _, c := range m.Columns {
-			if !c.ReadOnly {
-				own = append(own, quote(c.Name))
-			}
-		}
-		events += " OF " + strings.Join(own, ", ")
-	}
-	if !shared || slices.ContainsFunc(mappings, func(v storage.Mapping) bool {
-		return v.Index != nil && !v.Index.Retired && v.Index.Of.Concern == m.Concern
-	}) {
-		events += " OR INSERT"
-	}
-	return events
-}
-
-// createGuard returns the statement that creates the triggers that call a guard function for the given
-// events, which begin with TRUNCATE. If writer is not empty, only that role may pass the guard.
+// createGuard returns the statement that creates the triggers that call a guard function for TRUNCATE and
+// the given row events. If writer is not empty, only that role may pass the guard.
 //
 // A statement-level trigger fires only for the table that the statement names, so each partition gets one.
 // A row-level trigger covers the other routes to a row: a partition that is created later, which inherits
 // the trigger, and a parent of the table.
 func createGuard(function, table, events, concern, writer string) string {
 	call := fmt.Sprintf("EXECUTE FUNCTION %s(%s, %s)", function, literal("", concern), literal("", writer))
-	rowLevel := fmt.Sprintf("DROP TRIGGER IF EXISTS %s_row ON %s", function, table)
-	if rowEvents, ok := strings.CutPrefix(events, "TRUNCATE OR "); ok {
-		rowLevel = fmt.Sprintf("CREATE OR REPLACE TRIGGER %s_row AFTER %s ON %s "+
-			"FOR EACH ROW WHEN (current_setting('%s', true) IS DISTINCT FROM 'on' OR %s NOT IN ('', current_user)) %s",
-			function, rowEvents, table, guardSetting, literal("", writer), call)
-	}
+	rowLevel := fmt.Sprintf("CREATE OR REPLACE TRIGGER %s_row AFTER %s ON %s "+
+		"FOR EACH ROW WHEN (current_setting('%s', true) IS DISTINCT FROM 'on' OR %s NOT IN ('', current_user)) %s",
+		function, events, table, guardSetting, literal("", writer), call)
 	return fmt.Sprintf(`DO $rkcy$ DECLARE root regclass := %s; part regclass; BEGIN
 FOR part IN SELECT root UNION SELECT relid FROM pg_partition_tree(root) LOOP
     EXECUTE %s || part::text || %s;
@@ -102,7 +69,7 @@ END LOOP;
 IF EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = root) OR EXISTS (SELECT FROM pg_inherits WHERE inhrelid = root) THEN
     %s;
 END IF;
-END $rkcy$`, literal("", table), literal("", fmt.Sprintf("CREATE OR REPLACE TRIGGER %s BEFORE %s ON ", function, events)),
+END $rkcy$`, literal("", table), literal("", fmt.Sprintf("CREATE OR REPLACE TRIGGER %s BEFORE TRUNCATE OR %s ON ", function, events)),
 		literal("", " FOR EACH STATEMENT "+call), rowLevel)
 }
 
@@ -114,11 +81,9 @@ func ownGuards(mappings []storage.Mapping) (tables []string, create map[string]s
 		if m.Existing {
 			continue
 		}
-		events := guardedEvents(m, mappings)
 		for _, w := range wanted(m) {
 			tables = append(tables, w.table)
-			create[w.table] = createGuard(ownGuard, w.table, events, m.Concern, "")
-			events = "TRUNCATE OR DELETE OR UPDATE OR INSERT" // the remaining tables are child tables
+			create[w.table] = createGuard(ownGuard, w.table, rowEvents, m.Concern, "")
 		}
 	}
 	return tables, create
@@ -127,12 +92,7 @@ func ownGuards(mappings []storage.Mapping) (tables []string, create map[string]s
 // Unguarded returns the tables that InstallGuards has yet to protect.
 func Unguarded(ctx context.Context, t *Target) ([]string, error) {
 	tables, _ := ownGuards(t.cfg.Mappings)
-	return filterTables(ctx, t.pool, readUnguarded, tables)
-}
-
-// filterTables runs a query that selects some of the given table names.
-func filterTables(ctx context.Context, db querier, query string, tables []string) ([]string, error) {
-	selected, err := queryNames(ctx, db, query, tables)
+	selected, err := queryNames(ctx, t.pool, readUnguarded, tables)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: inspect the write guards: %w", Describe(err))
 	}
@@ -148,27 +108,16 @@ func queryNames(ctx context.Context, db querier, query string, names []string) (
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
-// InstallGuards makes PostgreSQL reject writes by other programs to the tables that are not imported,
-// with the same exceptions as the Guards function. Migrations may still write. The caller must own the
-// tables. InstallGuards is idempotent.
+// InstallGuards makes PostgreSQL reject writes by other programs to the tables that are not imported.
+// Migrations may still write. The caller must own the tables. InstallGuards is idempotent.
 func InstallGuards(ctx context.Context, t *Target) error {
-	tables, create := ownGuards(t.cfg.Mappings)
-	missing, err := filterTables(ctx, t.pool, readUnguarded, tables)
+	_, create := ownGuards(t.cfg.Mappings)
+	missing, err := Unguarded(ctx, t)
 	if err != nil {
 		return err
-	}
-	// The guard of a table that has or had read-only columns may be outdated.
-	outdated, err := filterTables(ctx, t.pool, readPartialGuards, tables)
-	if err != nil {
-		return err
-	}
-	for _, m := range t.cfg.Mappings {
-		if shared, _ := m.Shared(); shared && !m.Existing {
-			outdated = append(outdated, nameOf(m))
-		}
 	}
 	// Use a transaction per table, because locking several could deadlock with a storage worker.
-	for _, table := range slices.Compact(slices.Sorted(slices.Values(append(missing, outdated...)))) {
+	for _, table := range missing {
 		install := fmt.Sprintf("SELECT pg_advisory_xact_lock(%d); %s; %s", int64(guardLock), createOwnGuard, create[table])
 		err := reportBlockers(ctx, t.pool, t.cfg.Logger, func() error {
 			return retryLocks(ctx, func(limit string) error {

@@ -1,7 +1,6 @@
 package pg
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -91,26 +90,4 @@ CREATE TABLE early PARTITION OF thing FOR VALUES IN ('b')`)
 	wantUnguarded(t, target, 1)
 	installGuards(t, target)
 	wantGuarded(t, target, "TRUNCATE late", true)
-}
-
-func TestGuardAllowsReadOnlyColumns(t *testing.T) {
-	m := storagetest.NewKind().Mapping("thing", "thing")
-	setReadOnly := func(name string) []storage.Mapping {
-		m.Columns = slices.Clone(m.Columns)
-		for i, c := range m.Columns {
-			m.Columns[i].ReadOnly = c.Name == name
-		}
-		return []storage.Mapping{m}
-	}
-	target := ready(t, setReadOnly("flag"))
-	installGuards(t, target)
-	wantGuarded(t, target, "UPDATE thing SET flag = true", false)
-	wantGuarded(t, target, "UPDATE thing SET big = 1", true)
-
-	for _, name := range []string{"big", "none", "big"} {
-		target = open(t, Config{DSN: target.cfg.DSN, Mappings: setReadOnly(name)})
-		installGuards(t, target)
-		wantGuarded(t, target, "UPDATE thing SET flag = true", true)
-		wantGuarded(t, target, "UPDATE thing SET big = 1", name != "big")
-	}
 }

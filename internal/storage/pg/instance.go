@@ -5,23 +5,20 @@ import (
 )
 
 // The instance table stores the platform's metadata for rows of existing tables, which have no
-// columns for it. For other tables with read-only columns, only the incarnation is read from it.
+// columns for it.
 const (
 	instanceTable = "rkcy_instance"
 
-	upsertInstances = `INSERT INTO ` + instanceTable + ` (concern, key, version, time, incarnation)
-SELECT $1, u.* FROM unnest($2::text[], $3::bigint[], $4::timestamptz[], $5::bigint[]) AS u
-ON CONFLICT (concern, key) DO UPDATE SET version = EXCLUDED.version, time = EXCLUDED.time, incarnation = EXCLUDED.incarnation`
+	upsertInstances = `INSERT INTO ` + instanceTable + ` (concern, key, version, time)
+SELECT $1, u.* FROM unnest($2::text[], $3::bigint[], $4::timestamptz[]) AS u
+ON CONFLICT (concern, key) DO UPDATE SET version = EXCLUDED.version, time = EXCLUDED.time`
 	deleteInstances    = `DELETE FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	selectInstanceKeys = `SELECT key FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
-	selectInstances    = `SELECT key, version, incarnation FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
+	selectInstances    = `SELECT key, version FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 )
 
 // tracked reports whether the table's rows have entries in the instance table.
-func (t *table) tracked() bool {
-	shared, _ := t.mapping.Shared()
-	return t.mapping.Existing && !t.mapping.InsertOnly || shared
-}
+func (t *table) tracked() bool { return t.mapping.Existing && !t.mapping.InsertOnly }
 
 // platformBytes is the size of a row's elements in the results of platformValues.
 const platformBytes = 24
@@ -38,27 +35,19 @@ func platformValues(rows []row) (versions, times *array) {
 func (t *table) queueInstances(work *pgx.Batch, rows []row) {
 	keys := textArray(rowKeys(rows))
 	versions, times := platformValues(rows)
-	incarnations := int8Array(len(rows), func(i int) int64 {
-		return int64(rows[i].change.change.GetAfter().GetIncarnation()) //nolint:gosec // only the bits matter
-	})
-	work.Queue(upsertInstances, t.mapping.Concern, keys, versions, times, incarnations)
+	work.Queue(upsertInstances, t.mapping.Concern, keys, versions, times)
 }
 
-// collectInstances adds the metadata from the instance table to the rows in found.
-func (t *table) collectInstances(rows pgx.Rows, found map[string]*loaded) error {
-	if t.mapping.Existing {
-		for _, l := range found {
-			l.platform = []any{int64(1)}
-		}
+// collectInstances adds the versions from the instance table to the rows in found.
+func collectInstances(rows pgx.Rows, found map[string]*loaded) error {
+	for _, l := range found {
+		l.platform = []any{int64(1)} // a row has no entry until the platform writes it
 	}
 	var key string
-	var version, incarnation int64
-	_, err := pgx.ForEachRow(rows, []any{&key, &version, &incarnation}, func() error {
+	var version int64
+	_, err := pgx.ForEachRow(rows, []any{&key, &version}, func() error {
 		if l := found[key]; l != nil {
-			l.incarnation = uint64(incarnation) //nolint:gosec // only the bits matter
-			if t.mapping.Existing {
-				l.platform = []any{version}
-			}
+			l.platform = []any{version}
 		}
 		return nil
 	})

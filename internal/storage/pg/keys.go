@@ -14,9 +14,10 @@ const (
 	// workerSetting is the session variable that storage workers set to "on" in addition to guardSetting. Unlike that
 	// variable, it is not set by people who bypass a guard.
 	workerSetting = "rkcy.storage_worker"
-	// insertedFunction records, as an entry of changedTable with an empty key, that a Concern's table may have
-	// gained keys without a transaction of the platform.
+	// insertedFunction records in insertionTable that a Concern's table may have gained keys without a transaction of the
+	// platform.
 	insertedFunction = "rkcy_inserted"
+	insertionTable   = "rkcy_insertion"
 
 	// recordInsert is the statement with which a guard records that it has allowed an insert, or an update, which can change
 	// a key. An insert by a trigger is recorded even in a storage worker's transaction. The function is missing until the
@@ -32,14 +33,14 @@ const (
 	// The trigger's xmin changes if it is disabled and enabled again, and relfilenode if ALTER TABLE rewrites the keys.
 	// Logical replication fires no statement triggers, so a subscribed table has no stamp either.
 	// Users keep the guard of imported tables in their own migrations, so the query checks that it records inserts.
-	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.changed)
+	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.xact)
 		FROM unnest($1::text[], $2::text[]) AS t(concern, name)
 JOIN pg_class r ON r.oid = to_regclass(t.name) AND r.relkind = 'r' AND NOT r.relispartition AND NOT r.relhassubclass
     AND r.oid NOT IN (SELECT srrelid FROM pg_subscription_rel)
 JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` + guardFunction +
 		`') AND g.tgenabled IN ('O', 'A') AND g.tgtype & 4 <> 0
 JOIN pg_proc f ON f.oid = g.tgfoid AND strpos(f.prosrc, '` + insertedFunction + `') > 0
-LEFT JOIN ` + changedTable + ` c ON c.concern = t.concern AND c.key = '{}' ORDER BY g.oid`
+LEFT JOIN ` + insertionTable + ` c ON c.concern = t.concern ORDER BY g.oid`
 
 	selectGuarded = `SELECT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass($1)
 AND tgname IN ('` + ownGuard + `', '` + guardFunction + `') AND tgenabled IN ('O', 'A'))`
@@ -50,10 +51,9 @@ func (t *Target) Stamps(ctx context.Context) (map[string]string, error) {
 	var concerns, tables []string
 	stamps := map[string]string{}
 	for _, m := range t.cfg.Mappings {
-		switch shared, _ := m.Shared(); {
-		case m.InsertOnly: // its rows have no keys, so it does not matter who inserts them
+		if m.InsertOnly { // its rows have no keys, so it does not matter who inserts them
 			stamps[m.Concern] = "insert-only"
-		case !shared:
+		} else {
 			concerns, tables = append(concerns, m.Concern), append(tables, nameOf(m))
 		}
 	}

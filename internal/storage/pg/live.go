@@ -9,8 +9,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -28,11 +26,6 @@ func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
 	tbl, err := t.tableOf(in.Concern)
 	if err != nil {
 		return s, err
-	}
-	if shared, _ := tbl.mapping.Shared(); shared {
-		return s, txn.Errorf(errcode.FailedPrecondition,
-			"%s has no live lists, because other programs change table %s without the log; poll List instead",
-			in.Concern, nameOf(tbl.mapping))
 	}
 	q, err := tbl.query(in)
 	if err != nil {

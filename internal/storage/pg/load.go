@@ -139,9 +139,8 @@ func storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s
 
 // loaded is an instance whose rows are being read.
 type loaded struct {
-	rows        storage.Rows
-	platform    []any // values of the platform's own columns, of which only the version is read
-	incarnation uint64
+	rows     storage.Rows
+	platform []any // values of the platform's own columns, of which only the version is read
 }
 
 const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
@@ -196,17 +195,8 @@ func (t *table) assemble(
 	found map[string]*loaded, rejected map[string]*rkcyv1.Instance,
 ) (out map[string]*rkcyv1.Instance, unreadable []error) {
 	out = make(map[string]*rkcyv1.Instance, len(found))
-	shared, _ := t.mapping.Shared()
 	for key, instance := range rejected {
-		l := found[key]
 		delete(found, key)
-		if shared && l != nil && instance.GetVersion() > 0 && instance.GetIncarnation() == l.incarnation {
-			var err error
-			if instance, err = t.current(instance, l.rows.Values); err != nil {
-				unreadable = append(unreadable, t.errUnreadable(key, err))
-				continue
-			}
-		}
 		if instance.GetVersion() > 0 {
 			out[key] = instance
 		}
@@ -252,7 +242,7 @@ func (t *table) queueOthers(work *pgx.Batch, keys []string, found map[string]*lo
 		work.Queue(c.selectRows, keys).Query(func(rows pgx.Rows) error { return c.collect(rows, found, i) })
 	}
 	if t.tracked() {
-		work.Queue(selectInstances, t.mapping.Concern, keys).Query(func(rows pgx.Rows) error { return t.collectInstances(rows, found) })
+		work.Queue(selectInstances, t.mapping.Concern, keys).Query(func(rows pgx.Rows) error { return collectInstances(rows, found) })
 	}
 }
 
@@ -305,7 +295,7 @@ func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
 	if err != nil {
 		return nil, fail(err)
 	}
-	return &rkcyv1.Instance{Value: value, Version: uint64(version), Incarnation: l.incarnation}, nil
+	return &rkcyv1.Instance{Value: value, Version: uint64(version)}, nil
 }
 
 // breaker is a circuit breaker. It keeps callers from each waiting for an unresponsive database:

@@ -310,7 +310,7 @@ func filledColumns(ctx context.Context, t *Target, m storage.Mapping, e *extensi
 		if err != nil {
 			return nil, err
 		}
-		if c.ReadOnly || !slices.Contains(have, c.Name) {
+		if !slices.Contains(have, c.Name) {
 			continue
 		}
 		condition := quote(c.Name) + " IS NOT NULL"

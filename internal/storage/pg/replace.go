@@ -45,7 +45,7 @@ func (t *table) operationOf(c *rkcyv1.Change) operation {
 	} else if t.mapping.InsertOnly {
 		origin = rkcyv1.Origin_ORIGIN_CREATED
 	}
-	if origin == rkcyv1.Origin_ORIGIN_CREATED && !t.mapping.Existing && !t.tracked() { // see allowReplay
+	if origin == rkcyv1.Origin_ORIGIN_CREATED && !t.mapping.Existing { // see allowReplay
 		origin = rkcyv1.Origin_ORIGIN_UNSPECIFIED
 	}
 	switch deleted := c.GetAfter().GetVersion() == 0; {

@@ -28,8 +28,8 @@ const (
 	replaced = rkcyv1.Origin_ORIGIN_REPLACED
 )
 
-// existing returns the mapping of an existing table. Each column is a name and a type, optionally followed by "key",
-// "null" or "read_only". The key columns come first. A composite key has the field name "key".
+// existing returns the mapping of an existing table. Each column is a name and a type, optionally followed by "key"
+// or "null". The key columns come first. A composite key has the field name "key".
 func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 	t.Helper()
 	kinds := map[string]descriptorpb.FieldDescriptorProto_Type{
@@ -45,7 +45,6 @@ func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 		var c storage.Column
 		var null bool
 		text, c.Key = strings.CutSuffix(text, " key")
-		text, c.ReadOnly = strings.CutSuffix(text, " read_only")
 		text, null = strings.CutSuffix(text, " null")
 		c.Name, c.Type, _ = strings.Cut(text, " ")
 		kind, native := kinds[c.Type]
@@ -54,7 +53,7 @@ func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 			kind = descriptorpb.FieldDescriptorProto_TYPE_STRING
 		}
 		m.Columns = append(m.Columns, c)
-		column := &rkcyv1.Column{Name: c.Name, Type: c.Type, ReadOnly: c.ReadOnly}
+		column := &rkcyv1.Column{Name: c.Name, Type: c.Type}
 		if c.Type == "app.mood" {
 			column.Labels = []string{"low", "mid", "high"}
 		}
@@ -153,7 +152,7 @@ func sharedDatabase(t *testing.T) func(t *testing.T, script string, mappings ...
 
 func TestNewInstanceInheritsNothing(t *testing.T) {
 	fresh := sharedDatabase(t)
-	login, post := existing(t, "login", "name text key", "points integer", "rank integer read_only"),
+	login, post := existing(t, "login", "name text key", "points integer", "rank integer"),
 		existing(t, "post", "id integer key", "author text")
 	const logins = `CREATE TABLE login (name text PRIMARY KEY, points int NOT NULL CHECK (points >= 0), rank int NOT NULL,
 		secret text, admin boolean NOT NULL DEFAULT false);
@@ -171,17 +170,15 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 		target := fresh(t, logins+sessions("CASCADE"), login)
 		writeChanges(t, target, remove(login, "kim"), put(t, login, created, "kim", 1, 1),
 			put(t, login, updated, "kim", 2, 1), put(t, login, updated, "lee", 6, 1))
-		wantTable(t, target, "TABLE login", "(kim,2,1,,f) (lee,6,9,hash,t)")
+		wantTable(t, target, "TABLE login", "(kim,2,1,,f) (lee,6,1,hash,t)")
 		wantTable(t, target, "TABLE session", "")
 	})
 	t.Run("after a rejected creation", func(t *testing.T) {
 		target := fresh(t, logins, login)
 		invalid := put(t, login, replaced, "kim", -1, 1)
-		invalid.Changes[0].After.Incarnation = 1 << 63
 		sift(t, target, invalid)
 		wantRejected(t, target, "login_points_check", "kim")
 		valid := put(t, login, updated, "kim", 1, 1)
-		valid.Changes[0].After.Incarnation = 1 << 63
 		writeChanges(t, target, valid)
 		wantTable(t, target, kim, "(1,1,,f)")
 		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil ||
@@ -193,7 +190,6 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 		target := fresh(t, logins+sessions("NO ACTION"), login)
 		sift(t, target, remove(login, "kim"))
 		again := put(t, login, created, "kim", 1, 1)
-		again.Changes[0].After.Incarnation = 7
 		sift(t, target, again)
 		wantRejected(t, target, "session_name_fkey", "kim")
 		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil ||

@@ -70,9 +70,8 @@ func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Ma
 	mappings, declared := map[int]storage.Mapping{}, map[int]*rkcyv1.ConcernOptions{} // by index in uses
 	for _, m := range t.cfg.Mappings {
 		desc := m.New().ProtoReflect().Descriptor()
-		_, readOnly := m.Shared()
 		u := catalog.Use{
-			Message: string(desc.Name()), Columns: m.Columns, ReadOnly: readOnly, InsertOnly: m.InsertOnly,
+			Message: string(desc.Name()), Columns: m.Columns, InsertOnly: m.InsertOnly,
 			Labels: map[string][]string{},
 		}
 		for i := range desc.Fields().Len() {

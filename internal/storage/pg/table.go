@@ -44,7 +44,7 @@ func newTable(m storage.Mapping) *table {
 		name := quote(c.Name)
 		if c.Key {
 			key, selectedKey = append(key, name), append(selectedKey, readAs(c, name))
-		} else if !c.ReadOnly {
+		} else {
 			set = append(set, name+" = EXCLUDED."+name)
 		}
 		if c.Name != storage.TimeColumn {

@@ -28,7 +28,6 @@ func findMerged(ctx context.Context, db querier, tables map[string]*table) error
 	var concerns, names []string
 	mapped, merged := map[string]int{}, map[string]bool{}
 	for concern, t := range tables {
-		merged[concern], _ = t.mapping.Shared()
 		for _, w := range wanted(t.mapping) {
 			concerns, names, mapped[w.table] = append(concerns, concern), append(names, w.table), len(w.columns)
 		}
@@ -60,10 +59,9 @@ func mergeStatement(table string, columns []storage.Column, key []string, overri
 	for _, c := range columns {
 		name := quote(c.Name)
 		value := writeAs(c, "u."+name)
-		switch {
-		case slices.Contains(key, c.Name):
+		if slices.Contains(key, c.Name) {
 			same = append(same, "p."+name+" = "+value)
-		case !c.ReadOnly:
+		} else {
 			set, have, want = append(set, name+" = "+value), append(have, exactly(c, "p."+name)), append(want, exactly(c, value))
 		}
 	}

@@ -70,16 +70,15 @@ func (t *Target) conflictOf(ctx context.Context, db querier, cause error) (*conf
 	m := t.cfg.Mappings[at]
 	c := &conflict{table: t.tables[m.Concern]}
 	for _, column := range m.Columns {
-		if !column.ReadOnly && slices.Contains(used, column.Name) {
+		if slices.Contains(used, column.Name) {
 			c.columns = append(c.columns, column)
 		}
-		if !column.ReadOnly && slices.Contains(equal, column.Name) {
+		if slices.Contains(equal, column.Name) {
 			c.equal = append(c.equal, column)
 		}
 	}
-	// If another program writes to the table, its concurrent update would silently miss a reinserted row.
-	shared, _ := m.Shared()
-	c.canReinsert = !shared && stored == len(m.Columns) && len(m.Children) == 0 &&
+	// Reinserting a row would reset the columns that have no field.
+	c.canReinsert = stored == len(m.Columns) && len(m.Children) == 0 &&
 		!slices.ContainsFunc(c.table.referrers(), func(k foreignKey) bool { return k.action != noAction })
 	return c, nil
 }

@@ -93,8 +93,6 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 	for _, c := range d.columns {
 		typ := typeParts.FindStringSubmatch(c.GetType())
 		switch {
-		case c.GetReadOnly() && d.key:
-			return nil, errors.New("a key column never changes; remove read_only")
 		case c.GetNotNull() && !Nullable(fd):
 			return nil, errors.New("the field always has a value; remove not_null")
 		case c.GetDefault() != "" &&
@@ -356,54 +354,5 @@ func Key(types []string) func(key string) (parts []string, ok bool) {
 			}
 		}
 		return parts, true
-	}
-}
-
-// Keep returns a function that enforces read-only columns. The function resets each read-only field
-// of the new state (after) to its value in the previous state (before), and returns an error for
-// the first field that differed. A nil message means that the instance does not exist; if all
-// columns are read-only, creating or deleting an instance is also an error. Errors are of type
-// *txn.Error, with errcode.FailedPrecondition and, for a modified field, a detail that names it.
-func Keep(of proto.Message) func(after, before proto.Message) error {
-	var others []protoreflect.FieldDescriptor
-	desc := of.ProtoReflect().Descriptor()
-	whole := true
-	for i := range desc.Fields().Len() {
-		fd := desc.Fields().Get(i)
-		options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
-		switch {
-		case options.GetKey(), options.GetTransient():
-		case len(options.GetColumn()) == 1 && options.GetColumn()[0].GetReadOnly():
-			others = append(others, fd)
-		default:
-			whole = false
-		}
-	}
-	return func(after, before proto.Message) (err error) {
-		if after == nil || before == nil {
-			if whole {
-				return txn.Errorf(errcode.FailedPrecondition,
-					"only other programs insert and delete rows of %s; its table is read-only for the platform", desc.Name())
-			}
-			return nil
-		}
-		to, from := after.ProtoReflect(), before.ProtoReflect()
-		for _, fd := range others {
-			if to.Has(fd) == from.Has(fd) && to.Get(fd).Equal(from.Get(fd)) {
-				continue
-			}
-			if err == nil {
-				err = txn.Errorf(errcode.FailedPrecondition,
-					"only other programs change column %s of %s; it is read-only for the platform",
-					Described(fd)[0].GetName(), desc.Name()).
-					With(errdetail.Field, string(fd.Name()))
-			}
-			if from.Has(fd) {
-				to.Set(fd, from.Get(fd))
-			} else {
-				to.Clear(fd)
-			}
-		}
-		return err
 	}
 }

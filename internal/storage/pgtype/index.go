@@ -88,10 +88,6 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 		}
 	}
 	for _, f := range fields {
-		if f.Column.GetReadOnly() {
-			return nil, fmt.Errorf("other programs own column %s and may insert rows, which the index would miss; "+
-				"remove \"read_only\" or the index", f.Column.GetName())
-		}
 		// The engine breaks ties by comparing keys as text, so a plain text key need not be repeated.
 		if fieldOptions(f.Field).GetKey() && !used(f) && (f.Parts > 1 || f.domain != domainText && f.domain != domainUUID) {
 			x.order = append(x.order, f)

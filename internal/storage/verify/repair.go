@@ -64,10 +64,6 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	r := &Repair{verifier: v, table: tableOf(v.cfg.Mappings, concern), concern: concern, key: key, from: from}
-	if r.table.foreign {
-		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"other programs own all columns of %s, so the platform cannot write its rows; correct them with SQL", concern)
-	}
 	if r.table.InsertOnly {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"the table of %s has no key, so the platform cannot find its rows; correct them with SQL", concern)

@@ -19,15 +19,14 @@ import (
 
 func TestMatcherComparesOnlyWhatThePlatformStores(t *testing.T) {
 	k := storagetest.NewKind()
-	plain, shared, lossy := k.Mapping("plain", "plain"), k.Mapping("shared", "shared"), k.Mapping("lossy", "lossy")
+	plain, lossy := k.Mapping("plain", "plain"), k.Mapping("lossy", "lossy")
 	big := slices.IndexFunc(plain.Columns, func(c storage.Column) bool { return c.Name == "big" })
-	shared.Columns[big].ReadOnly = true
 	lossy.Encode = func(m proto.Message) ([]any, error) {
 		values, err := plain.Encode(m)
 		values[big] = int64(0)
 		return values, err
 	}
-	matches := Matcher([]storage.Mapping{plain, shared, lossy})
+	matches := Matcher([]storage.Mapping{plain, lossy})
 	thing := func(version uint64, user string, big int64) *rkcyv1.Instance {
 		return storagetest.Put(k.Thing("k", map[string]any{"user": user, "big": big}), version).GetAfter()
 	}
@@ -38,16 +37,16 @@ func TestMatcherComparesOnlyWhatThePlatformStores(t *testing.T) {
 		committed, found *rkcyv1.Instance
 		matchIn          []string
 	}{
-		{"equal", thing(1, "a", 1), thing(1, "a", 1), []string{"plain", "shared", "lossy"}},
-		{"both absent", &rkcyv1.Instance{}, nil, []string{"plain", "shared", "lossy"}},
-		{"removed field", removedField, thing(1, "a", 1), []string{"plain", "shared", "lossy"}},
+		{"equal", thing(1, "a", 1), thing(1, "a", 1), []string{"plain", "lossy"}},
+		{"both absent", &rkcyv1.Instance{}, nil, []string{"plain", "lossy"}},
+		{"removed field", removedField, thing(1, "a", 1), []string{"plain", "lossy"}},
 		{"other version", thing(1, "a", 1), thing(2, "a", 1), nil},
 		{"other value", thing(1, "a", 1), thing(1, "b", 1), nil},
-		{"other value in the special column", thing(1, "a", 1), thing(1, "a", 2), []string{"shared", "lossy"}},
+		{"other value in the special column", thing(1, "a", 1), thing(1, "a", 2), []string{"lossy"}},
 		{"deleted", thing(1, "a", 1), nil, nil},
-		{"inserted", nil, thing(1, "a", 1), []string{"shared"}},
+		{"inserted", nil, thing(1, "a", 1), nil},
 	} {
-		for _, concern := range []string{"plain", "shared", "lossy"} {
+		for _, concern := range []string{"plain", "lossy"} {
 			if got, want := matches(concern, "k", c.committed, c.found), slices.Contains(c.matchIn, concern); got != want {
 				t.Errorf("%s, in table %s: the result is %v, want %v", c.name, concern, got, want)
 			}

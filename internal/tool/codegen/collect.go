@@ -161,7 +161,7 @@ func (c *collector) insertOnly(concern *concernModel) {
 				parent.message.Desc.Name())
 		}
 	}
-	described := func(col columnModel) bool { return col.described.GetReadOnly() || col.key && col.described != nil }
+	described := func(col columnModel) bool { return col.key && col.described != nil }
 	switch {
 	case !concern.insertOnly:
 	case !concern.existing:
@@ -169,7 +169,7 @@ func (c *collector) insertOnly(concern *concernModel) {
 	case len(concern.commands)+len(concern.unique)+len(concern.secondary)+len(concern.indexes) > 0,
 		slices.ContainsFunc(concern.columns, described):
 		c.errorf(concern.message.Desc, "an insert-only Concern cannot have commands, relations, unique values, "+
-			"indexes, lists, read-only columns or key columns; remove them, or give the table a primary key")
+			"indexes, lists or key columns; remove them, or give the table a primary key")
 	}
 }
 

@@ -65,10 +65,6 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 		case options.GetTransient():
 			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; "+
 				"remove the \"refers_to\" or \"transient\" option")
-		case concern.shared() || parent.shared():
-			c.errorf(f.Desc, "other programs may insert and delete the rows of a table with read-only columns, "+
-				"so refers_to cannot be enforced; "+
-				"use the option (rkcy.v1.concern).reference instead")
 		case slices.Contains(concern.methods(), x.method):
 			c.errorf(f.Desc, "refers_to generates the index %s, but a command or another index has the method %s; "+
 				"rename or remove that one", name, x.method)
@@ -76,11 +72,6 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 			concern.secondary = append(concern.secondary, x)
 		}
 	}
-}
-
-// shared reports whether other programs own some columns of the Concern's table.
-func (c *concernModel) shared() bool {
-	return slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described.GetReadOnly() })
 }
 
 // unique collects a Concern's unique fields and UNIQUE constraints. Each of them is enforced by a

@@ -34,7 +34,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 				"service Logs { rpc Read(Log) returns (Log) { option (rkcy.v1.crud) = READ; } }",
 			[]string{
 				"shop.proto:2: message Log: an insert-only Concern cannot have commands, relations, unique values, " +
-					"indexes, lists, read-only columns or key columns; remove them, or give the table a primary key",
+					"indexes, lists or key columns; remove them, or give the table a primary key",
 				"shop.proto:7: rpc Logs.Read: shop.Log is insert-only, so option (rkcy.v1.crud) must be CREATE",
 			},
 		},
@@ -392,19 +392,16 @@ int64 e = 6 [(rkcy.v1.field).refers_to = "Cart"];
 map<string, string> f = 7 [(rkcy.v1.field).refers_to = "Cart"];
 string g = 8 [(rkcy.v1.field) = {refers_to: "Cart", transient: true}];
 string h = 9 [(rkcy.v1.field).refers_to = "Cart"];
-string i = 10 [(rkcy.v1.field).refers_to = "Feed"];
 string j = 11 [(rkcy.v1.field).refers_to = "Cart"];
 string k = 12 [(rkcy.v1.field).refers_to = "Cart"];
 option (rkcy.v1.concern).index = {name: "by_k", by: "k"};
 }
-message Feed { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; ` +
-				`string x = 2 [(rkcy.v1.field).column = {read_only: true}]; }
 message Note {}`,
 			[]string{
 				`shop.proto:5: field Line.a: option (rkcy.v1.field).refers_to is "Trolley", ` +
-					`but must name a Concern message of the same file; it has Cart, Line, Feed`,
+					`but must name a Concern message of the same file; it has Cart, Line`,
 				`shop.proto:6: field Line.b: option (rkcy.v1.field).refers_to is "Note", ` +
-					`but must name a Concern message of the same file; it has Cart, Line, Feed`,
+					`but must name a Concern message of the same file; it has Cart, Line`,
 				"shop.proto:7: field Line.c: refers_to names Limit, a config Concern, which cannot have children; remove refers_to",
 				"shop.proto:8: field Line.d: a field with refers_to holds a key and must be a single string, " +
 					"but this field is repeated; remove refers_to",
@@ -414,9 +411,7 @@ message Note {}`,
 					"but this field is a map; remove refers_to",
 				"shop.proto:11: field Line.g: a transient field is not stored, so the child could never be removed " +
 					"from its parent; remove the \"refers_to\" or \"transient\" option",
-				"shop.proto:13: field Line.i: other programs may insert and delete the rows of a table with read-only " +
-					"columns, so refers_to cannot be enforced; use the option (rkcy.v1.concern).reference instead",
-				"shop.proto:15: field Line.k: refers_to generates the index by_k, " +
+				"shop.proto:14: field Line.k: refers_to generates the index by_k, " +
 					"but a command or another index has the method ByK; rename or remove that one",
 			},
 		},

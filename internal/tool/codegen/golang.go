@@ -339,9 +339,6 @@ func (p *goPrinter) constructor() {
 	if p.fitted() {
 		p.P("Fit: ", columnPackage.Ident("Fit"), "(new(", t, ")),")
 	}
-	if slices.ContainsFunc(p.columns, func(c columnModel) bool { return c.described.GetReadOnly() }) {
-		p.P("Keep: ", columnPackage.Ident("Keep"), "(new(", t, ")),")
-	}
 	p.P("}")
 	p.rule(h, d, "ValidateCreate", "in")
 	p.rule(h, d, "ValidateUpdate", "before", "after")
@@ -435,9 +432,6 @@ func (p *goPrinter) mapping() {
 		}
 		if c.textual() {
 			flags += ", Text: true"
-		}
-		if c.described.GetReadOnly() {
-			flags += ", ReadOnly: true"
 		}
 		typ := strconv.Quote(c.typ())
 		if constant := typeConstants[c.typ()]; constant != "" {

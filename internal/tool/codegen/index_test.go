@@ -40,8 +40,6 @@ string data = 8 [(rkcy.v1.field).column = {type: "jsonb"}];`
 		{`index: {name: "x", where: "a IS NULL"}`, "", `index x: "where": at "a": a comparison is missing`},
 		{`index: {name: "x", where: "s = SHUT"}`, "enum S { OPEN = 0; } S s = 9;", `index x: "where": s: "SHUT" is not a value of S`},
 		{`index: {name: "x", by: "brief"}`, "", "index x: brief is transient"},
-		{`index: {name: "x", by: "a"}`, `string theirs = 9 [(rkcy.v1.field).column = {read_only: true}];`,
-			"index x: other programs own column theirs"},
 		{`index: {name: "read"}`, "", "index read: its method Read has the name of a command"},
 		{`index: [{name: "x"}, {name: "x"}]`, "", "index x: its method X has the name of a command or another index"},
 		{`index: {name: "x"}`, `string x = 9 [(rkcy.v1.field).unique = true];`,

@@ -169,7 +169,7 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 		return err
 	}
 	_, err = fmt.Fprintf(stdout,
-		"Other programs can no longer change these tables, except for omitted and read-only columns: %s\n",
+		"Other programs can no longer change these tables, except for omitted columns: %s\n",
 		strings.Join(tables, ", "))
 	return err
 }

@@ -225,9 +225,8 @@ func TestImport(t *testing.T) {
 	}
 	cfg.Tables = []string{"product", "stock", "reservation"}
 	for want, choices := range map[string]Choices{
-		"--read-only products names no":     {ReadOnly: []string{"products"}},
-		"--read-only stock.absent names no": {ReadOnly: []string{"stock.absent"}},
-		"--without stock names no":          {Without: []string{"stock"}},
+		"--without stock.absent names no": {Without: []string{"stock.absent"}},
+		"--without stock names no":        {Without: []string{"stock"}},
 	} {
 		cfg.Choices = choices
 		_, _, selectErr := cfg.Select(t.Context())
@@ -237,7 +236,7 @@ func TestImport(t *testing.T) {
 			}
 		}
 	}
-	cfg.Choices = Choices{ReadOnly: []string{"product"}}
+	cfg.Choices = Choices{}
 	if err := cfg.Run(t.Context(), &out); err != nil {
 		t.Fatal(err)
 	}
@@ -249,7 +248,7 @@ func TestImport(t *testing.T) {
 		t.Errorf("testdata/shop.proto is not what import writes, %v:\n%s", err, have)
 	}
 	for _, want := range []string{
-		"stock becomes Stock", "other programs own it: the platform only reads rows",
+		"stock becomes Stock",
 		"until you write a ValidateDelete method", "stock: 20 rows, 0 would change",
 	} {
 		if !strings.Contains(out.String(), want) {
@@ -276,7 +275,17 @@ func TestImport(t *testing.T) {
 		!strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern stock") {
 		t.Errorf("the guard lets others write: %v", err)
 	}
-	cfg.Out, cfg.ReadOnly = "other.proto", nil
+	// With a storage role, the session variable is not enough to pass the guard.
+	for _, role := range []string{"", "nobody"} {
+		cfg.StorageRole = role
+		if err := cfg.Guard(t.Context(), &out); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := conn.Exec(t.Context(), "SET LOCAL rkcy.writer = 'on'; "+others); (err == nil) != (role == "") {
+			t.Errorf("bypassing the guard for the storage role %q: %v", role, err)
+		}
+	}
+	cfg.Out = "other.proto"
 	for table, why := range map[string]string{
 		"shelves": "it is not a table but a view",
 		"nothing": "table nothing not found",

@@ -104,8 +104,7 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 		for _, c := range described {
 			m.Columns = append(m.Columns, storage.Column{
 				Name: c.GetName(), Type: c.GetType(), Text: pgtype.Textual(fd), Key: field.GetKey(),
-				NotNull:  !field.GetKey() && (!pgtype.Nullable(fd) || c.GetNotNull()),
-				ReadOnly: c.GetReadOnly(),
+				NotNull: !field.GetKey() && (!pgtype.Nullable(fd) || c.GetNotNull()),
 			})
 		}
 	}

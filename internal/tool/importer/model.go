@@ -31,9 +31,6 @@ type Message struct {
 	Refused []string
 
 	names, indexes map[string]bool
-	// readOnly is true if the platform only reads the table, because other programs write all its
-	// non-key columns.
-	readOnly bool
 }
 
 // Field is a field of a message.
@@ -65,41 +62,29 @@ func (f Field) stored() []Described {
 type Described struct {
 	Name, Type, Default, TimeZone string
 	Labels                        []string
-	NotNull, ReadOnly             bool
+	NotNull                       bool
 }
 
 // Choices holds the user's decisions about an import.
 type Choices struct {
 	// Without lists the columns to omit, as table.column.
 	Without []string
-	// ReadOnly lists the columns (as table.column) and tables that other programs continue to
-	// write.
-	ReadOnly []string
 	// Accept names the rules that would otherwise prevent the import; see catalog.Rule. By listing
 	// one, the user accepts that the platform does not enforce it.
 	Accept []string
 }
 
-// check returns an error if an entry of Without or ReadOnly matches nothing in tables. Ignoring a
+// check returns an error if an entry of Without matches nothing in tables. Ignoring a
 // misspelled entry would let the platform overwrite data that another program owns.
 func (c Choices) check(tables []Table) error {
-	isTable := func(name string) bool {
-		return slices.ContainsFunc(tables, func(t Table) bool { return t.among([]string{name}, "") })
-	}
 	isColumn := func(name string) bool {
 		return slices.ContainsFunc(tables, func(t Table) bool {
-			return slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return t.among([]string{name}, "."+c.Name) })
+			return slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return t.among([]string{name}, c) })
 		})
 	}
 	for _, name := range c.Without {
 		if !isColumn(name) {
 			return refuse("--without %s names no column of an imported table; use TABLE.COLUMN", name)
-		}
-	}
-	for _, name := range c.ReadOnly {
-		if !isTable(name) && !isColumn(name) {
-			return refuse("--read-only %s names no imported table or column; "+
-				"use TABLE or TABLE.COLUMN, and import the table with --table", name)
 		}
 	}
 	return nil
@@ -140,10 +125,9 @@ func (m *Message) decide(choices Choices) {
 	}
 	left := func(c catalog.Column) bool {
 		// Only PostgreSQL can draw a number for a new row, unless the user has agreed to do so.
-		numbered := c.Sequence != "" && !m.readOnly && (c.Identity == "a" || !slices.Contains(choices.Accept, c.Name))
-		return c.Generated != "" || numbered || t.among(choices.Without, "."+c.Name)
+		numbered := c.Sequence != "" && (c.Identity == "a" || !slices.Contains(choices.Accept, c.Name))
+		return c.Generated != "" || numbered || t.among(choices.Without, c)
 	}
-	m.readOnly = t.among(choices.ReadOnly, "")
 	key := m.key()
 	if key == nil {
 		m.insertOnly(choices)
@@ -153,7 +137,6 @@ func (m *Message) decide(choices Choices) {
 	if len(m.Refused) > 0 {
 		return
 	}
-	inserts := m.inserts(key, left, choices)
 	var absent, unfilled []string
 	for _, c := range t.Columns {
 		if slices.Contains(key, c.Name) {
@@ -161,13 +144,13 @@ func (m *Message) decide(choices Choices) {
 		}
 		if left(c) {
 			absent = append(absent, c.Name)
-			if inserts && c.NotNull && c.Default == "" && c.Identity == "" {
+			if c.NotNull && c.Default == "" && c.Identity == "" {
 				m.refuse("column %s cannot be left out: it is NOT NULL without a default; give it a default", c.Name)
 			}
 			continue
 		}
-		if why := m.field(c, t.among(choices.ReadOnly, "."+c.Name) || t.among(choices.ReadOnly, ""), &unfilled); why != "" {
-			if inserts && c.NotNull && c.Default == "" && c.Identity == "" {
+		if why := m.field(c, &unfilled); why != "" {
+			if c.NotNull && c.Default == "" && c.Identity == "" {
 				m.refuse("column %s: %s, and it is NOT NULL without a default, so it cannot be left out; "+
 					"give it a default or another type", c.Name, why)
 				continue
@@ -178,13 +161,9 @@ func (m *Message) decide(choices Choices) {
 	if len(absent) > 0 {
 		m.note("omitted columns, which the platform neither reads nor changes: %s", strings.Join(absent, ", "))
 	}
-	if inserts && len(unfilled) > 0 {
+	if len(unfilled) > 0 {
 		m.open("the platform does not apply the database defaults of these columns: %s; set them in ValidateCreate",
 			strings.Join(unfilled, ", "))
-	}
-	m.readOnly = len(m.Fields) > 1 && !slices.ContainsFunc(m.Fields[1:], func(f Field) bool { return !f.stored()[0].ReadOnly })
-	if m.readOnly {
-		m.note("other programs own it: the platform only reads rows and follows their changes")
 	}
 }
 
@@ -202,11 +181,10 @@ func (m *Message) key() []string {
 	return nil
 }
 
-// among reports whether list contains the table's name, with or without its schema, followed by the
-// given suffix. The suffix is "" to look for the table itself, or ".column" to look for one of its
-// columns.
-func (t Table) among(list []string, what string) bool {
-	return slices.Contains(list, t.Name+what) || slices.Contains(list, t.Schema+"."+t.Name+what)
+// among reports whether list names a column of the table, as TABLE.COLUMN or SCHEMA.TABLE.COLUMN.
+func (t Table) among(list []string, c catalog.Column) bool {
+	name := t.Name + "." + c.Name
+	return slices.Contains(list, name) || slices.Contains(list, t.Schema+"."+name)
 }
 
 func (m *Message) keyField(key []string) {
@@ -214,7 +192,7 @@ func (m *Message) keyField(key []string) {
 	for _, name := range key {
 		c := m.Table.Column(name)
 		f.Columns = append(f.Columns, Described{Name: name, Type: c.Type, Labels: c.Labels})
-		if c.Sequence != "" && !m.readOnly {
+		if c.Sequence != "" {
 			m.note("take %s of a new instance from postgres.OpenSequence(dsn, %q)", name, c.Sequence)
 		}
 	}
@@ -248,11 +226,11 @@ var kinds = map[string]string{
 
 // field adds a field for column c, or returns the reason why the column cannot be mapped. If the
 // platform cannot reproduce the column's default value, the column's name is appended to *unfilled.
-func (m *Message) field(c catalog.Column, readOnly bool, unfilled *[]string) (why string) {
+func (m *Message) field(c catalog.Column, unfilled *[]string) (why string) {
 	if strings.HasPrefix(c.Name, "rkcy_") {
 		return "the prefix rkcy_ is reserved for the platform"
 	}
-	d := Described{Name: c.Name, Type: c.Type, Labels: c.Labels, ReadOnly: readOnly}
+	d := Described{Name: c.Name, Type: c.Type, Labels: c.Labels}
 	f := Field{Kind: kinds[c.Type], Optional: !c.NotNull}
 	if f.Kind == "" {
 		form, err := pgtype.FormOf(c.Type, c.Labels)
@@ -285,7 +263,7 @@ func (m *Message) field(c catalog.Column, readOnly bool, unfilled *[]string) (wh
 		*unfilled = append(*unfilled, c.Name)
 	}
 	f.Name = m.fieldName(c.Name)
-	if f.Name != c.Name || kinds[c.Type] == "" || c.Type == pgtype.Smallint || readOnly {
+	if f.Name != c.Name || kinds[c.Type] == "" || c.Type == pgtype.Smallint {
 		f.Columns = []Described{d}
 	}
 	m.Fields = append(m.Fields, f)

@@ -104,8 +104,5 @@ func (d Described) text(field string) string {
 	if d.TimeZone != "" {
 		parts = append(parts, "time_zone: "+strconv.Quote(d.TimeZone))
 	}
-	if d.ReadOnly {
-		parts = append(parts, "read_only: true")
-	}
 	return "{" + strings.Join(parts, ", ") + "}"
 }

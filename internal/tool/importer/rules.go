@@ -45,10 +45,10 @@ func applyRules(messages []Message, choices Choices) {
 }
 
 func (m *Message) use() catalog.Use {
-	u := catalog.Use{Table: m.Table.Table, Message: m.Name, ReadOnly: m.readOnly, InsertOnly: m.InsertOnly}
+	u := catalog.Use{Table: m.Table.Table, Message: m.Name, InsertOnly: m.InsertOnly}
 	for _, f := range m.Fields {
 		for _, c := range f.stored() {
-			u.Columns = append(u.Columns, storage.Column{Name: c.Name, Type: c.Type, Key: f.Key, ReadOnly: c.ReadOnly})
+			u.Columns = append(u.Columns, storage.Column{Name: c.Name, Type: c.Type, Key: f.Key})
 		}
 	}
 	return u

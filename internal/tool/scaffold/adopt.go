@@ -23,13 +23,13 @@ type table struct {
 	Path string
 	// Segments is "=**" if the key has several columns and thus spans several path segments, and otherwise empty.
 	Segments string
-	// Creates is false for a read-only table, and Reads for an insert-only table.
-	Creates, Reads bool
+	// Reads is false for an insert-only table.
+	Reads bool
 }
 
 // Updates reports whether the project's service has an update method.
 func (p *project) Updates() bool {
-	return slices.ContainsFunc(p.Tables, func(t table) bool { return t.Creates && t.Reads })
+	return slices.ContainsFunc(p.Tables, func(t table) bool { return t.Reads })
 }
 
 var (
@@ -40,8 +40,8 @@ var (
 // projectName returns the name in args or, if there is none, a name derived from that of the database.
 func projectName(args []string, source importer.Config) (string, error) {
 	if source.DSN == "" {
-		if len(source.Tables)+len(source.Without)+len(source.ReadOnly)+len(source.Accept) > 0 {
-			return "", errors.New("--table, --without, --read-only and --accept require --from")
+		if len(source.Tables)+len(source.Without)+len(source.Accept) > 0 {
+			return "", errors.New("--table, --without and --accept require --from")
 		}
 		return args[0], nil
 	}
@@ -80,7 +80,7 @@ func (p *project) adopt(ctx context.Context, source importer.Config, stdout io.W
 		key := m.Fields[0]
 		t := table{
 			Message: m.Name, Concern: codegen.ConcernName(m.Name), Key: key.Name, Path: m.Table.Name,
-			Creates: !m.ReadOnly(), Reads: !m.InsertOnly,
+			Reads: !m.InsertOnly,
 		}
 		if !plainPath.MatchString(t.Path) {
 			t.Path = t.Concern

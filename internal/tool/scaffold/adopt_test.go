@@ -20,9 +20,9 @@ import (
 )
 
 // besidePgbench has the kinds of tables that pgbench lacks: one whose path is reserved, with a composite key and a
-// unique column; one that is imported as read-only; and two that cannot be imported.
+// unique column; one with an omitted column; and two that cannot be imported.
 const besidePgbench = `
-CREATE TABLE region (id text PRIMARY KEY, name text NOT NULL, area point NOT NULL);
+CREATE TABLE region (id text PRIMARY KEY, name text NOT NULL, area point);
 INSERT INTO region VALUES ('n', 'North', '(0,0)');
 CREATE TABLE transactions (day date, n integer, receipt text NOT NULL UNIQUE, region text REFERENCES region, PRIMARY KEY (day, n));
 INSERT INTO transactions VALUES ('2026-01-02', 1, 'r1', 'n');
@@ -55,7 +55,7 @@ func TestNewFromDatabase(t *testing.T) {
 	if _, made := os.Stat(dir); err == nil || !strings.Contains(err.Error(), "shape is not imported") || !errors.Is(made, os.ErrNotExist) {
 		t.Fatalf("with a table that cannot be imported: %v; the directory: %v", err, made)
 	}
-	must(execute(t, []string{"new", "bench", "--read-only", "region"}, flags))
+	must(execute(t, []string{"new", "bench", "--without", "region.area"}, flags))
 	env := []string{"GOFLAGS=-mod=mod -ldflags=-w", "RKCY_POSTGRES_DSN=", "RKCY_KAFKA_BOOTSTRAP="}
 	if out := inProject(t, dir, env, "gofmt", "-l", "."); out != "" {
 		t.Errorf("not formatted: %s", out)

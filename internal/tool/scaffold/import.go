@@ -55,8 +55,8 @@ func newGuard() *cobra.Command {
 		Long: `Protect imported tables from writes by programs other than the platform. The command
 creates a trigger on each imported table that rejects such writes. Other programs can still
 read the tables. They can also still update any column that you passed to "rkcy import" with
---without or --read-only. Run the command again after adding a partition, so that it cannot
-be truncated. To remove the triggers, run "rkcy eject".
+--without. Run the command again after adding a partition, so that it cannot
+be truncated. To remove the triggers, run the application's "db eject".
 
 The triggers recognize the platform's storage workers by the PostgreSQL session variable
 rkcy.writer. This stops accidental writes, but another program could set the variable too.
@@ -86,8 +86,6 @@ func tableFlags(cmd *cobra.Command, cfg *importer.Config) {
 		"`NAME` of a table to import, optionally qualified as SCHEMA.TABLE; repeat the flag for each table")
 	flags.StringArrayVar(&cfg.Without, "without", nil,
 		"`TABLE.COLUMN` to exclude from the import; the platform neither reads nor changes it")
-	flags.StringArrayVar(&cfg.ReadOnly, "read-only", nil, "`TABLE.COLUMN` that other programs continue to write and "+
-		"the platform only reads; give just TABLE to cover all its columns")
 	flags.StringArrayVar(&cfg.Accept, "accept", nil, "`NAME` of a trigger, constraint, index or other feature that "+
 		"the platform cannot enforce; import the table anyway, and leave it to your handlers to comply with that rule")
 }

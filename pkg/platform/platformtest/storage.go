@@ -48,11 +48,6 @@ func (memory) Scan(context.Context, pg.ListRequest, pgtype.Selection, func(strin
 	return sink.Position{}, errLists()
 }
 
-// Changed implements processor.Follower.
-func (memory) Changed(context.Context, string) (map[string][]string, string, error) {
-	return map[string][]string{}, "", nil
-}
-
 // Read implements node.Target.
 func (memory) Read(context.Context, bool, func(postgres.Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL; set Config.DSN to platformtest.Database(t)")
@@ -163,14 +158,6 @@ func (o outage) ScanInstanceKeys(ctx context.Context, concern string, add func([
 		return err
 	}
 	return o.Target.ScanInstanceKeys(ctx, concern, add)
-}
-
-// Changed implements processor.Follower.
-func (o outage) Changed(ctx context.Context, since string) (map[string][]string, string, error) {
-	if err := o.check(); err != nil {
-		return nil, "", err
-	}
-	return o.Target.Changed(ctx, since)
 }
 
 // CheckSchema implements node.Target.

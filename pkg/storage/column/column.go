@@ -52,13 +52,6 @@ func (c *Codec) Decode(row []any) (proto.Message, error) { return c.codec.Decode
 // Fit panics if the message's options are invalid, which the generator checks.
 func Fit(of proto.Message) func(effective time.Time, m proto.Message) error { return pgtype.Fit(of) }
 
-// Keep returns a function that enforces read-only columns. The function resets each read-only field
-// of the new state (after) to its value in the previous state (before), and returns an error for
-// the first field that differed. A nil message means that the instance does not exist; if all
-// columns are read-only, creating or deleting an instance is also an error. Errors are of type
-// *txn.Error, with errcode.FailedPrecondition and, for a modified field, a detail that names it.
-func Keep(of proto.Message) func(after, before proto.Message) error { return pgtype.Keep(of) }
-
 // CheckDelete returns an error with errcode.FailedPrecondition if the message has the option
 // referenced_by. It stands in for a missing ValidateDelete method.
 func CheckDelete(m proto.Message) error { return pgtype.CheckDelete(m) }

@@ -596,10 +596,6 @@ type Column struct {
 	// The value to use if a string field is empty. For an unset Timestamp field, "now" selects the
 	// transaction's effective time.
 	Default string `protobuf:"bytes,5,opt,name=default,proto3" json:"default,omitempty"`
-	// Another program owns the column. The platform reads it and picks up changes within a second. A
-	// command that changes it is rejected, although create sets its initial value. If every column
-	// except the key is read-only, only the other program may insert and delete rows.
-	ReadOnly bool `protobuf:"varint,6,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// The IANA time zone, such as America/New_York, whose local time the default "now" stores in a
 	// column of type timestamp without time zone. Defaults to UTC.
 	TimeZone      string `protobuf:"bytes,7,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
@@ -670,13 +666,6 @@ func (x *Column) GetDefault() string {
 		return x.Default
 	}
 	return ""
-}
-
-func (x *Column) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
 }
 
 func (x *Column) GetTimeZone() string {
@@ -1416,14 +1405,13 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\tSizeLimit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06column\x18\x02 \x03(\tR\x06column\x12\x1b\n" +
-	"\tmax_bytes\x18\x03 \x01(\rR\bmaxBytes\"\xb7\x01\n" +
+	"\tmax_bytes\x18\x03 \x01(\rR\bmaxBytes\"\x9a\x01\n" +
 	"\x06Column\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x16\n" +
 	"\x06labels\x18\x03 \x03(\tR\x06labels\x12\x19\n" +
 	"\bnot_null\x18\x04 \x01(\bR\anotNull\x12\x18\n" +
 	"\adefault\x18\x05 \x01(\tR\adefault\x12\x1b\n" +
-	"\tread_only\x18\x06 \x01(\bR\breadOnly\x12\x1b\n" +
 	"\ttime_zone\x18\a \x01(\tR\btimeZone\"x\n" +
 	"\x06Unique\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +

@@ -3343,9 +3343,6 @@ type Instance struct {
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
 	// Starts at 1 and increases with every committed change; 0 if the instance does not exist.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Distinguishes the instance from earlier ones with the same key. Set only if the platform has
-	// created the instance, and other programs own some of its columns.
-	Incarnation uint64 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// If the instance does not exist, the last version that an instance with its key has had, or 0. The next one
 	// continues from there, so a version never denotes two states. It is not kept for the entries of indexes.
 	DeletedVersion uint64 `protobuf:"varint,5,opt,name=deleted_version,json=deletedVersion,proto3" json:"deleted_version,omitempty"`
@@ -3393,13 +3390,6 @@ func (x *Instance) GetValue() []byte {
 func (x *Instance) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
-	}
-	return 0
-}
-
-func (x *Instance) GetIncarnation() uint64 {
-	if x != nil {
-		return x.Incarnation
 	}
 	return 0
 }
@@ -5616,11 +5606,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"RequestSet\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x14\n" +
-	"\x05floor\x18\x02 \x01(\x04R\x05floor\"\x85\x01\n" +
+	"\x05floor\x18\x02 \x01(\x04R\x05floor\"c\n" +
 	"\bInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\x12'\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
 	"\x0fdeleted_version\x18\x05 \x01(\x04R\x0edeletedVersion\"\xbd\x03\n" +
 	"\x04Lock\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +

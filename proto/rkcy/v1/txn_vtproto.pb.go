@@ -1086,7 +1086,6 @@ func (m *Instance) CloneVT() *Instance {
 	}
 	r := new(Instance)
 	r.Version = m.Version
-	r.Incarnation = m.Incarnation
 	r.DeletedVersion = m.DeletedVersion
 	if rhs := m.Value; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
@@ -3447,9 +3446,6 @@ func (this *Instance) EqualVT(that *Instance) bool {
 		return false
 	}
 	if this.Version != that.Version {
-		return false
-	}
-	if this.Incarnation != that.Incarnation {
 		return false
 	}
 	if this.DeletedVersion != that.DeletedVersion {
@@ -7297,12 +7293,6 @@ func (m *Instance) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x28
 	}
-	if m.Incarnation != 0 {
-		i -= 8
-		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Incarnation))
-		i--
-		dAtA[i] = 0x21
-	}
 	if m.Version != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Version))
 		i--
@@ -10226,9 +10216,6 @@ func (m *Instance) SizeVT() (n int) {
 	}
 	if m.Version != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Version))
-	}
-	if m.Incarnation != 0 {
-		n += 9
 	}
 	if m.DeletedVersion != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.DeletedVersion))
@@ -17965,16 +17952,6 @@ func (m *Instance) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
-		case 4:
-			if wireType != 1 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Incarnation", wireType)
-			}
-			m.Incarnation = 0
-			if (iNdEx + 8) > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Incarnation = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
-			iNdEx += 8
 		case 5:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field DeletedVersion", wireType)

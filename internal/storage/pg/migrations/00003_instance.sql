@@ -6,8 +6,6 @@ CREATE TABLE rkcy_instance (
     key     text        NOT NULL,
     version bigint      NOT NULL,
     time    timestamptz NOT NULL,
-    -- Instance.incarnation. Other tables with read-only columns have entries for the sake of this column.
-    incarnation bigint  NOT NULL DEFAULT 0,
     PRIMARY KEY (concern, key)
 );
 

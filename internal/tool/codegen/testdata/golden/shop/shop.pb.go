@@ -26,11 +26,10 @@ const (
 
 // Stock is a row of table stock.
 type Stock struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Amount int32                  `protobuf:"varint,2,opt,name=amount,proto3" json:"amount,omitempty"`
-	// An admin tool goes on to set it.
-	Price         int32 `protobuf:"varint,3,opt,name=price,proto3" json:"price,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Amount        int32                  `protobuf:"varint,2,opt,name=amount,proto3" json:"amount,omitempty"`
+	Price         int32                  `protobuf:"varint,3,opt,name=price,proto3" json:"price,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -255,11 +254,11 @@ var File_shop_shop_proto protoreflect.FileDescriptor
 
 const file_shop_shop_proto_rawDesc = "" +
 	"\n" +
-	"\x0fshop/shop.proto\x12\vgolden.shop\x1a\x15rkcy/v1/options.proto\"\xb1\x01\n" +
+	"\x0fshop/shop.proto\x12\vgolden.shop\x1a\x15rkcy/v1/options.proto\"\x9e\x01\n" +
 	"\x05Stock\x12!\n" +
 	"\x02id\x18\x01 \x01(\tB\x11\xaa\x86\x19\r\b\x01J\t\x12\aintegerR\x02id\x12\x16\n" +
-	"\x06amount\x18\x02 \x01(\x05R\x06amount\x12'\n" +
-	"\x05price\x18\x03 \x01(\x05B\x11\xaa\x86\x19\rJ\v\x12\ainteger0\x01R\x05price:D\xa2\x86\x19@\n" +
+	"\x06amount\x18\x02 \x01(\x05R\x06amount\x12\x14\n" +
+	"\x05price\x18\x03 \x01(\x05R\x05price:D\xa2\x86\x19@\n" +
 	"\n" +
 	"shop_stock\x12\x05stock \x01*\x04shop2#\n" +
 	"\x12stock_amount_check\x12\r(amount >= 0)\"\x9d\x01\n" +

@@ -169,8 +169,7 @@ func NewStock(h StockHandler) concern.Definition {
 				},
 			},
 		},
-		Fit:  column.Fit(new(Stock)),
-		Keep: column.Keep(new(Stock)),
+		Fit: column.Fit(new(Stock)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Stock) error
@@ -211,7 +210,7 @@ func StockMapping() storage.Mapping {
 		Columns: []storage.Column{
 			{Name: "id", Type: column.Integer, Key: true, Text: true},
 			{Name: "amount", Type: column.Integer, NotNull: true},
-			{Name: "price", Type: column.Integer, NotNull: true, ReadOnly: true},
+			{Name: "price", Type: column.Integer, NotNull: true},
 		},
 		New:    newMessage,
 		Encode: codec.Encode,

@@ -24,8 +24,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The platform appends to a table without a key, and needs no defaults in a table that it only reads.
-func TestInsertOnlyAndReadOnlyTables(t *testing.T) {
+// The platform appends to a table without a key.
+func TestInsertOnlyTable(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -36,29 +36,24 @@ func TestInsertOnlyAndReadOnlyTables(t *testing.T) {
 	conn, err := pgx.Connect(ctx, dsn)
 	must(err)
 	defer func() { _ = conn.Close(context.Background()) }()
-	_, err = conn.Exec(ctx, `CREATE TABLE history (id integer NOT NULL, note varchar(5)); INSERT INTO history VALUES (1, 'old');
-		CREATE TABLE item (id text PRIMARY KEY, name text NOT NULL, secret text NOT NULL, area point NOT NULL)`)
+	_, err = conn.Exec(ctx, `CREATE TABLE history (id integer NOT NULL, note varchar(5)); INSERT INTO history VALUES (1, 'old')`)
 	must(err)
 	must(os.WriteFile(filepath.Join(dir, "go.mod"), []byte("module example.com/shop\n"), 0o600))
-	cfg := Config{DSN: dsn, Dir: dir, Out: "shop.proto", Tables: []string{"history", "item"}, Verify: true}
-	cfg.ReadOnly, cfg.Without = []string{"item"}, []string{"item.secret"}
+	cfg := Config{DSN: dsn, Dir: dir, Out: "shop.proto", Tables: []string{"history"}, Verify: true}
 	must(cfg.Run(ctx, io.Discard))
 	concerns, err := Load(ctx, dir, filepath.Join(dir, cfg.Out))
 	must(err)
 	history := concerns[0].Mapping
 	_, err = pg.Migrate(ctx, dsn, nil, nil)
 	must(err)
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{history, concerns[1].Mapping}, LoadTimeout: time.Minute})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{history}, LoadTimeout: time.Minute})
 	must(err)
 	defer target.Close()
 	draft, err := target.Draft(ctx)
 	must(err)
-	if strings.Count(draft, "ALTER TABLE") > strings.Count(draft, "ENABLE ALWAYS TRIGGER") || strings.Contains(draft, "by hand") {
+	if draft != "" {
 		t.Errorf("the draft changes an imported table:\n%s", draft)
 	}
-	up, _, _ := strings.Cut(draft, "-- +goose Down")
-	_, err = conn.Exec(ctx, up)
-	must(err)
 	must(target.CheckSchema(ctx))
 
 	// The key a is reused, and the database rejects the row of b at first.
