@@ -37,7 +37,6 @@ type runFlags struct {
 	dataDir   string
 	kafkaAddr string
 	readyFile string
-	seedFile  string
 	runner    string
 	session   time.Duration
 	insecure  bool
@@ -144,8 +143,6 @@ accepted and then exits. On the second, it exits immediately.`,
 	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess},
 		cobra.ShellCompDirectiveNoFileComp))
 	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write the addresses of all servers to this file as JSON")
-	flags.StringVar(&f.seedFile, "seed-file", "", "create initial data by sending the requests in this file at startup. "+
-		"Each line is a JSON object such as\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
 	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout,
 		"how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
 	return cmd
@@ -188,10 +185,6 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		return err
 	}
 	gossip, err := f.cluster.config()
-	if err != nil {
-		return err
-	}
-	seeds, err := readSeeds(app, f.seedFile)
 	if err != nil {
 		return err
 	}
@@ -280,7 +273,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		defer func() { _ = lock.Close() }()
 	}
 	s := serveConfig{
-		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, serversPath: note, role: strings.Join(f.roles.names, ","),
+		app: app, cfg: cfg, flags: f, out: out, serversPath: note, role: strings.Join(f.roles.names, ","),
 		node: node.Config{
 			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
 			DevTokens: tokens, Cluster: gossip, SessionTimeout: f.session, Logger: logger,
@@ -367,7 +360,6 @@ type serveConfig struct {
 	app   node.Application
 	cfg   platformfile.Config
 	flags runFlags
-	seeds []seed
 	node  node.Config
 	out   io.Writer
 	// serversPath is the path of an embedded run's serversFile, or "" without --embedded.
@@ -413,7 +405,7 @@ func serve(ctx context.Context, s serveConfig) error {
 	}
 	t.SetReady(true)
 	defer context.AfterFunc(ctx, func() { t.SetReady(false) })()
-	if err := s.announce(ctx, Addresses{
+	if err := s.announce(Addresses{
 		HTTP: n.HTTPAddr(), GRPC: n.GRPCAddr(), Portal: n.PortalAddr(), PortalGRPC: n.PortalGRPCAddr(), Metrics: t.Addr(),
 	}); err != nil {
 		stop()
@@ -422,13 +414,9 @@ func serve(ctx context.Context, s serveConfig) error {
 	return <-done
 }
 
-// announce completes the startup. It sends the requests of the seed file, if any, to the edge. It then
-// writes the addresses to the ready file and to an embedded run's serversFile, if those paths are set, and
-// prints them in the "ready" line.
-func (s *serveConfig) announce(ctx context.Context, at Addresses) error {
-	if err := sendSeeds(ctx, s.app, at.GRPC, s.seeds); err != nil {
-		return err
-	}
+// announce completes the startup. It writes the addresses to the ready file and to an embedded run's serversFile, if
+// those paths are set, and prints them in the "ready" line.
+func (s *serveConfig) announce(at Addresses) error {
 	at.Kafka, at.PID, at.encrypted = s.cfg.GetKafka().GetBootstrap(), os.Getpid(), s.cfg.Encrypts()
 	if r := s.node.Roles; r.Processor || r.Storage || r.Portal {
 		at.Postgres = s.cfg.Primary().GetDsn()

@@ -105,7 +105,7 @@ func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	if first := children[0]; first.role == rolePortal {
 		at.Portal, at.PortalGRPC = portalAddr(first.readyFields), first.readyFields["portal_grpc"]
 	}
-	if err := s.announce(ctx, at); err != nil {
+	if err := s.announce(at); err != nil {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // an interrupt is not an error
 		}

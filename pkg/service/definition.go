@@ -17,7 +17,7 @@ type Definition struct {
 	Register func(grpc.ServiceRegistrar, txn.Runner)
 	// Functions lists the service's transaction functions and saga functions.
 	Functions []txn.Function
-	// Descriptor describes the service. The "edge …" commands and seed files call the methods of the
+	// Descriptor describes the service. The "edge …" commands call the methods of the
 	// application's first service that has one.
 	Descriptor protoreflect.ServiceDescriptor
 	// OpenAPI is the service's OpenAPI document, or nil. The edge serves it, and the help of the "edge …"

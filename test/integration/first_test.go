@@ -72,17 +72,18 @@ func TestServersCommandLine(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	seeds := filepath.Join(t.TempDir(), "seeds")
-	if err := os.WriteFile(seeds, []byte(`# three players
-{"rpc":"CreatePlayer","request":{"player":{"id":"p1","username":"anna"}}}
-{"rpc":"CreatePlayer","request":{"player":{"id":"p2","username":"bert"}}}
-{"rpc":"CreatePlayer","request":{"player":{"id":"p3","username":"carl"}}}
+	if err := os.WriteFile(seeds, []byte(`
+{"method":"CreatePlayer","body":{"player":{"id":"p1","username":"anna"}}}
+{"method":"CreatePlayer","body":{"player":{"id":"p2","username":"bert"}}}
+{"method":"CreatePlayer","body":{"player":{"id":"p3","username":"carl"}}}
 `), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	p := s.start("--seed-file", seeds)
+	p := s.start()
 	edge := func(args ...string) result {
 		return rpg(t, []string{"RPG_EDGE=" + p.at.GRPC}, append([]string{"edge"}, args...)...)
 	}
+	edge("batch", "-f", seeds).want(t, 0)
 	edge("read", "player", "id=p2").want(t, 0, "bert")
 	edge("update", "player", "id=p1", "active=true").want(t, 0, "active:    true", "anna")
 	edge("create", "character", "id=c1", "player_id=p1", "fullname=Anna the Able", "currency.gold=10").want(t, 0, "gold:")
@@ -100,9 +101,10 @@ func TestServersCommandLine(t *testing.T) {
 		}
 		return err
 	})
-	// Applying the seed file again leaves existing players unchanged, and recreates deleted ones.
+	// Sending the file again leaves existing players unchanged, and recreates deleted ones.
 	p.stop()
-	p = s.start("--seed-file", seeds)
+	p = s.start()
+	edge("batch", "-f", seeds).want(t, 3, "2 of 3 requests failed")
 	edge("read", "player", "id=p1").want(t, 0, "active:     true")
 	edge("read", "player", "id=p3").want(t, 0, "carl")
 	p.stop()

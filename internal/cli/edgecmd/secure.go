@@ -63,11 +63,6 @@ func (c Config) variable(name string) string {
 	return strings.TrimSuffix(c.env(), "EDGE") + name
 }
 
-// Dial opens a connection to an edge, taking TLS settings and credentials from the environment.
-// addr may be a comma-separated list: the connection uses the first reachable address and fails
-// over to the others.
-func Dial(cfg Config, addr string) (*grpc.ClientConn, error) { return dial(addr, cfg.withDefaults()) }
-
 func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
 	s := secure{}
 	if cfg.secure != nil {
