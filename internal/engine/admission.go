@@ -75,15 +75,16 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	}
 }
 
-// acquire gets an admitted visit its instance. The load precedes the lock, so that no transaction queues behind one
-// that waits for the database.
+// acquire gets an admitted visit its instance. The load precedes the lock, so that the instance is not locked while
+// the database is read.
 func (x *executor) acquire(p *partition, v *rkcyv1.Visit, kind protocol.Kind, write bool) {
 	fetches, needed := x.loads.request(p, v, kind)
 	switch {
 	case len(fetches) > 0:
 		x.awaitLoads(p, v, fetches, needed)
 	case kind.Needed == nil, x.env.cfg.locksOff:
-		// The function has yet to name an instance. Its run checks the locks of those that it calls.
+		// A function that has yet to name an instance, or a saga between its steps, has nothing to lock. A run checks
+		// the locks of the instances that it calls. (Flags that end in Off are the simulation's negative controls.)
 		x.visit(p, v)
 	default:
 		x.requestLock(p, v, kind.Needed, write)
@@ -124,7 +125,7 @@ func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, n
 
 // resumeLoaded continues a visit that has waited for the database.
 func (x *executor) resumeLoaded(w *loadWaiter) {
-	if w.removed { // it has expired or been cancelled since its load ended
+	if w.removed { // meanwhile it has expired or been cancelled, or its partition has been given up
 		return
 	}
 	w.remove()
@@ -160,6 +161,7 @@ func yieldsToOutcomeLimit(p *partition, v *rkcyv1.Visit) bool {
 	if protocol.CanShed(v) {
 		return !deletesUnflushed(p, v)
 	}
+	// The deletion may be the one that unblocks the database. Only its first partition can tell, and has admitted it.
 	return !protocol.HasEffects(v) && v.GetTxn().GetCall().GetCommand() != txn.CommandDelete
 }
 
@@ -207,9 +209,11 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, target *rkcyv1.Ste
 // awaitLock queues a visit for a lock, or sheds it if too many are waiting.
 func (x *executor) awaitLock(p *partition, v *rkcyv1.Visit, key string, write bool) {
 	// A transaction with locks or effects may exceed the limits. Shedding it would waste the work that it has done.
-	if err := x.env.checkRoomToWait(p, key); err != nil && protocol.CanShed(v) {
-		x.fail(p, v, driver.Shed, err)
-		return
+	if protocol.CanShed(v) {
+		if err := x.env.checkRoomToWait(p, key); err != nil {
+			x.fail(p, v, driver.Shed, err)
+			return
+		}
 	}
 	x.env.stats.LockWaits++
 	s := x.enqueue(p, &locktable.Waiter{Visit: v, Key: key, Write: write})
@@ -327,7 +331,7 @@ func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
 // the visit's commands has become read-only or has stopped being read-only.
 func accessChanged(p *partition, w *locktable.Waiter) bool {
 	write, err := p.concern.writes(w.Visit, protocol.KindOf(w.Visit))
-	return err == nil && write != w.Write
+	return err == nil && write != w.Write // if the command is gone, the run reports that
 }
 
 // expireWaiters rejects the waiters whose deadline has passed, until the batch is full.

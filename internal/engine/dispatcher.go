@@ -153,6 +153,7 @@ func (d *dispatcher) needsLog(m *message, wait bool) bool {
 	// Attempts are counted by transaction id, and a request that dies with its edge comes back under another id. While
 	// the engine looks for the cause of crashes, a request must therefore be in the log before it runs.
 	suspected := d.executor.crashes.wary && m.visit != nil
+	// The log may hold a marker or an outcome whose transaction the client has already seen end.
 	overtakes := d.wouldOvertake(m) && !d.env.cfg.overtakingOff
 	return wait || suspected || overtakes
 }
@@ -174,7 +175,9 @@ func (d *dispatcher) leave() {
 func (d *dispatcher) accept(m *message) bool {
 	p := m.part
 	v, lost := duplicate, (*gap)(nil)
-	if !m.duplicate { // the decoder has missed any duplicate of a message that was still queued
+	// A known duplicate was not decoded, so its verdict stands even if its number has since been evicted. The decoder
+	// cannot know the duplicates of messages that were still queued.
+	if !m.duplicate {
 		v, lost = p.inbound.receive(&m.record, maxEdges, maxRanges)
 	}
 	if v == duplicate {

@@ -125,7 +125,7 @@ func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (s
 // and releases its locks. A repeated marker does nothing. resolveLocks returns false if the batch has
 // filled up during a commit; the remaining locks then stay until the marker is applied again.
 func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
-	if m.GetEndsTurns() { // the marker of an attempt that restarts lacks the flag, because its transaction keeps its turns
+	if m.GetEndsTurns() { // the markers of restartInTurn lack the flag, because that transaction keeps its turns
 		p.locks.EndTurns(txn.ID(m.GetTxnId()), m.GetAttempt(), func(s *locktable.Entry) { x.scheduleWake(p, s) })
 	}
 	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Entry) bool {

@@ -212,7 +212,7 @@ func (r *run) run() function.Outcome {
 // abort returns the outcome for an error that ends the unit and that its function cannot handle. If the error is a
 // constraint violation, a saga can handle it like any other error of the unit.
 func (r *run) abort(err *txn.Error) function.Outcome {
-	// Only the steps that the model has added have an owner.
+	// Only added steps have an owner: those of the model, and the claim of a scheduled call.
 	isViolation := func(s *rkcyv1.Step) bool { return s.GetOwner() != "" && s.GetResult().GetError() != nil }
 	if slices.ContainsFunc(r.v.GetSteps(), isViolation) {
 		return function.Outcome{State: function.Failed, Err: err}
@@ -260,7 +260,7 @@ func (r *run) runFunction() function.Outcome {
 	r.watch = runner.beginFunction(r.v, r.unit)
 	out := r.x.env.cfg.Functions.Run(r.v, r)
 	r.unwatch()
-	if r.diverged { // the function may have ignored the error that Call returned
+	if r.diverged { // the error of Call has made the run Invalid, but a mismatch deserves another attempt
 		out.State = function.Diverged
 	}
 	runner.functionFinished(r.p, r.v, r.unit, out)

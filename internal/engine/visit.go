@@ -134,7 +134,7 @@ func (x *executor) suspend(r *run) {
 		x.reject(p, v, err) // this also releases the locks that the loop has taken
 		return
 	}
-	// The number identifies the visit in state records, and 0 means that the attempt has not begun. It must therefore
+	// The number identifies the visit in state records, and 0 would make it look like a first visit. It must therefore
 	// grow even if no call has run.
 	v.Visit += max(r.visits(), 1)
 	x.forward(p, v)
