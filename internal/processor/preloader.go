@@ -190,8 +190,10 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	}
 	// A read that runs into its full timeout opens the loader's circuit breaker, which fails the loads of transactions.
 	// One that was given less than half of it proves nothing about the database.
-	ctx, cancel := context.WithTimeout(ctx, pl.p.cfg.LoadTimeout/3)
+	timeout := pl.p.cfg.LoadTimeout / 3
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	began := time.Now()
 	rows, err := pl.p.cfg.Loader.LoadWithDeleted(ctx, concern, missing, nil)
 	if err != nil && rows == nil { // unreadable rows are reported when a transaction needs them
 		return nil, err
@@ -200,7 +202,11 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	for key, row := range rows {
 		size += int(cache.SizeOf(key, row))
 	}
-	pl.rows = max(min(len(missing)*preloadBytes/size, 2*pl.rows, maxPreloadRows), 1)
+	// On a slow database, queries that kept doubling would run into their timeout, and start the scan over each time.
+	if time.Since(began) < timeout/3 {
+		pl.rows *= 2
+	}
+	pl.rows = max(min(len(missing)*preloadBytes/size, pl.rows, maxPreloadRows), 1)
 	for tp, some := range offers {
 		for i := range some {
 			some[i].Instance = rows[some[i].Key]

@@ -4,6 +4,9 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
+	"weak"
 
 	"google.golang.org/protobuf/proto"
 
@@ -92,4 +95,38 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 	if n, _, _ := copies["small"].Size(); n < changed {
 		t.Errorf("the small table has %d instances, want at least the %d that have changed", n, changed)
 	}
+}
+
+// slowRows is a database that takes 10 ms for each row.
+type slowRows struct{ *memoryDatabase }
+
+func (d slowRows) LoadWithDeleted(
+	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
+	time.Sleep(time.Duration(len(keys)) * 10 * time.Millisecond)
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	return d.memoryDatabase.LoadWithDeleted(ctx, concern, keys, deleted)
+}
+
+func TestPreloadKeepsQueriesShortOnSlowDatabase(t *testing.T) {
+	keys := numberedKeys("k", 2000)
+	db := sizedTables{newMemoryDatabase(), map[string][]string{"list": keys}}
+	db.insert(t, keys...)
+	cfg := (&rig{t: t, cfg: kafkatest.Config(t), prefix: "rig", partitions: 1}).config(0)
+	cfg.Loader, cfg.Tables, cfg.LoadTimeout, cfg.CacheBytes = slowRows{db.memoryDatabase}, db, 2*time.Second, 1<<20
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tp := record.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
+	p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
+	p.preloader.done = map[record.TopicPartition]weak.Pointer[cache.View]{}
+	synctest.Test(t, func(t *testing.T) {
+		err := p.preloader.preload(t.Context(), cfg.Concerns[0], cfg.CacheBytes)
+		if n := p.standby.status().Instances; err != nil || n != len(keys) {
+			t.Errorf("one scan has loaded %d of %d rows (%v)", n, len(keys), err)
+		}
+	})
 }
