@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"math"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,7 +46,7 @@ func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	return true
 }
 
-// update discards the filters of the Concerns whose stamps have changed, and the rows that were only preloaded.
+// update discards the filters of the Concerns whose stamps have changed.
 func (k *keyFilters) update(stamps map[string]string) {
 	for name, stamp := range k.stamps {
 		if stamps[name] == stamp {
@@ -56,12 +54,6 @@ func (k *keyFilters) update(stamps map[string]string) {
 		}
 		k.discard(name)
 		delete(k.dueMs, name)
-		// A migration may have updated them, and their next write would undo that.
-		for _, p := range k.env.sorted {
-			if p.concern.Name() == name {
-				p.instances.DropUnused(math.MaxInt64)
-			}
-		}
 	}
 	k.stamps = stamps
 }

@@ -300,17 +300,3 @@ func TestTableThatIsTooLargeGetsNoFilter(t *testing.T) {
 		t.Error("the filter has exceeded its limit, or the table is scanned again soon")
 	}
 }
-
-// A migration that updates a table must not be undone on the rows that were only preloaded.
-func TestChangedStampDropsPreloadedRows(t *testing.T) {
-	x := newTable(t)
-	e, instances := x.engines["alpha"].engine, x.part("alpha").instances
-	instances.Preload("unused", x.database.rows["alpha/k0"])
-	instances.Load("used", x.database.rows["alpha/k1"])
-	for _, stamp := range []string{"1", "1", "2"} {
-		e.loader.filters.update(map[string]string{"alpha": stamp})
-		if instances.Has("unused") != (stamp == "1") || !instances.Has("used") {
-			t.Errorf("with stamp %s, %d instances are cached", stamp, instances.Len())
-		}
-	}
-}

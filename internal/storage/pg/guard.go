@@ -14,7 +14,7 @@ const (
 	// tables that were created for the platform. Imported tables, which predate the platform, use guardFunction
 	// instead.
 	ownGuard = "rkcy_write_guard"
-	// migrationClient is the application_name of migration sessions, whose writes ownGuard allows.
+	// migrationClient is the application_name of migration sessions, whose inserts ownGuard allows.
 	// Migrations do not use guardSetting, because a connection pooler does not preserve it across
 	// transactions. A pooler can leak the name to clients that set none, so ownGuard honors it only while migrationLock
 	// is held.
@@ -32,7 +32,12 @@ BEGIN
     IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' THEN
         IF current_setting('application_name') = '` + migrationClient + `' THEN
             IF NOT pg_try_advisory_xact_lock_shared(` + migrationLock + `) THEN
-                RETURN NULL;
+                IF TG_OP = 'INSERT' THEN
+                    RETURN NULL;
+                END IF;
+                RAISE EXCEPTION 'running processors would not notice this % of table %, and would write the old rows back; ` +
+		`use a job, or stop all processors and begin the migration with SET LOCAL ` + guardSetting + ` = ''on''', TG_OP, TG_TABLE_NAME
+                    USING ERRCODE = 'object_in_use';
             END IF;
         END IF;
         RAISE EXCEPTION '% of table % is reserved for the Concern %; ` +

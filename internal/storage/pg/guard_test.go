@@ -65,10 +65,20 @@ func TestGuardRejectsOtherPrograms(t *testing.T) {
 	wantGuarded(t, target, "DELETE FROM first", true)
 
 	files := migrations(mappings)
-	files["00002_data.sql"] = &fstest.MapFile{
-		Data: []byte("-- +goose Up\nUPDATE first SET flag = true;\nALTER TABLE first ALTER \"order\" TYPE bigint, DROP big;\n"),
+	// Processors and standbys hold the rows in memory, so a migration must not change them by accident.
+	for _, sql := range []string{"UPDATE first SET flag = true;", "DELETE FROM own_word;", "TRUNCATE first;"} {
+		files["00002_data.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up\n" + sql)}
+		if _, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err == nil || !strings.Contains(err.Error(), "use a job") {
+			t.Errorf("a migration with %q: %v, want a refusal that names the remedy", sql, err)
+		}
 	}
-	files["00003_more.sql"] = &fstest.MapFile{Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nDELETE FROM own_word;\n")}
+	files["00002_data.sql"] = &fstest.MapFile{Data: []byte(`-- +goose Up
+SET LOCAL rkcy.writer = 'on';
+UPDATE first SET flag = true;
+ALTER TABLE first ALTER "order" TYPE bigint, DROP big;`)}
+	files["00003_more.sql"] = &fstest.MapFile{
+		Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nINSERT INTO own_word SELECT * FROM own_word;\n"),
+	}
 	if applied, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err != nil || len(applied) != 2 {
 		t.Errorf("applied %v, want both migrations (%v)", applied, err)
 	}
