@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// loadQueries limits a tracker's concurrent queries, because a processor's loads may use the same connections.
+	// loadQueries limits a tracker's concurrent queries, because plain lists use the same connections.
 	loadQueries = 2
 	// A load fails after between minHidden and twice as many rows that a custom rule hides. The limit is random, so
 	// that the failure does not reveal an exact count.

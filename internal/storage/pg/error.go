@@ -36,6 +36,9 @@ const (
 	exclusionViolation  = "23P01"
 )
 
+// queryCanceled is the SQLSTATE of a statement that has timed out, or that an operator has canceled.
+const queryCanceled = "57014"
+
 // classify categorizes an error by its SQLSTATE. An error that did not come from the server means
 // that the server is unreachable.
 func classify(err error) class {
@@ -44,7 +47,7 @@ func classify(err error) class {
 		return classUnavailable
 	}
 	switch e.Code {
-	case "57014", // cancelled: by us after a time-out, or by an operator
+	case queryCanceled,
 		"55P03", // lock not available
 		"0A000": // the cached plan no longer fits, after a migration
 		return classRetry

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -43,7 +44,7 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	var page *Page
 	var count uint64
 	read := func(db querier) error {
-		work := q.preamble(t)
+		work := q.preamble(t, in)
 		if in.Extent {
 			work.Queue("SELECT count(*) FROM " + nameOf(tbl.mapping)).QueryRow(func(row pgx.Row) error { return row.Scan(&count) })
 		}
@@ -56,10 +57,15 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	case in.Complete:
 		err = t.Read(ctx, true, func(tx pgx.Tx) error { return read(tx) })
 	case tbl.several() || q.scope.inexact: // several queries must read from one snapshot
-		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
+		err = pgx.BeginTxFunc(ctx, t.queries, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
 			func(tx pgx.Tx) error { return read(tx) })
 	default:
-		err = read(t.pool)
+		err = read(t.queries)
+	}
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == queryCanceled && !in.Complete {
+		return nil, txn.Errorf(errcode.DeadlineExceeded,
+			"the database has canceled the list, which may take at most %v; use a simpler filter or one that has an index, "+
+				"or try again when the database is less busy", t.cfg.ListTimeout).With(errdetail.Field, "filter")
 	}
 	if err != nil {
 		return nil, listError(in, err)
@@ -75,7 +81,7 @@ func (t *table) plan(ctx context.Context, target *Target, in ListRequest) (q *li
 	if q, err = t.query(in); err != nil {
 		return nil, "", err
 	}
-	if missing, err = target.scans.missing(ctx, target.pool, q); err != nil {
+	if missing, err = target.scans.missing(ctx, target.queries, q); err != nil {
 		return nil, "", listError(in, err)
 	}
 	if missing != "" && !in.Slow {
@@ -85,9 +91,12 @@ func (t *table) plan(ctx context.Context, target *Target, in ListRequest) (q *li
 }
 
 // preamble returns the settings and checks that must precede the query in its transaction.
-func (q *listQuery) preamble(target *Target) *pgx.Batch {
+func (q *listQuery) preamble(target *Target, in ListRequest) *pgx.Batch {
 	work := &pgx.Batch{}
 	work.Queue(standardSettings)
+	if !in.Complete { // a job counts all rows, however long that takes
+		work.Queue(listLimits, strconv.FormatInt(target.cfg.ListTimeout.Milliseconds(), 10))
+	}
 	if slices.ContainsFunc(q.mapping.Columns, func(c storage.Column) bool { return c.Type == citext }) {
 		work.Queue(findCitext)
 	}

@@ -60,7 +60,7 @@ func (t *Target) Scan(
 	if err != nil {
 		return at, err
 	}
-	in.bytewise, err = t.collations.check(ctx, t.pool, tbl, s)
+	in.bytewise, err = t.collations.check(ctx, t.queries, tbl, s)
 	if err != nil {
 		return at, listError(in, err)
 	}
@@ -69,13 +69,13 @@ func (t *Target) Scan(
 		return at, err
 	}
 	var rejected map[string]*rkcyv1.Instance
-	work := q.preamble(t)
+	work := q.preamble(t, in)
 	work.Queue(selectFrontier).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber, &at.Frontier) })
 	work.Queue(selectAllRejected, in.Concern).Query(func(rows pgx.Rows) (err error) {
 		rejected, err = collectRejected(rows)
 		return err
 	})
-	err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+	err = pgx.BeginTxFunc(ctx, t.queries, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		page, err := q.read(ctx, tx, work)
 		if err != nil {
 			return err

@@ -97,7 +97,7 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	if err != nil && ctx.Err() == nil && again(err) {
 		// The database may have restarted since the connection was opened, or a migration may have
 		// invalidated its prepared statement. Retry once on a new connection.
-		t.pool.Reset()
+		t.reconnect()
 		err = read(ctx)
 	}
 	if err == nil {
@@ -116,7 +116,7 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 		// connections can reach the new primary. A reset also discards connections that are being opened,
 		// so skip it if the read seems to have waited for one. Otherwise, no slow connection would survive.
 		if connecting := ctx.Err() != nil && t.pool.Stat().ConstructingConns() > 0; !connecting {
-			t.pool.Reset()
+			t.reconnect()
 		}
 		t.breaker.leave(silent)
 	default:

@@ -13,7 +13,7 @@ import (
 // Read calls fn with a read-only transaction that sees one state of the database. If complete is
 // true, it fails with errcode.FailedPrecondition if that state has rejected rows.
 func (t *Target) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error) error {
-	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
+	tx, err := t.queries.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
 		return readError(err)
 	}

@@ -51,7 +51,7 @@ WHERE p.log_id = $6 AND p.cut_number = $7`
 // own idle connections, which the server may continue to list for a moment. A connection pooler keeps
 // sessions open without clients, so its sessions count only if they are used within quietPeriod.
 func (t *Target) OtherClients(ctx context.Context) (n int, err error) {
-	t.pool.Reset()
+	t.reconnect()
 	// The transaction holds its session, so a pooler has to serve other clients in other sessions.
 	err = t.transact(ctx, func(tx pgx.Tx) (err error) {
 		if !isPooled(tx.Conn()) {

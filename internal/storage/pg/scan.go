@@ -2,6 +2,7 @@ package pg
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -30,7 +31,8 @@ const (
 type scans struct {
 	mu    sync.Mutex
 	sizes map[string]tableSize
-	plans map[string]cachedPlan
+	// plans is keyed by the hash of the SQL, whose length a client controls.
+	plans map[[sha256.Size]byte]cachedPlan
 }
 
 type tableSize struct {
@@ -46,8 +48,9 @@ type cachedPlan struct {
 // missing returns the statement that creates the index that a list needs, or "" if it needs none.
 func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, error) {
 	name, now := nameOf(q.mapping), time.Now()
+	key := sha256.Sum256([]byte(q.sql))
 	s.mu.Lock()
-	size, plan := s.sizes[name], s.plans[q.sql]
+	size, plan := s.sizes[name], s.plans[key]
 	s.mu.Unlock()
 	if size.until.Before(now) {
 		rows, err := db.Query(ctx, readSize, name)
@@ -65,7 +68,7 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 		size.until = now.Add(planLife)
 		s.mu.Lock()
 		if s.sizes == nil {
-			s.sizes, s.plans = map[string]tableSize{}, map[string]cachedPlan{}
+			s.sizes, s.plans = map[string]tableSize{}, map[[sha256.Size]byte]cachedPlan{}
 		}
 		s.sizes[name] = size
 		s.mu.Unlock()
@@ -97,7 +100,7 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 		if len(s.plans) > plansMax {
 			clear(s.plans)
 		}
-		s.plans[q.sql] = plan
+		s.plans[key] = plan
 		s.mu.Unlock()
 	}
 	if !plan.scans {

@@ -15,6 +15,11 @@ set_config('bytea_output', 'hex', true), set_config('standard_conforming_strings
     set_config('quote_all_identifiers', 'off', true),
 set_config('gin_fuzzy_search_limit', '0', true)`
 
+	// listLimits gives the remaining statements of a transaction $1 milliseconds each, on one core. It turns off JIT
+	// compilation, which can take seconds for a long filter and cannot be interrupted.
+	listLimits = `SELECT set_config('statement_timeout', $1, true), set_config('jit', 'off', true),
+set_config('max_parallel_workers_per_gather', '0', true)`
+
 	// findCitext makes the operators of the type public.citext visible for the rest of a transaction. Without them,
 	// comparisons would silently use those of text, and disagree with ORDER BY.
 	findCitext = `SELECT set_config('search_path', current_setting('search_path') || ', public', true)`

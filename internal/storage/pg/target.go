@@ -1,7 +1,6 @@
 package pg
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,11 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-const (
-	// pingTimeout limits the check of an idle connection before it is reused.
-	pingTimeout = 2 * time.Second
-)
-
 // Target is a PostgreSQL database. It implements sink.Target and loads instances for processors.
 // It is safe for concurrent use.
 type Target struct {
@@ -41,7 +35,7 @@ type Target struct {
 
 // database is the state that a Target shares with its extended copies.
 type database struct {
-	pool    *pgxpool.Pool
+	pools
 	breaker breaker
 	scans   scans
 	// collations is used by live lists.
@@ -69,20 +63,13 @@ func Open(cfg Config) (*Target, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	pc, err := ParseDSN(cfg.DSN)
-	if err != nil {
-		return nil, fmt.Errorf("postgres: %w", err)
-	}
-	pc.MaxConns, pc.MinConns, pc.MinIdleConns = cfg.MaxConns, 0, 0
-	pc.ConnConfig.ConnectTimeout = cmp.Or(pc.ConnConfig.ConnectTimeout, cfg.LoadTimeout)
-	pc.PingTimeout, pc.AfterConnect = pingTimeout, registerArrays
-	pool, err := pgxpool.NewWithConfig(context.Background(), pc)
+	conns, err := openPools(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	t := &Target{
 		cfg: cfg, tables: map[string]*table{},
-		database: &database{pool: pool, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}},
+		database: &database{pools: conns, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}},
 	}
 	t.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(cfg.Mappings) })
 	t.keyScans = semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1)))
@@ -93,8 +80,8 @@ func Open(cfg Config) (*Target, error) {
 	return t, nil
 }
 
-// Pool returns the connection pool, for access to the platform's tables.
-func (t *Target) Pool() *pgxpool.Pool { return t.pool }
+// Pool returns the connections for the history.
+func (t *Target) Pool() *pgxpool.Pool { return t.history }
 
 // transact calls fn in a transaction whose isolation level does not depend on the database's settings, and commits
 // unless fn fails.
@@ -110,9 +97,6 @@ func (t *Target) Ping(ctx context.Context) error {
 	return nil
 }
 
-// Close waits for calls in progress and closes all connections.
-func (t *Target) Close() { t.pool.Close() }
-
 // Config configures a Target.
 type Config struct {
 	// DSN is a libpq connection string: either postgres://user:password@host:port/name?… or a list
@@ -121,11 +105,13 @@ type Config struct {
 	DSN string
 	// Mappings lists the mappings of all Concerns that the target stores.
 	Mappings []storage.Mapping
-	// MaxConns is the maximum number of connections. The default is 8.
+	// MaxConns is the maximum number of connections for loads and writes. The default is 8. Queries have their own.
 	MaxConns int32
 	// LoadTimeout limits the duration of one Load, and of one connection attempt unless the DSN has a positive
 	// connect_timeout. The default is 2 s.
 	LoadTimeout time.Duration
+	// ListTimeout is the time after which the server cancels the query of a list. The default is 5 s.
+	ListTimeout time.Duration
 	// BreakerPause is the time for which Load fails immediately after finding the database
 	// unresponsive. The default is 500 ms.
 	BreakerPause time.Duration
@@ -139,6 +125,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.LoadTimeout == 0 {
 		c.LoadTimeout = defaults.LoadTimeout
+	}
+	if c.ListTimeout == 0 {
+		c.ListTimeout = 5 * time.Second
 	}
 	if c.BreakerPause == 0 {
 		c.BreakerPause = 500 * time.Millisecond
@@ -155,8 +144,8 @@ func (c Config) Validate() error {
 	if _, err := ParseDSN(c.DSN); err != nil {
 		errs = append(errs, err)
 	}
-	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.BreakerPause < 0 {
-		errs = append(errs, errors.New("MaxConns, LoadTimeout and BreakerPause must not be negative"))
+	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.ListTimeout < 0 || c.BreakerPause < 0 {
+		errs = append(errs, errors.New("MaxConns, LoadTimeout, ListTimeout and BreakerPause must not be negative"))
 	}
 	concerns, tables := map[string]bool{}, map[string]string{}
 	for _, m := range c.Mappings {

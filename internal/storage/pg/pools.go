@@ -1,0 +1,71 @@
+package pg
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+const (
+	// pingTimeout limits the check of an idle connection before it is reused.
+	pingTimeout = 2 * time.Second
+	// queryConns and historyConns are the sizes of pools.queries and pools.history.
+	queryConns, historyConns = 6, 2
+	// queryStatements limits the prepared statements of a connection in those pools. Clients choose the text of a
+	// list's statement, and a long one takes megabytes of the server's memory.
+	queryStatements = 64
+)
+
+// pools holds the connections to a database. Clients decide how many queries there are and how long they take, so
+// these never get a connection that a transaction or the storage worker needs. Connections are opened on demand.
+type pools struct {
+	// pool serves loads, the storage worker and the platform's other work.
+	pool *pgxpool.Pool
+	// queries serves lists and the application's SQL.
+	queries *pgxpool.Pool
+	// history serves lookups of outcomes. One that waited behind lists would give up, and search the log instead.
+	history *pgxpool.Pool
+}
+
+// openPools returns the pools without connecting.
+func openPools(cfg Config) (p pools, err error) {
+	base, err := ParseDSN(cfg.DSN)
+	if err != nil {
+		return p, err
+	}
+	base.MinConns, base.MinIdleConns = 0, 0
+	base.ConnConfig.ConnectTimeout = cmp.Or(base.ConnConfig.ConnectTimeout, cfg.LoadTimeout)
+	base.PingTimeout = pingTimeout
+	base.AfterConnect = registerArrays
+	open := func(conns int32, statements int) (*pgxpool.Pool, error) {
+		c := base.Copy()
+		c.MaxConns = conns
+		c.ConnConfig.StatementCacheCapacity = min(c.ConnConfig.StatementCacheCapacity, statements)
+		c.ConnConfig.DescriptionCacheCapacity = statements
+		return pgxpool.NewWithConfig(context.Background(), c) // fails only for an invalid size
+	}
+	if p.pool, err = open(cfg.MaxConns, statementCacheSize); err != nil {
+		return p, err
+	}
+	if p.queries, err = open(queryConns, queryStatements); err != nil {
+		return p, err
+	}
+	p.history, err = open(historyConns, queryStatements)
+	return p, err
+}
+
+// reconnect replaces all connections. Those in use are closed when they are released.
+func (p pools) reconnect() {
+	p.pool.Reset()
+	p.queries.Reset()
+	p.history.Reset()
+}
+
+// Close waits for calls in progress and closes all connections.
+func (p pools) Close() {
+	p.pool.Close()
+	p.queries.Close()
+	p.history.Close()
+}

@@ -1,0 +1,102 @@
+package pg
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// runList runs a plain list, or the query of a live list.
+func runList(ctx context.Context, target *Target, live bool, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	in := ListRequest{Concern: "thing"}
+	if !live {
+		_, err := target.List(ctx, in)
+		return err
+	}
+	selection, err := target.Selection(in)
+	if err == nil {
+		_, err = target.Scan(ctx, in, selection, func(string, *rkcyv1.Instance, bool) bool { return true })
+	}
+	return err
+}
+
+func TestQueriesLeaveConnectionsForLoadsAndWrites(t *testing.T) {
+	kind := storagetest.NewKind()
+	target := readyAt(t, Config{
+		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{kind.Mapping("thing", "thing")},
+		MaxConns: 2, LoadTimeout: time.Minute,
+	})
+	var queries sync.WaitGroup
+	defer queries.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	started := make(chan error, 2*queryConns)
+	for range queryConns {
+		queries.Go(func() {
+			started <- target.Read(ctx, false, func(pgx.Tx) error {
+				started <- nil
+				<-ctx.Done()
+				return ctx.Err()
+			})
+		})
+		if err := <-started; err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, live := range []bool{false, true} {
+		if runList(ctx, target, live, 200*time.Millisecond) == nil {
+			t.Errorf("a list (live: %t) has taken a connection that is not for queries", live)
+		}
+	}
+	if err := storagetest.WriteAll(ctx, target, batch("thing", storagetest.Put(kind.Thing("a", nil), 1))); err != nil {
+		t.Fatal(err)
+	}
+	if found, err := target.Load(ctx, "thing", []string{"a"}); len(found) != 1 {
+		t.Errorf("%d rows were loaded (%v), want 1", len(found), err)
+	}
+	if err := target.Pool().Ping(ctx); err != nil {
+		t.Errorf("the history has no connection: %v", err)
+	}
+}
+
+func TestServerCancelsSlowList(t *testing.T) {
+	target, ctx := listable(t), t.Context()
+	for _, c := range []struct {
+		live bool
+		code errcode.Code
+		text string
+	}{{false, errcode.DeadlineExceeded, "50ms"}, {true, errcode.Unavailable, queryCanceled}} { // a live list must resume
+		// This list prepares the statements. Otherwise that would wait for the lock, before the timeout is set.
+		target.cfg.ListTimeout = time.Minute
+		if err := runList(ctx, target, c.live, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		var left string
+		if err := target.queries.QueryRow(ctx, "SHOW statement_timeout").Scan(&left); left != "0" {
+			t.Errorf("the connection keeps the timeout %q after the list (%v)", left, err)
+		}
+		target.cfg.ListTimeout = 50 * time.Millisecond
+		err := target.transact(ctx, func(tx pgx.Tx) error {
+			if _, err := tx.Exec(ctx, "LOCK TABLE thing"); err != nil {
+				return err
+			}
+			return runList(ctx, target, c.live, time.Minute)
+		})
+		if txn.CodeOf(err) != c.code || !strings.Contains(err.Error(), c.text) {
+			t.Errorf("live: %t; got %v, want %v with %q", c.live, err, c.code, c.text)
+		}
+	}
+}
