@@ -250,7 +250,7 @@ func clusterOperations() []operation {
 		{
 			use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true,
 			watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, " +
-				"IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "no recent callers",
+				"IN FLIGHT: in_flight, BUDGET USED %: budget_used, LIMIT: limit, EDGE: edge"), empty: "no recent callers",
 		},
 		{
 			use: "edge owners CONCERN", method: "ClusterService.ListOwners",

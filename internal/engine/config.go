@@ -90,6 +90,8 @@ type Config struct {
 
 	// Watchdog, if not nil, is notified around each call of a handler and each run of a function.
 	Watchdog Watchdog
+	// Budgets, if not nil, is charged for the transactions of end users.
+	Budgets Budgets
 	// Observer, if not nil, is notified around each execution of a transaction step.
 	Observer Observer
 	Logger   *slog.Logger

@@ -65,6 +65,7 @@ type request struct {
 	notBefore time.Time
 	accepted  bool
 	busy      bool // ReplyTo.busy
+	caller    txn.Caller
 	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
 	redrive    *rkcyv1.RedriveAttempt
@@ -97,6 +98,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	call.NotBefore, call.Precondition = r.notBefore, r.require
 	t := x.build(s.id, call, cmp.Or(r.timeout, time.Hour))
 	x.edge.txns[s.id], t.Accepted, t.ReplyTo.Busy = s, r.accepted, r.busy
+	protocol.SetCaller(t, r.caller)
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{

@@ -9,6 +9,11 @@ import (
 
 // follow carries out a driver's answer for a visit to p.
 func (x *executor) follow(p *partition, next driver.Next) {
+	runsCode := next.Do == driver.Run || next.Do == driver.Replay
+	if runsCode && next.Visit.GetTxn().GetEndUser() && x.env.cfg.Budgets != nil && !x.charging {
+		x.followCharged(p, next)
+		return
+	}
 	switch v := next.Visit; next.Do {
 	case driver.Wait:
 	case driver.Run:

@@ -646,6 +646,9 @@ func (ed *simEdge) respond(value []byte) {
 	r := &rkcyv1.Response{}
 	ed.sim.unmarshal(value, r)
 	ed.knownCutNumber = max(ed.knownCutNumber, r.GetCutNumber())
+	if r.GetDebt() != nil {
+		return
+	}
 	if r.GetPartition() != nil {
 		ed.positionRequests[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].response = r
 		return

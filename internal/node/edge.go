@@ -67,6 +67,7 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 		Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight()),
 	}
 	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight()), quantity.Duration(e.GetDefaultTimeout())
+	cfg.Client.OnDebt = n.server.AdoptDebt
 	return submit.Open(cfg)
 }
 

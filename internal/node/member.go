@@ -57,8 +57,12 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 			if err := n.processors.setIndexes(s); err != nil {
 				n.member.Evict(err)
 			}
-			if n.server != nil && (previous == nil || previous.Current != s.Current) {
-				n.server.LimitCallers(s.Current.GetConfig().GetCallers())
+			if previous == nil || previous.Current != s.Current {
+				limits := s.Current.GetConfig().GetCallers()
+				n.processors.budgets.SetLimits(limits)
+				if n.server != nil {
+					n.server.LimitCallers(limits)
+				}
 			}
 		},
 	})

@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
@@ -86,7 +87,9 @@ func New(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.guard = &writer.Guard{Log: cfg.log(), Published: n.published, Target: n.targets[cfg.Platform.Primary().GetName()]}
-	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers}
+	n.processors = processorRole{
+		cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers, budgets: budget.NewLedger(),
+	}
 	if cfg.Roles.Edge || cfg.Roles.Portal {
 		n.security, err = edgeconfig.OpenSecurity(cfg.Platform.File, cfg.DevTokens, cfg.Now, cfg.Logger)
 	}

@@ -58,7 +58,7 @@ func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
 		out = append(out, &adminv1.CallerUse{
 			//nolint:gosec // the value is too small to overflow
 			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests),
-			Rejected: int32(u.Rejected),
+			Rejected: int32(u.Rejected), BudgetUsed: int32(u.BudgetUsed),
 		})
 	}
 	return out

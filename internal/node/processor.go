@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -40,6 +41,7 @@ type processorRole struct {
 	versions *generation.Tracker
 	guard    *writer.Guard
 	peers    submit.Peers
+	budgets  *budget.Ledger
 
 	// current is nil while there is no processor.
 	current atomic.Pointer[processor.Processor]
@@ -210,6 +212,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	cfg := processor.Config{
 		Functions:      r.cfg.Application.FunctionSet(),
 		EdgeWaiters:    txnclient.InstanceShare(int(r.cfg.Platform.GetEdge().GetMaxInFlight())),
+		Budgets:        r.budgets,
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		SlotTopic:      m.SlotTopic,

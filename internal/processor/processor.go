@@ -88,6 +88,8 @@ type Config struct {
 	Functions function.Set
 	// EdgeWaiters is engine.Config.EdgeWaiters.
 	EdgeWaiters int
+	// Budgets is engine.Config.Budgets. All workers share it.
+	Budgets engine.Budgets
 	// Journal returns the partition of the journal topic that the owner of a Concern's partition may commit to. It
 	// is required. Workers that get the same result are safe, but slower.
 	Journal func(concern string, partition int32) record.TopicPartition

@@ -128,7 +128,7 @@ func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
 	return engine.New(engine.Config{
 		Sequencer: saga.Driver{},
-		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters, ProcessTopics: w.cfg.ProcessTopics,
+		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters, Budgets: w.cfg.Budgets, ProcessTopics: w.cfg.ProcessTopics,
 		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls,
 		Router: w.cfg.Router, BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n,

@@ -101,7 +101,7 @@ func Catalogue() []Metric {
 		{"rkcy.edge.in_flight", gauge, "{request}", edge, nil, "Requests in progress."},
 		{"rkcy.edge.shed", counter, "{request}", edge, nil, "Requests rejected because the in-flight limit was reached."},
 		{"rkcy.edge.limited", counter, "{request}", edge, labels(LabelLimit),
-			"Requests rejected because the caller exceeded its rate or share, by entry of edge.callers."},
+			"Requests rejected because the caller exceeded its rate, share or budget, by entry of edge.callers."},
 		{"rkcy.edge.websockets", gauge, "{connection}", edge, nil, "Open WebSockets."},
 		{"rkcy.edge.waiting", gauge, "{transaction}", edge, nil, "Submitted transactions whose response the edge is waiting for."},
 		{"rkcy.edge.nodes", gauge, "{node}", edge, nil, "Nodes known through gossip, including this one; 0 if gossip is off."},

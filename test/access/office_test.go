@@ -107,7 +107,7 @@ func newProfile(id string) *officev1.Profile {
 	return &officev1.Profile{Id: id, Owner: "alice", Tenant: "acme", Title: tenantMarker, Salary: ownerMarker}
 }
 
-func TestOffice(t *testing.T) {
+func officeApplication() platform.Application {
 	app := platform.Application{
 		Name: "office",
 		Concerns: []platform.Concern{
@@ -121,6 +121,11 @@ func TestOffice(t *testing.T) {
 		sql += pg.Schema(m)
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}
+	return app
+}
+
+func TestOffice(t *testing.T) {
+	app := officeApplication()
 	// The user of the other tenant has the owner's name.
 	w := start(t, platformtest.Config{
 		Application: app, Configs: map[string][]proto.Message{"setting": {&officev1.Setting{Id: "key1", Value: staffMarker}}},

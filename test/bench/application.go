@@ -132,7 +132,9 @@ func (c nodeConfig) platform() platformfile.Config {
 				{Url: new(tokenIssuer), Jwks: new(c.JWKS), Audience: new(platformName), RoleClaim: new("role")},
 			},
 		}
-		edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), Rate: new(int32(1_000_000))}} // checked, but never reached
+		edge.Callers = []*platformv1.CallerLimit{ // checked, but never reached
+			{Caller: new("user:*"), Rate: new(int32(1_000_000)), BudgetMs: new(int32(1_000_000))},
+		}
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{
 		ActiveProcessors: new(strconv.Itoa(max(c.Active, 1))),

@@ -97,7 +97,7 @@ func (s site) platform() platformfile.Config {
 		},
 	}}
 	if s.TokenKey != "" {
-		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*")}} // one end user sends the whole load
+		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(0))}} // one end user sends the whole load
 	}
 	for _, c := range concerns {
 		// One Concern is cold after each takeover, so that every scenario covers loads as well as preloading.

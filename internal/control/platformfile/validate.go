@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -430,7 +431,11 @@ func (k *checker) edge(e *platformv1.Edge) {
 		if l.Burst != nil && l.Rate == nil {
 			k.errorf(path+".burst", "requires a rate; set rate in the same entry, or remove burst")
 		}
-		if from, ok := strings.CutPrefix(callers[i], "address:"); ok && from != "*" {
+		kind, from, _ := strings.Cut(callers[i], ":")
+		if l.BudgetMs != nil && kind != budget.User && kind != budget.Visitor {
+			k.errorf(path+".budget_ms", "applies only to end users and visitors; limit other callers with rate, concurrent or share")
+		}
+		if (kind == "address" || kind == budget.Visitor) && from != "*" {
 			a, notAddr := netip.ParseAddr(from)
 			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) &&
 				(err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {

@@ -339,6 +339,11 @@ func CallerLimitText(l *platformv1.CallerLimit) string {
 	if l.Concurrent != nil {
 		text += fmt.Sprintf(", %d concurrent", l.GetConcurrent())
 	}
+	if l.GetBudgetMs() == 0 {
+		text += ", any cost"
+	} else if l.BudgetMs != nil {
+		text += fmt.Sprintf(", %d ms of work per second", l.GetBudgetMs())
+	}
 	return text + fmt.Sprintf(", share %d %%", l.GetShare())
 }
 

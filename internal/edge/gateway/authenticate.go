@@ -59,6 +59,8 @@ type identity struct {
 	errorMapper errorMapper
 	// recheck is the interval at which the credentials of a stream or WebSocket are verified again.
 	recheck time.Duration
+	// visitors is true if a caller without credentials is a visitor instead of being rejected.
+	visitors bool
 }
 
 type credentialsKey struct{}
@@ -103,10 +105,14 @@ func (c *client) attach(ctx context.Context) context.Context {
 // identify returns the client that has presented the given credentials from the given address.
 func (i *identity) identify(ctx context.Context, presented auth.Credentials, from string) (*client, error) {
 	p, err := i.Authenticate(ctx, presented)
-	if err != nil {
+	// Wrong credentials never make a visitor, or a user whose token has expired would silently see less.
+	anonymous := len(presented.Authorization)+len(presented.APIKey) == 0
+	switch {
+	case i.visitors && anonymous && txn.CodeOf(err) == errcode.Unauthenticated:
+		p = auth.Principal{Kind: auth.KindVisitor}
+	case err != nil:
 		return nil, err
-	}
-	if p.EndUser() && p.Name == "" { // such callers would share their idempotency keys and limits
+	case p.EndUser() && p.Name == "": // such callers would share their idempotency keys and limits
 		return nil, txn.Errorf(errcode.Unauthenticated, "the credentials do not name a user")
 	}
 	c := newClient(p, true, p.Caller(), from)
@@ -137,10 +143,15 @@ func (i *identity) identifyCall(ctx context.Context, r *RequestCtx) (*client, er
 	c, err := i.identify(ctx, auth.Credentials{
 		Authorization: header[authorizationKey], APIKey: header[apiKeyKey], Certificate: r.conn.certificate,
 	}, r.conn.from)
-	if err == nil {
-		c.credential = credential
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+	// A proxy cannot add credentials to a frame. After this error, the client makes a plain call, to which it can.
+	if inFrame := r.conn.done != nil; inFrame && access.IsVisitor(c.caller) {
+		return nil, txn.Errorf(errcode.Unauthenticated, "credentials are missing; a visitor must use plain calls")
+	}
+	c.credential = credential
+	return c, nil
 }
 
 // recognize is like identifyCall, but returns nil instead of waiting or failing. previous is the client of an earlier
@@ -173,6 +184,8 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing")
 	case !p.Expires.IsZero() && i.Now().After(p.Expires): // a WebSocket has outlived its token
 		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired)
+	case p.Kind == auth.KindVisitor && !m.visitors:
+		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing; sign in to call %s", m.name[1:])
 	case p.EndUser() && !m.endUsers:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
 			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users",
@@ -189,7 +202,7 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 func (i *identity) whileValid(ctx context.Context) (_ context.Context, stop func()) {
 	presented, ok := ctx.Value(credentialsKey{}).(auth.Credentials)
 	was, _ := auth.PrincipalFrom(ctx)
-	if !ok || was.ID() == "" {
+	if !ok || was.Name == "" {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -33,7 +34,7 @@ const (
 	sweepInterval = time.Second
 
 	// kindUser and kindTenant are the kinds of callers that are not kinds of principals.
-	kindUser, kindTenant = "user", "tenant"
+	kindUser, kindTenant = budget.User, "tenant"
 )
 
 // defaultUserLimit returns the limit of an end user for whom no limit is configured. Anyone may be able to sign
@@ -45,6 +46,15 @@ func defaultUserLimit() *platformv1.CallerLimit {
 	}
 }
 
+// defaultVisitorLimit is like defaultUserLimit. Visitors have the smallest possible share, so that a busy edge keeps
+// its room for those who have signed in.
+func defaultVisitorLimit() *platformv1.CallerLimit {
+	l := defaultUserLimit()
+	l.Caller = new(budget.Visitor + ":" + anyCaller)
+	l.Share = new(int32(0))
+	return l
+}
+
 // account identifies the caller to which a request is charged.
 type account struct {
 	name   string // KIND:NAME
@@ -53,7 +63,8 @@ type account struct {
 
 // callers tracks the usage of each caller and enforces per-caller limits.
 type callers struct {
-	now func() time.Time
+	now     func() time.Time
+	budgets *budget.Ledger
 
 	mu       sync.Mutex
 	limits   map[string]*platformv1.CallerLimit
@@ -97,7 +108,7 @@ func (r *decayingCounter) count(now time.Time) float64 {
 func (r *decayingCounter) add(n int, now time.Time) { r.n, r.at = r.count(now)+float64(n), now }
 
 func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers {
-	c := &callers{now: now, known: map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{}}
+	c := &callers{now: now, budgets: budget.NewLedger(), known: map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{}}
 	c.limit(limits)
 	return c
 }
@@ -107,8 +118,9 @@ func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers
 func (c *callers) limit(list []*platformv1.CallerLimit) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.budgets.SetLimits(list)
 	c.limits = map[string]*platformv1.CallerLimit{}
-	for _, l := range append([]*platformv1.CallerLimit{defaultUserLimit()}, list...) {
+	for _, l := range append([]*platformv1.CallerLimit{defaultUserLimit(), defaultVisitorLimit()}, list...) {
 		c.limits[l.GetCaller()] = l
 	}
 	for who, own := range c.known {
@@ -199,17 +211,33 @@ func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 		return own, p.full
 	}
 	limited, st := own, own.admissionError(p, now)
+	if err := c.budgetOf(who).Check(); err != nil {
+		st = StatusOf(err)
+	}
 	if st == nil && own.tenant != nil {
 		limited, st = own.tenant, own.tenant.admissionError(p, now)
 	}
 	if st != nil {
-		limited.rejected.add(1, now)
-		c.rejected[limited.limit.GetCaller()]++
+		c.countRejection(limited, now)
 		return own, st
 	}
 	own.spend(now)
 	own.take(p)
 	return own, nil
+}
+
+// countRejection counts a request that the limit of o has rejected. c.mu must be held.
+func (c *callers) countRejection(o *caller, now time.Time) {
+	o.rejected.add(1, now)
+	c.rejected[o.limit.GetCaller()]++
+}
+
+// countOverdraft counts a request that was admitted, and has then found its caller in debt.
+func (c *callers) countOverdraft(who account) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.now()
+	c.countRejection(c.of(who, now), now)
 }
 
 // hold is like enter, but does not count against the caller's rate. It is for the stream that the Go client opens
@@ -327,9 +355,11 @@ type CallerUse struct {
 	Requests int
 	// Rejected is the number of requests that the caller's limit rejected in about the last minute.
 	Rejected int
+	// BudgetUsed is the percentage of the caller's budget that is spent.
+	BudgetUsed int
 }
 
-// Callers returns up to n of the recently most active callers, busiest first.
+// Callers returns up to n of the recently most active callers: first those who are being limited, then the busiest.
 func (s *Gateway) Callers(n int) []CallerUse {
 	c := s.calls.limit.callers
 	c.mu.Lock()
@@ -340,16 +370,14 @@ func (s *Gateway) Callers(n int) []CallerUse {
 		u := CallerUse{
 			Caller: who.name, Limit: own.limit.GetCaller(), InFlight: own.permits[s.calls.limit.pool],
 			Requests: int(math.Round(own.requests.count(now))), Rejected: int(math.Round(own.rejected.count(now))),
+			BudgetUsed: c.budgetOf(who).Used(),
 		}
-		if u.InFlight+u.Requests+u.Rejected > 0 {
+		if u.InFlight+u.Requests+u.Rejected+u.BudgetUsed > 0 {
 			out = append(out, u)
 		}
 	}
 	slices.SortFunc(out, func(a, b CallerUse) int {
-		if by := b.Requests + b.Rejected + b.InFlight - a.Requests - a.Rejected - a.InFlight; by != 0 {
-			return by
-		}
-		return strings.Compare(a.Caller, b.Caller)
+		return cmp.Or(b.Rejected-a.Rejected, b.Requests+b.InFlight-a.Requests-a.InFlight, strings.Compare(a.Caller, b.Caller))
 	})
 	return out[:min(n, len(out))]
 }
@@ -367,7 +395,10 @@ func accountOf(ctx context.Context, from string) account {
 
 // accountFor is like accountOf for a principal, which may be the zero value.
 func accountFor(p auth.Principal, from string) account {
+	prefix := "address:"
 	switch {
+	case p.Kind == auth.KindVisitor:
+		prefix = budget.Visitor + ":"
 	case p.Name == "":
 	case p.EndUser():
 		return account{name: kindUser + ":" + p.Name, tenant: p.Tenant}
@@ -380,7 +411,7 @@ func accountFor(p auth.Principal, from string) account {
 	addr := at.Addr().Unmap().WithZone("")
 	if addr.Is6() && !addr.IsLoopback() {
 		network, _ := addr.Prefix(64)
-		return account{name: "address:" + network.String()}
+		return account{name: prefix + network.String()}
 	}
-	return account{name: "address:" + addr.String()}
+	return account{name: prefix + addr.String()}
 }

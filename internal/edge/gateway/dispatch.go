@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -225,6 +226,9 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 	r.mu.Lock()
 	r.ended = true
 	r.mu.Unlock()
+	if r.client != nil && r.client.caller.EndUser {
+		c.limit.callers.budgetOf(r.client.account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
+	}
 	r.Body = nil // a send queue may keep r, but must not keep its whole frame
 	r.Status = st
 	if st != nil {

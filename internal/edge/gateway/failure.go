@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -83,7 +84,9 @@ type failures struct {
 // fail counts the error of a call, and returns the status that its client receives.
 func (c *calls) fail(ctx context.Context, r *RequestCtx, err error) *status.Status {
 	hurried := ctx.Err() != nil || !r.deadline.IsZero() && time.Until(r.deadline) < deadlineMargin
-	if b := blameFor(err, hurried); b != blameOthers && !r.method.lasting { // watches end with errors in normal operation
+	if budget.WaitOf(txn.AsError(err)) > 0 {
+		c.limit.callers.countOverdraft(r.client.account)
+	} else if b := blameFor(err, hurried); b != blameOthers && !r.method.lasting { // watches end with errors in normal operation
 		c.failures.add(b, r.method.name, err)
 	}
 	return c.errorMapper.clientStatus(ctx, r.method.name, err)

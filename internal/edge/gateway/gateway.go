@@ -52,6 +52,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
 	}
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
+	c.identity.visitors = cfg.Rules.AdmitVisitors()
 	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
 	c.proxies, err = parseProxies(cfg.TrustedProxies)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 )
 
@@ -29,7 +30,7 @@ func (c *calls) prepare(m *method) {
 	if m.lasting {
 		around = append(around, c.watches.intercept)
 	}
-	around = append(around, c.identity.endWithCredentials)
+	around = append(around, c.identity.endWithCredentials, paceStream)
 	if !m.appliesRules {
 		around = append(around, c.filterStream)
 	}
@@ -61,7 +62,7 @@ func (c *calls) serveStream(conn *ConnCtx, m *method, stream grpc.ServerStream, 
 
 func (c *calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc.StreamHandler) (st *status.Status) {
 	defer c.guard(r, &st)
-	ctx, cancel := r.newContext()
+	ctx, cancel := c.newContext(r)
 	defer cancel()
 	setContext(stream, ctx)
 	if err := handler(r.method.impl, stream); err != nil {
@@ -70,9 +71,9 @@ func (c *calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc
 	return nil
 }
 
-// newContext returns a context with the client, the trace and the deadline of r.
-func (r *RequestCtx) newContext() (context.Context, context.CancelFunc) {
-	ctx := r.client.attach(r.conn.ctx)
+// newContext returns a context with the client, its budget, the trace and the deadline of r.
+func (c *calls) newContext(r *RequestCtx) (context.Context, context.CancelFunc) {
+	ctx := budget.With(r.client.attach(r.conn.ctx), c.limit.callers.budgetOf(r.client.account))
 	if r.conn.peer != nil {
 		ctx = peer.NewContext(ctx, r.conn.peer)
 	}
@@ -90,7 +91,7 @@ func (c *calls) runHandler(r *RequestCtx) { c.finish(r, c.callHandler(r)) }
 
 func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	defer c.guard(r, &st)
-	ctx, cancel := r.newContext()
+	ctx, cancel := c.newContext(r)
 	defer cancel()
 	r.mu.Lock()
 	r.cancel = cancel

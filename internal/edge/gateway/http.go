@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -113,7 +114,8 @@ type received struct {
 // the size-limited body, and then calls the next handler. It takes the permit before reading or
 // allocating anything for the request.
 func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
-	caller, st := g.limit.callers.enter(g.limit.pool, accountOf(r.Context(), r.RemoteAddr))
+	who := accountOf(r.Context(), r.RemoteAddr)
+	caller, st := g.limit.callers.enter(g.limit.pool, who)
 	g.limit.describe(w.Header(), caller, st)
 	if st != nil {
 		fail(w, st)
@@ -136,6 +138,7 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.cfg.DefaultTimeout)))
 	_ = control.SetWriteDeadline(time.Now().Add(timeout + writeGrace)) // applies until the next request
 	body, st := g.readBody(w, r)
+	g.limit.callers.budgetOf(who).Charge(budget.Bytes(len(r.RequestURI) + len(body)))
 	if st != nil {
 		w.Header().Set("Connection", "close")
 		fail(w, st)

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -147,6 +148,9 @@ func StatusOf(err error) *status.Status {
 	}
 	if _, ok := errors.AsType[*txn.Error](err); ok {
 		e := txn.AsError(err)
+		if wait := budget.WaitOf(e); wait > 0 {
+			return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, e.Details, "%s", e.Message))
+		}
 		reason := errcode.Name(e.Code)
 		switch {
 		case e.Details[errdetail.Plan] != "":

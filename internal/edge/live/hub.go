@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -128,11 +129,13 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 		return err
 	}
 	defer h.release(t)
-	w, s, err := t.open(ctx, caller, newWindow(selection, int(in.GetLimit()), rules, caller))
+	w, s, err := t.open(ctx, newWindow(selection, int(in.GetLimit()), rules, caller))
 	if err != nil {
 		return err
 	}
 	defer t.leave(w)
+	account, paid := budget.From(ctx), w.dues.Load()
+	defer func() { account.Charge(time.Duration(w.dues.Load() - paid)) }()
 	v := viewer{concern: concern, rules: rules, caller: caller, window: w}
 	update := v.resume(in.GetAfter(), s)
 	in.After = nil // the request lives as long as its stream, and the positions take ten times their encoded size
@@ -141,6 +144,13 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 			return err
 		}
 		update = nil
+		if dues := w.dues.Load(); dues > paid {
+			account.Charge(time.Duration(dues - paid))
+			paid = dues
+			if err := account.Check(); err != nil { // a pause would not stop the refills
+				return err
+			}
+		}
 		select {
 		case <-s.replaced:
 			time.Sleep(w.pace.Reserve().Delay()) // at most a turn for each other subscriber

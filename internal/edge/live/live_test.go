@@ -14,6 +14,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -223,6 +224,7 @@ func TestListWaitsForTheChangesOfItsSnapshot(t *testing.T) {
 
 func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Public: true}, func(_ *testing.T, w *world, h *live.Hub) {
+		w.budgets = budget.NewLedger()
 		w.queryTime = 200 * time.Millisecond
 		var flood []*client
 		for i := range uint32(200) {
@@ -243,6 +245,33 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 				c.subscribe(h)
 			}
 			c.expect("[]")
+		}
+	})
+}
+
+func TestSubscribersShareTheCostOfRefills(t *testing.T) {
+	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *live.Hub) {
+		w.budgets = budget.NewLedger()
+		w.commit(ladder(0, 1000, true))
+		w.apply()
+		alone := w.client(user("ann"), "").first(1, "currency.gold").subscribe(h)
+		var crowd []*client
+		for _, name := range "abcdefghij" {
+			crowd = append(crowd, w.client(user(string(name)), "").first(2, "currency.gold").subscribe(h))
+		}
+		synctest.Wait()
+		w.do(func() { w.queryTime = time.Second })
+		for i := range 4 {
+			w.commit(ladder(100*i, 100*i+100, false))
+			time.Sleep(2 * time.Second)
+		}
+		if err := alone.failure(); err == nil || budget.WaitOf(txn.AsError(err)) == 0 {
+			t.Errorf("the only subscriber of a list got %v", err)
+		}
+		for _, c := range crowd {
+			if err := c.failure(); err != nil {
+				t.Error(err)
+			}
 		}
 	})
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -80,6 +82,11 @@ func (t *tracker) fill(w *window) error {
 func (t *tracker) scan(w *window) (*snapshot, error) {
 	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout) // not w.ctx, because canceling a query costs its connection
 	defer cancel()
+	if first := w.state.Load().number == 0; first {
+		ctx = budget.With(ctx, w.creator)
+	} else {
+		defer t.shareCost(w, time.Now())
+	}
 	t.mu.Lock()
 	s := &snapshot{floor: t.tail.floor}
 	t.mu.Unlock()
@@ -129,6 +136,13 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 		return nil, err
 	}
 	return s, failure
+}
+
+// shareCost divides the time since began among the subscribers of a window.
+func (t *tracker) shareCost(w *window, began time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	w.dues.Add(int64(time.Since(began)) / int64(max(w.subscribers, 1)))
 }
 
 // merge sets the entries of a window from a snapshot and the tail. mu must be held.

@@ -6,13 +6,13 @@ import (
 	"sync"
 	"time"
 
-	weighted "golang.org/x/sync/semaphore"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -27,8 +27,6 @@ const (
 	trimInterval = 500 * time.Millisecond
 	// loadTimeout bounds each query of the database, and each wait for the log.
 	loadTimeout = 15 * time.Second
-	// turnsPerUser is the number of an end user's lists that may be starting at the same time.
-	turnsPerUser = 4
 )
 
 // tracker keeps the windows of one generation of a Concern up to date. Its goroutine, run, trims the tail. Two others
@@ -47,10 +45,8 @@ type tracker struct {
 	reports *changefeed.Feed
 	// lastReport finds the end of the cut topic.
 	lastReport lookup
-	// turns keeps an end user who starts many lists from filling the queue of loads.
-	turns semaphore.Keyed[txn.Caller]
 	// queries has a permit for each running load. trim takes all of them.
-	queries *weighted.Weighted
+	queries *semaphore.Weighted
 	loads   sync.WaitGroup
 
 	// users counts the subscriptions, and lastUsed is when one last ended. The hub's mutex guards both.
@@ -82,8 +78,8 @@ type row struct {
 func newTracker(h *Hub, c *rkcyv1.ConcernConfig, topic string, newInstance func() proto.Message) *tracker {
 	t := &tracker{
 		hub: h, concern: c, topic: topic, newInstance: newInstance, started: make(chan struct{}), progress: make(chan struct{}),
-		lastReport: lookup{turn: make(chan struct{}, 1)}, turns: semaphore.Keyed[txn.Caller]{Permits: turnsPerUser},
-		queries: weighted.NewWeighted(loadQueries), windows: map[query]*window{}, index: newIndex(),
+		lastReport: lookup{turn: make(chan struct{}, 1)},
+		queries:    semaphore.NewWeighted(loadQueries), windows: map[query]*window{}, index: newIndex(),
 		tail: tail{changes: map[string]change{}, limit: h.cfg.TailBytes},
 	}
 	t.ctx, t.end = context.WithCancelCause(context.Background())
@@ -303,19 +299,18 @@ func (t *tracker) catchUp(ctx context.Context) error {
 
 // open subscribes to the window with the query of fresh, which becomes that window if there is none. It returns a
 // state that is at least as recent as the call. If it succeeds, the caller must call leave.
-func (t *tracker) open(ctx context.Context, caller txn.Caller, fresh *window) (*window, *state, error) {
+func (t *tracker) open(ctx context.Context, fresh *window) (*window, *state, error) {
 	queued, cancel := context.WithTimeoutCause(ctx, admitTimeout, errQueued())
 	defer cancel()
-	if caller.EndUser {
-		release, err := t.turns.Acquire(queued, caller)
-		if err != nil {
-			return nil, nil, err
-		}
-		defer release()
-	}
 	if err := t.catchUp(queued); err != nil {
 		return nil, nil, err
 	}
+	done, err := budget.Turn(queued) // a caller who starts many lists must not fill the queue of loads
+	if err != nil {
+		return nil, nil, err
+	}
+	defer done()
+	fresh.creator = budget.From(ctx)
 	w, s, current := t.join(fresh)
 	if current {
 		return w, s, nil

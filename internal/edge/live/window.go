@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -52,6 +53,10 @@ type window struct {
 	state atomic.Pointer[state]
 	// pace makes the subscribers take turns.
 	pace *rate.Limiter
+	// creator pays for the first load, even if it leaves meanwhile.
+	creator budget.Account
+	// dues is the time, in nanoseconds, that the later loads have taken per subscriber.
+	dues atomic.Int64
 
 	// ctx is done once the window has ended.
 	ctx    context.Context //nolint:containedctx // it sets the lifetime of the window

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -45,8 +46,9 @@ func newCharacter() proto.Message { return &rpgv1.Character{} }
 
 // world is a log and a database in memory. Tests run it in a synctest bubble.
 type world struct {
-	t     *testing.T
-	rules *access.Rules
+	t       *testing.T
+	budgets *budget.Ledger // nil unless a test sets it
+	rules   *access.Rules
 
 	mu     sync.Mutex
 	config *rkcyv1.PlatformConfig
@@ -366,10 +368,11 @@ func (w *world) read(ctx context.Context, from txnlog.Offsets, fn func([]record.
 
 // client keeps the rows of a live list.
 type client struct {
-	t      *testing.T
-	caller txn.Caller
-	in     *edgev1.SubscribeListRequest
-	cancel context.CancelFunc
+	t       *testing.T
+	caller  txn.Caller
+	in      *edgev1.SubscribeListRequest
+	budgets *budget.Ledger
+	cancel  context.CancelFunc
 	// heartbeat is the interval between heartbeats, or 0 for none.
 	heartbeat time.Duration
 	// check, if set, is called after each update.
@@ -387,7 +390,9 @@ type client struct {
 }
 
 func (w *world) client(caller txn.Caller, filter string) *client {
-	return &client{t: w.t, caller: caller, in: &edgev1.SubscribeListRequest{Concern: name, Filter: filter}, cancel: func() {}}
+	return &client{
+		t: w.t, caller: caller, budgets: w.budgets, in: &edgev1.SubscribeListRequest{Concern: name, Filter: filter}, cancel: func() {},
+	}
 }
 
 // first sets the order and the limit.
@@ -404,6 +409,9 @@ func (c *client) subscribe(h *live.Hub) *client {
 	in := proto.CloneOf(c.in)
 	in.After = c.list.Resume()
 	ctx, cancel := context.WithCancel(txn.WithCaller(c.t.Context(), c.caller))
+	if c.budgets != nil {
+		ctx = budget.With(ctx, c.budgets.Account(budget.User, c.caller.Name, c.caller.Tenant))
+	}
 	beat := live.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
 		return c.receive(ctx, gateway.Prepare(&edgev1.ListEvent{Heartbeat: true}))
 	}}

@@ -124,7 +124,7 @@ func (s *Service) ListCallers(context.Context, *adminv1.ListCallersRequest) (*ad
 		}
 	}
 	slices.SortStableFunc(out.Callers, func(a, b *adminv1.CallerUse) int {
-		return cmp.Or(cmp.Compare(b.GetRequests()+b.GetRejected(), a.GetRequests()+a.GetRejected()),
+		return cmp.Or(cmp.Compare(b.GetRejected(), a.GetRejected()), cmp.Compare(b.GetRequests(), a.GetRequests()),
 			cmp.Compare(a.GetCaller()+a.GetEdge(), b.GetCaller()+b.GetEdge()))
 	})
 	return out, nil

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -64,7 +65,11 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		}
 	}
 	out := &edgev1.ListResponse{}
-	var err error
+	done, err := budget.Turn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	out.NextPageToken, out.MissingSqlIndex, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
 		out.Instances = append(out.Instances, &edgev1.ReadResult{
 			Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance),

@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -24,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -95,6 +97,12 @@ func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 	if err != nil {
 		return nil, err
 	}
+	// The keys are paid for in advance, because the caller's other reads were admitted together with this one.
+	account := budget.From(ctx)
+	if err := account.Check(); err != nil {
+		return nil, err
+	}
+	account.Charge(time.Duration(len(read.Keys)) * budget.KeyPrice)
 	// Every result starts with ThroughLog set, which marks its key as not yet read. A successful
 	// direct read clears the flag.
 	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
@@ -230,6 +238,7 @@ func ThroughLog(ctx context.Context, runner txn.Runner, concern, key string) (*r
 	result, err := runner.Run(ctx, txn.Step{Concern: concern, Key: key, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
 	switch {
 	case err == nil:
+		budget.From(ctx).Charge(budget.Bytes(len(result.Value))) // the processor has had no caller to charge
 		return &rkcyv1.Instance{Value: result.Value, Version: result.Version}, nil
 	case txn.CodeOf(err) == errcode.NotFound:
 		return nil, nil

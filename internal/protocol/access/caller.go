@@ -14,6 +14,9 @@ import (
 // auth.WithPrincipal sets the caller, so it cannot differ from the request's principal.
 func CallerFrom(ctx context.Context) txn.Caller { return txn.Caller(txnctx.CallerOf(ctx)) }
 
+// IsVisitor reports whether c is an end user who has not signed in.
+func IsVisitor(c txn.Caller) bool { return c.ID == txnctx.VisitorID }
+
 // SeesTransaction reports whether c may learn about t, which may be nil. An end user sees only the transactions
 // that it has submitted.
 func SeesTransaction(c txn.Caller, t *rkcyv1.Transaction) bool {

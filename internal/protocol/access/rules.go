@@ -25,6 +25,7 @@ const (
 type Rules struct {
 	byConcern map[string]*Rule
 	byMessage map[protoreflect.FullName]*Rule
+	visitors  bool
 	// plans caches the *plan of each protoreflect.MessageDescriptor.
 	plans sync.Map
 }
@@ -41,6 +42,9 @@ func NewRules(defs ...concern.Definition) (*Rules, error) {
 		errs = append(errs, err)
 		name := def.New().ProtoReflect().Descriptor().FullName()
 		rs.byConcern[def.Name] = r
+		if err == nil && r.Visitors {
+			rs.visitors = true
+		}
 		if rs.byMessage[name] != nil { // such a message does not identify its Concern
 			r = &Rule{}
 		}
@@ -59,6 +63,9 @@ func (rs *Rules) Concern(name string) *Rule {
 	}
 	return rs.byConcern[name]
 }
+
+// AdmitVisitors reports whether any Concern is open to visitors.
+func (rs *Rules) AdmitVisitors() bool { return rs != nil && rs.visitors }
 
 // Message returns the rule of the Concern whose instances have the named type, or nil if there is no such Concern.
 func (rs *Rules) Message(name protoreflect.FullName) *Rule {

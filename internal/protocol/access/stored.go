@@ -4,14 +4,19 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// CheckOpen returns an error if c is an end user and the named Concern has no rule. The error does not reveal
-// whether the Concern exists.
+// CheckOpen returns an error if c is an end user and the named Concern has no rule, or if c is a visitor and the
+// rule admits none. The error does not reveal whether the Concern exists.
 func (rs *Rules) CheckOpen(c txn.Caller, concern string) error {
+	if IsVisitor(c) && !rs.Concern(concern).Visitors {
+		return txn.Errorf(errcode.Unauthenticated,
+			"credentials are missing, and no Concern named %q is open to visitors; sign in, or set visibility.visitors", concern)
+	}
 	if !c.EndUser || rs.Concern(concern).Declared() {
 		return nil
 	}
@@ -96,7 +101,7 @@ func ReadError(concern string, err error) (public *txn.Error, withheld bool) {
 	e := txn.AsError(err)
 	advice := "the edge's log has the cause"
 	switch {
-	case e.Code == errcode.InvalidArgument, e.Details[errdetail.Field] != "", e.Details[errdetail.NotOwner] != "":
+	case e.Code == errcode.InvalidArgument, e.Details[errdetail.Field] != "", e.Details[errdetail.NotOwner] != "", budget.WaitOf(e) > 0:
 		return e, false
 	case e.Details["missing_sql_index"] != "":
 		advice = "the list needs an index, which the edge's log names"

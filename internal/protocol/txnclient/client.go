@@ -63,6 +63,8 @@ type Config struct {
 	// OnResponse, if not nil, is called with the response to each transaction, even if its caller
 	// has stopped waiting. It must not block or modify the response.
 	OnResponse func(*rkcyv1.Response)
+	// OnDebt, if not nil, is called when a processor reports the debt of an end user. It must not block.
+	OnDebt func(*rkcyv1.Debt)
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
@@ -473,6 +475,12 @@ func (c *Client) Deliver(value []byte) error {
 		return fmt.Errorf("response record: %w", err)
 	}
 	if r.GetEdge() != c.cfg.EdgeID {
+		return nil
+	}
+	if debt := r.GetDebt(); debt != nil {
+		if c.cfg.OnDebt != nil {
+			c.cfg.OnDebt(debt)
+		}
 		return nil
 	}
 	id, err := protocol.IDFromBytes(r.GetTxnId())

@@ -26,6 +26,9 @@ type Caller struct {
 	EndUser          bool
 }
 
+// VisitorID is the ID of every caller who has not signed in. Any other ID contains a colon.
+const VisitorID = "visitor"
+
 type callerKey struct{}
 
 // WithCaller returns a context whose transactions have an authenticated caller.

@@ -90,7 +90,8 @@ func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.Field
 	for _, o := range q.orders {
 		paths["order_by"] = append(paths["order_by"], o.Path)
 	}
-	own := slices.ContainsFunc(q.filter.equal, func(at field) bool { return at.literal == c.Name && within(at.Path, rule.Owner) })
+	canOwn := len(rule.Owner) > 0 && !access.IsVisitor(c)
+	own := canOwn && slices.ContainsFunc(q.filter.equal, func(at field) bool { return at.literal == c.Name && within(at.Path, rule.Owner) })
 	shared := rule.Public || rule.Tenant != nil && len(rule.Owner) == 0
 	for _, clause := range []string{"filter", "order_by"} {
 		if i := slices.IndexFunc(paths[clause], func(p pgtype.Path) bool { return within(p, nesting) }); i >= 0 {
@@ -109,7 +110,7 @@ func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.Field
 			continue
 		}
 		remedy := "use another field"
-		if len(rule.Owner) > 0 {
+		if canOwn {
 			remedy += fmt.Sprintf(", or list only your own instances with the filter %s = %q", rule.Owner[0].Name(), c.Name)
 		}
 		return txn.Errorf(errcode.PermissionDenied, "%s: %s is private; %s",

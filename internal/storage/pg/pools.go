@@ -49,6 +49,7 @@ func openPools(cfg Config) (p pools, err error) {
 	if p.pool, err = open(cfg.MaxConns, statementCacheSize); err != nil {
 		return p, err
 	}
+	base.ConnConfig.Tracer = meter{} // callers pay only for the remaining pools
 	if p.queries, err = open(queryConns, queryStatements); err != nil {
 		return p, err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
@@ -118,6 +119,11 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 	default:
 		return txn.Errorf(errcode.InvalidArgument, "invalid storage.Consistency value %d", level)
 	}
+	done, err := budget.Turn(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
 	return f.Target.Read(ctx, level == storage.Snapshot, fn)
 }
 

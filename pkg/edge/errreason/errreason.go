@@ -10,7 +10,7 @@ const (
 	Origin       = "FOREIGN_ORIGIN"      // the Origin or Host header is not allowed
 	TooLarge     = "REQUEST_TOO_LARGE"   // the request exceeds a size limit; do not retry
 	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached MaxInFlight
-	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate limit or its share of the edge's capacity
+	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate, its budget or its share of the edge's capacity
 	NotRun       = "NOT_RUN"             // a request in the file of the batch command was not sent
 	Precondition = "PRECONDITION_FAILED" // If-Match or If-None-Match was not satisfied
 	NotModified  = "NOT_MODIFIED"        // the client's cached response is current

@@ -125,7 +125,9 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new(target), Dsn: &dsn}}},
 		Edge: &platformv1.Edge{
 			Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"), AdminApi: new(true),
-			Callers: []*platformv1.CallerLimit{{Caller: new("user:*")}}, // a test must not fail because it is fast
+			Callers: []*platformv1.CallerLimit{ // a test must not fail because it is fast
+				{Caller: new("user:*"), BudgetMs: new(int32(0))}, {Caller: new("visitor:*"), BudgetMs: new(int32(0))},
+			},
 		},
 	}}
 	if p.cfg.CacheBytes > 0 {

@@ -4682,7 +4682,9 @@ type Response struct {
 	// The transaction is a single command with Step.as_caller, so its submitter may see "value".
 	AsCaller bool `protobuf:"varint,23,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
 	// "calls" lacks the payloads and the values of the results.
-	Outline       bool `protobuf:"varint,24,opt,name=outline,proto3" json:"outline,omitempty"`
+	Outline bool `protobuf:"varint,24,opt,name=outline,proto3" json:"outline,omitempty"`
+	// If set, the reply belongs to no transaction, and txn_id is all zeros.
+	Debt          *Debt `protobuf:"bytes,25,opt,name=debt,proto3" json:"debt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4885,6 +4887,75 @@ func (x *Response) GetOutline() bool {
 	return false
 }
 
+func (x *Response) GetDebt() *Debt {
+	if x != nil {
+		return x.Debt
+	}
+	return nil
+}
+
+// Debt tells an edge that an end user has overdrawn its budget at a processor.
+type Debt struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	CallerName   string                 `protobuf:"bytes,1,opt,name=caller_name,json=callerName,proto3" json:"caller_name,omitempty"`
+	CallerTenant string                 `protobuf:"bytes,2,opt,name=caller_tenant,json=callerTenant,proto3" json:"caller_tenant,omitempty"`
+	// Time until which the edge should reject the user's requests, in Unix ms.
+	UntilMs       int64 `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Debt) Reset() {
+	*x = Debt{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Debt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Debt) ProtoMessage() {}
+
+func (x *Debt) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Debt.ProtoReflect.Descriptor instead.
+func (*Debt) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *Debt) GetCallerName() string {
+	if x != nil {
+		return x.CallerName
+	}
+	return ""
+}
+
+func (x *Debt) GetCallerTenant() string {
+	if x != nil {
+		return x.CallerTenant
+	}
+	return ""
+}
+
+func (x *Debt) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
 // CachedInstance is the state of an instance in a processor's cache.
 type CachedInstance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4899,7 +4970,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4911,7 +4982,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4924,7 +4995,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -4984,7 +5055,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5067,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5080,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5144,7 +5215,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5156,7 +5227,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5169,7 +5240,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5227,7 +5298,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5310,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5323,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5284,7 +5355,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5296,7 +5367,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5309,7 +5380,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5335,7 +5406,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5347,7 +5418,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5360,7 +5431,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5709,7 +5780,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xe6\x05\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\x89\x06\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -5736,7 +5807,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\acommand\x18\x15 \x01(\tR\acommand\x12\x1c\n" +
 	"\tsubmitter\x18\x16 \x01(\fR\tsubmitter\x12\x1b\n" +
 	"\tas_caller\x18\x17 \x01(\bR\basCaller\x12\x18\n" +
-	"\aoutline\x18\x18 \x01(\bR\aoutline\"Z\n" +
+	"\aoutline\x18\x18 \x01(\bR\aoutline\x12!\n" +
+	"\x04debt\x18\x19 \x01(\v2\r.rkcy.v1.DebtR\x04debt\"g\n" +
+	"\x04Debt\x12\x1f\n" +
+	"\vcaller_name\x18\x01 \x01(\tR\n" +
+	"callerName\x12#\n" +
+	"\rcaller_tenant\x18\x02 \x01(\tR\fcallerTenant\x12\x19\n" +
+	"\buntil_ms\x18\x03 \x01(\x03R\auntilMs\"Z\n" +
 	"\x0eCachedInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
@@ -5825,7 +5902,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -5882,18 +5959,19 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Suspect)(nil),            // 52: rkcy.v1.Suspect
 	(*Deferred)(nil),           // 53: rkcy.v1.Deferred
 	(*Response)(nil),           // 54: rkcy.v1.Response
-	(*CachedInstance)(nil),     // 55: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 56: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 57: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 58: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 59: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 60: rkcy.v1.Empty
-	nil,                        // 61: rkcy.v1.Error.DetailsEntry
-	nil,                        // 62: rkcy.v1.Transaction.HeadersEntry
+	(*Debt)(nil),               // 55: rkcy.v1.Debt
+	(*CachedInstance)(nil),     // 56: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 57: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 58: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 59: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 60: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 61: rkcy.v1.Empty
+	nil,                        // 62: rkcy.v1.Error.DetailsEntry
+	nil,                        // 63: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	61, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	62, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	18, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -5904,7 +5982,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	62, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	63, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	16, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	13, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	5,  // 15: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
@@ -5973,20 +6051,21 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	52, // 78: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
 	5,  // 79: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
 	19, // 80: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	55, // 81: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	56, // 81: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
 	26, // 82: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 83: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 84: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	57, // 85: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 86: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	17, // 87: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	41, // 88: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	41, // 89: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	90, // [90:90] is the sub-list for method output_type
-	90, // [90:90] is the sub-list for method input_type
-	90, // [90:90] is the sub-list for extension type_name
-	90, // [90:90] is the sub-list for extension extendee
-	0,  // [0:90] is the sub-list for field type_name
+	55, // 83: rkcy.v1.Response.debt:type_name -> rkcy.v1.Debt
+	4,  // 84: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 85: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	58, // 86: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 87: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	17, // 88: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	41, // 89: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	41, // 90: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	91, // [91:91] is the sub-list for method output_type
+	91, // [91:91] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6027,7 +6106,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   58,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -119,7 +119,9 @@ type CallerUse struct {
 	// Requests rejected by the caller's limit in the same period.
 	Rejected int32 `protobuf:"varint,5,opt,name=rejected,proto3" json:"rejected,omitempty"`
 	// Node ID of the edge.
-	Edge          string `protobuf:"bytes,6,opt,name=edge,proto3" json:"edge,omitempty"`
+	Edge string `protobuf:"bytes,6,opt,name=edge,proto3" json:"edge,omitempty"`
+	// Percentage of the caller's budget that is spent. Above 100, its requests are rejected.
+	BudgetUsed    int32 `protobuf:"varint,7,opt,name=budget_used,json=budgetUsed,proto3" json:"budget_used,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -194,6 +196,13 @@ func (x *CallerUse) GetEdge() string {
 		return x.Edge
 	}
 	return ""
+}
+
+func (x *CallerUse) GetBudgetUsed() int32 {
+	if x != nil {
+		return x.BudgetUsed
+	}
+	return 0
 }
 
 type ListNodesRequest struct {
@@ -560,14 +569,16 @@ const file_rkcy_admin_v1_cluster_proto_rawDesc = "" +
 	"\x1brkcy/admin/v1/cluster.proto\x12\rrkcy.admin.v1\x1a\x1cgoogle/api/annotations.proto\"\x14\n" +
 	"\x12ListCallersRequest\"I\n" +
 	"\x13ListCallersResponse\x122\n" +
-	"\acallers\x18\x01 \x03(\v2\x18.rkcy.admin.v1.CallerUseR\acallers\"\xa2\x01\n" +
+	"\acallers\x18\x01 \x03(\v2\x18.rkcy.admin.v1.CallerUseR\acallers\"\xc3\x01\n" +
 	"\tCallerUse\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\tR\x05limit\x12\x1b\n" +
 	"\tin_flight\x18\x03 \x01(\x05R\binFlight\x12\x1a\n" +
 	"\brequests\x18\x04 \x01(\x05R\brequests\x12\x1a\n" +
 	"\brejected\x18\x05 \x01(\x05R\brejected\x12\x12\n" +
-	"\x04edge\x18\x06 \x01(\tR\x04edge\"3\n" +
+	"\x04edge\x18\x06 \x01(\tR\x04edge\x12\x1f\n" +
+	"\vbudget_used\x18\a \x01(\x05R\n" +
+	"budgetUsed\"3\n" +
 	"\x10ListNodesRequest\x12\x1f\n" +
 	"\vreplica_set\x18\x01 \x01(\tR\n" +
 	"replicaSet\"Y\n" +

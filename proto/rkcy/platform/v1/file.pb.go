@@ -1159,9 +1159,9 @@ func (x *Edge) GetAdminApi() bool {
 // CallerLimit limits a caller's use of each edge.
 type CallerLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The caller, as KIND:NAME, where KIND is user (an end user), tenant, jwt, key, certificate,
+	// The caller, as KIND:NAME, where KIND is user (an end user), visitor, tenant, jwt, key, certificate,
 	// address, schedule or source. "key:*" applies to each caller of that kind, and "*" to each client
-	// other than an end user. Only the most specific matching entry applies. An end user without an
+	// other than an end user or a visitor. Only the most specific matching entry applies. An end user without an
 	// entry has rate 100, burst 500, share 1 and concurrent 200.
 	Caller *string `protobuf:"bytes,1,opt,name=caller" json:"caller,omitempty"`
 	// Maximum requests per second. Default: unlimited.
@@ -1173,14 +1173,18 @@ type CallerLimit struct {
 	Share *int32 `protobuf:"varint,4,opt,name=share,def=100" json:"share,omitempty"`
 	// Maximum number of the caller's requests in progress. The same maximum applies separately to its
 	// WebSockets and to its watches. Default: unlimited.
-	Concurrent    *int32 `protobuf:"varint,5,opt,name=concurrent" json:"concurrent,omitempty"`
+	Concurrent *int32 `protobuf:"varint,5,opt,name=concurrent" json:"concurrent,omitempty"`
+	// For end users and visitors: the milliseconds of work that the caller may cause per second, at each
+	// edge and at each processor. It can save up for 20 seconds. 0 means no limit.
+	BudgetMs      *int32 `protobuf:"varint,6,opt,name=budget_ms,json=budgetMs,def=100" json:"budget_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 // Default values for CallerLimit fields.
 const (
-	Default_CallerLimit_Share = int32(100)
+	Default_CallerLimit_Share    = int32(100)
+	Default_CallerLimit_BudgetMs = int32(100)
 )
 
 func (x *CallerLimit) Reset() {
@@ -1246,6 +1250,13 @@ func (x *CallerLimit) GetConcurrent() int32 {
 		return *x.Concurrent
 	}
 	return 0
+}
+
+func (x *CallerLimit) GetBudgetMs() int32 {
+	if x != nil && x.BudgetMs != nil {
+		return *x.BudgetMs
+	}
+	return Default_CallerLimit_BudgetMs
 }
 
 // Keepalive configures the timeouts of connections to an edge.
@@ -2111,16 +2122,17 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"slow_lists\x18\r \x01(\t:\x06rejectB\x14\xf2\x86\x19\x10*\x06reject*\x06reportR\tslowLists\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12\x1b\n" +
-	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\x95\x03\n" +
-	"\vCallerLimit\x12\xd4\x01\n" +
-	"\x06caller\x18\x01 \x01(\tB\xbb\x01\xf2\x86\x19\xb6\x01\b\x012F\\*|(user|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:j\"*\", or a user, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
+	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xdc\x03\n" +
+	"\vCallerLimit\x12\xe5\x01\n" +
+	"\x06caller\x18\x01 \x01(\tB\xcc\x01\xf2\x86\x19\xc7\x01\b\x012N\\*|(user|visitor|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:s\"*\", or a user, visitor, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
 	"\x04rate\x18\x02 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x04rate\x12(\n" +
 	"\x05burst\x18\x03 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x05burst\x12)\n" +
 	"\x05share\x18\x04 \x01(\x05:\x03100B\x0e\xf2\x86\x19\n" +
 	"\x12\b1 to 100R\x05share\x122\n" +
 	"\n" +
 	"concurrent\x18\x05 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\n" +
-	"concurrent\"\xe8\x01\n" +
+	"concurrent\x124\n" +
+	"\tbudget_ms\x18\x06 \x01(\x05:\x03100B\x12\xf2\x86\x19\x0e\x12\f0 to 1000000R\bbudgetMs\"\xe8\x01\n" +
 	"\tKeepalive\x12,\n" +
 	"\thttp_idle\x18\x01 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\bhttpIdle\x12#\n" +
 	"\x04ping\x18\x02 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\x04ping\x122\n" +

@@ -1,0 +1,74 @@
+package engine
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// fixedDebt gives every end user the same debt, and counts the runs that it is charged for.
+type fixedDebt struct {
+	wait time.Duration
+	runs int
+}
+
+func (d *fixedDebt) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration) {
+	return time.Time{}, d.wait
+}
+func (d *fixedDebt) EndRun(*rkcyv1.Transaction, time.Time, int) { d.runs++ }
+
+func TestDebtorIsRefusedButAcceptedWorkRuns(t *testing.T) {
+	x, debt := newTable(t), &fixedDebt{}
+	x.cache("alpha/k0", "beta/k0")
+	for _, e := range x.engines {
+		e.engine.env.cfg.Budgets = debt
+	}
+	user := txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true}
+	saga := x.submitSaga(request{caller: user}, func(s txn.Saga, call func(string) txn.Future[*list]) error {
+		if err := s.Sleep(time.Minute); err != nil {
+			return err
+		}
+		_, err := call("beta/k1 Append").Get()
+		return err
+	})
+	schedule := txn.ScheduleCall("alpha", "k0", "call", x.function(lines("beta/k0 Append")).At(x.now.Add(time.Second)))
+	x.submitFunc(request{caller: user}, func(tx txn.Tx) (proto.Message, error) {
+		_, err := txn.Call(tx, schedule).Get()
+		return &list{}, err
+	})
+	x.rest()
+	locking := x.submitAs(request{caller: user}, "alpha/k0 Append", "beta/k0 Append")
+	x.work("alpha")
+
+	*debt = fixedDebt{wait: time.Second}
+	keyed := x.submitAs(request{caller: user, key: "k"}, "alpha/k1 Append")
+	accepted := x.submitAs(request{caller: user, accepted: true}, "alpha/k1 Append")
+	staff := x.submitAs(request{}, "alpha/k0 Append")
+	x.rest()
+	wantCode(t, locking, errcode.ResourceExhausted)
+	wantCode(t, keyed, errcode.ResourceExhausted)
+	wantCode(t, staff, 0)
+	if debt.runs != 0 {
+		t.Errorf("%d runs were charged", debt.runs)
+	}
+
+	x.advance(time.Second)
+	if debt.runs == 0 || x.part("alpha").timers.Holder("k0", "call") != nil {
+		t.Errorf("the scheduled call is late, or free: %d runs", debt.runs)
+	}
+	x.advance(time.Minute)
+	wantCode(t, saga, 0)
+	x.wantWaiting(accepted)
+
+	debt.wait = 0
+	retry := x.submitAs(request{caller: user, key: "k"}, "alpha/k1 Append")
+	x.advance(time.Minute)
+	wantCode(t, accepted, 0)
+	wantCode(t, retry, 0)
+	x.wantFree()
+}

@@ -1,0 +1,120 @@
+package budget
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Account is the budget of one caller in a Ledger. The zero Account has no limit.
+type Account struct {
+	ledger *Ledger
+	entry  entry
+	key    uint64
+}
+
+// charge sets the budget back by the time in which the caller earns cost, but by at most limit. It returns the time
+// until the budget is full again.
+func (a Account) charge(cost, limit time.Duration) time.Duration {
+	l := a.ledger
+	if l == nil {
+		return 0
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	rate := l.rate(a.entry)
+	if rate == 0 {
+		return 0
+	}
+	now, b := time.Since(l.start), l.balances[a.key]
+	b.fullAt = max(b.fullAt, now)
+	if cost > 0 {
+		b.fullAt += min(cost*1000/time.Duration(rate), limit)
+		l.store(a.key, b)
+	}
+	return b.fullAt - now
+}
+
+// Charge takes cost from the budget, even if that leaves a debt. It takes at most a full budget, so that a query that
+// hangs in an outage does not lock its caller out.
+func (a Account) Charge(cost time.Duration) { a.charge(cost, window) }
+
+// Used returns the percentage of the budget that is spent. Above 100, the caller is in debt.
+func (a Account) Used() int { return int(100 * a.charge(0, 0) / window) }
+
+// Check returns the error Exhausted if the caller is in debt.
+func (a Account) Check() error {
+	if wait := a.charge(0, 0) - window; wait > 0 {
+		return Exhausted(wait)
+	}
+	return nil
+}
+
+// Pace charges for a message of a stream, and waits until half of the budget is left. Streams thus slow down instead
+// of failing, and leave the other half for requests.
+func (a Account) Pace(ctx context.Context, bytes int) error {
+	if wait := a.charge(messagePrice+Bytes(bytes), window) - window/2; wait > 0 {
+		return supervise.Sleep(ctx, wait)
+	}
+	return nil
+}
+
+// isLimited reports whether the caller has a budget.
+func (a Account) isLimited() bool {
+	if a.ledger == nil {
+		return false
+	}
+	a.ledger.mu.Lock()
+	defer a.ledger.mu.Unlock()
+	return a.ledger.rate(a.entry) != 0
+}
+
+type requestKey struct{}
+
+type request struct {
+	Account
+	hasTurn atomic.Bool
+}
+
+// With returns the context of a request that is charged to a.
+func With(ctx context.Context, a Account) context.Context {
+	if !a.isLimited() {
+		return ctx
+	}
+	return context.WithValue(ctx, requestKey{}, &request{Account: a})
+}
+
+// From returns the account of a request, which is the zero Account if the caller has no budget.
+func From(ctx context.Context) Account {
+	if r, ok := ctx.Value(requestKey{}).(*request); ok {
+		return r.Account
+	}
+	return Account{}
+}
+
+// Turn waits until no other request of the caller is querying the database, and then fails if the caller is in debt.
+// Nobody knows the cost of a query in advance, so each must be paid for before the next one starts. If Turn succeeds,
+// the caller must call done.
+func Turn(ctx context.Context) (done func(), err error) {
+	r, ok := ctx.Value(requestKey{}).(*request)
+	if !ok || r.hasTurn.Load() { // a nested query would wait for its own request
+		return func() {}, nil
+	}
+	release, err := r.ledger.turns.Acquire(ctx, r.key)
+	if err != nil {
+		return nil, txn.Errorf(errcode.Unavailable, "the request ended while it waited for the caller's other queries; try again")
+	}
+	if err := r.Check(); err != nil {
+		release()
+		return nil, err
+	}
+	r.hasTurn.Store(true)
+	return func() {
+		r.hasTurn.Store(false)
+		release()
+	}, nil
+}

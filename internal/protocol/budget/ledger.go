@@ -1,0 +1,178 @@
+// Package budget charges end users and visitors for the time that their requests take. Each edge and each processor
+// has a Ledger. See docs/design/limits.md#budgets.
+//
+// The package must not depend on the edge, the engine or the database driver, which all use it.
+package budget
+
+import (
+	"hash/maphash"
+	"maps"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// User and Visitor are the kinds of callers that have a budget.
+const User, Visitor = "user", "visitor"
+
+// These are the prices of what is not measured with a clock.
+const (
+	// KeyPrice is for reading one instance.
+	KeyPrice = 100 * time.Microsecond
+	// ConnectionPrice is for replacing a connection to the database.
+	ConnectionPrice = 10 * time.Millisecond
+
+	messagePrice = 35 * time.Microsecond
+	bytePrice    = 50 * time.Nanosecond
+)
+
+// Bytes returns the price of receiving, sending or logging n bytes.
+func Bytes(n int) time.Duration { return time.Duration(n) * bytePrice }
+
+const (
+	// window is the time in which an empty budget refills.
+	window = 20 * time.Second
+	// maxRun limits the time for which one run of a transaction sets a budget back. The process may have been frozen.
+	maxRun = 3 * window
+	// fewBalances is the number of balances below which a ledger does not look for full ones.
+	fewBalances = 1000
+)
+
+// Ledger holds the budgets of all callers. It is safe for concurrent use.
+type Ledger struct {
+	seed  maphash.Seed
+	start time.Time
+	turns semaphore.Keyed[uint64]
+
+	mu sync.Mutex
+	// rates holds CallerLimit.budget_ms by entry.
+	rates map[entry]int32
+	// balances is indexed by Account.key. A budget that is full needs no balance.
+	balances map[uint64]balance
+	sweepAt  int
+}
+
+// entry is CallerLimit.caller, split at its colon.
+type entry struct{ kind, name string }
+
+type balance struct {
+	// fullAt is the time, since Ledger.start, at which the budget will have refilled. The caller is in debt while that
+	// is more than a window away.
+	fullAt time.Duration
+	// last is the transaction that BeginRun has admitted last.
+	last txn.ID
+}
+
+// NewLedger returns a ledger in which every caller has the default budget.
+func NewLedger() *Ledger {
+	return &Ledger{
+		seed: maphash.MakeSeed(), start: time.Now(), turns: semaphore.Keyed[uint64]{Permits: 1}, balances: map[uint64]balance{},
+	}
+}
+
+// SetLimits replaces the sizes of the budgets.
+func (l *Ledger) SetLimits(limits []*platformv1.CallerLimit) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rates = map[entry]int32{}
+	for _, limit := range limits {
+		kind, name, _ := strings.Cut(limit.GetCaller(), ":")
+		l.rates[entry{kind, name}] = limit.GetBudgetMs()
+	}
+}
+
+// Account returns the account of a caller. It is the zero Account unless kind is User or Visitor.
+func (l *Ledger) Account(kind, name, tenant string) Account {
+	if kind != User && kind != Visitor {
+		return Account{}
+	}
+	var key uint64 // a hash, so that the ledger keeps no part of a request alive
+	for _, part := range [...]string{kind, name, tenant} {
+		key = 31*key + maphash.String(l.seed, part)
+	}
+	return Account{ledger: l, entry: entry{kind, name}, key: key}
+}
+
+// rate returns the milliseconds per second of a caller, or 0 if it has no limit. l.mu must be held.
+func (l *Ledger) rate(e entry) int32 {
+	if rate, ok := l.rates[e]; ok {
+		return rate
+	}
+	if rate, ok := l.rates[entry{e.kind, "*"}]; ok {
+		return rate
+	}
+	return platformv1.Default_CallerLimit_BudgetMs
+}
+
+// store sets a balance. Whenever their number has doubled, it first drops those that are full. l.mu must be held.
+func (l *Ledger) store(key uint64, b balance) {
+	if len(l.balances) >= l.sweepAt {
+		now := time.Since(l.start)
+		maps.DeleteFunc(l.balances, func(_ uint64, b balance) bool { return b.fullAt <= now })
+		l.sweepAt = max(fewBalances, 2*len(l.balances))
+	}
+	l.balances[key] = b
+}
+
+// BeginRun implements engine.Budgets.
+func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration) {
+	a := l.Account(User, t.GetCallerName(), t.GetCallerTenant())
+	now = time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b, id := l.balances[a.key], txn.ID(t.GetId())
+	wait = b.fullAt - now.Sub(l.start) - window
+	// The transaction that has overdrawn the budget may finish. Otherwise one that takes several runs would be stopped
+	// by its own first run, on every retry.
+	if wait > 0 && id != b.last && l.rate(a.entry) != 0 {
+		return now, wait
+	}
+	b.last = id
+	l.store(a.key, b)
+	return now, 0
+}
+
+// EndRun implements engine.Budgets.
+func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
+	l.Account(User, t.GetCallerName(), t.GetCallerTenant()).charge(time.Since(began)+Bytes(bytes), maxRun)
+}
+
+// Adopt makes a debt at a processor a debt in this ledger too. It is idempotent.
+func (l *Ledger) Adopt(d *rkcyv1.Debt) {
+	wait := time.Until(time.UnixMilli(d.GetUntilMs()))
+	if wait <= 0 { // a takeover has sent it again
+		return
+	}
+	a := l.Account(User, d.GetCallerName(), d.GetCallerTenant())
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.balances[a.key]
+	b.fullAt = max(b.fullAt, time.Since(l.start)+window+min(wait, maxRun)) // the processor's clock may be wrong
+	l.store(a.key, b)
+}
+
+// Exhausted returns the error for a caller whose debt lasts for the given time.
+func Exhausted(wait time.Duration) *txn.Error {
+	wait = (wait + time.Millisecond - 1).Truncate(time.Millisecond)
+	return txn.Errorf(errcode.ResourceExhausted,
+		"the caller's recent requests have used up its budget; try again in %v. "+
+			"The limit is budget_ms of edge.callers in the platform file", wait).
+		With("kind", "budget").With(errdetail.RetryAfter, strconv.FormatInt(wait.Milliseconds(), 10))
+}
+
+// WaitOf returns the time to wait if e comes from Exhausted, and otherwise 0.
+func WaitOf(e *txn.Error) time.Duration {
+	if e.Code != errcode.ResourceExhausted || e.Details["kind"] != "budget" || errdetail.Final(e.Details) {
+		return 0
+	}
+	ms, _ := strconv.ParseInt(e.Details[errdetail.RetryAfter], 10, 64)
+	return time.Duration(ms) * time.Millisecond
+}
