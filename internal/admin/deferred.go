@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // Deferred allows gRPC services to be registered before the Service that implements them has been
@@ -31,7 +33,7 @@ func (d *Deferred) Service() (*Service, error) {
 
 // Register returns a function that registers the gRPC service desc. For each request, impl returns
 // the implementation that handles it.
-func (d *Deferred) Register(desc *grpc.ServiceDesc, impl func(*Service) any) func(grpc.ServiceRegistrar) {
+func (d *Deferred) Register(desc *grpc.ServiceDesc, impl func(*Service) any) func(grpc.ServiceRegistrar, txn.Runner) {
 	wrapped := *desc
 	wrapped.Methods, wrapped.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
 	for i, m := range desc.Methods {
@@ -58,5 +60,5 @@ func (d *Deferred) Register(desc *grpc.ServiceDesc, impl func(*Service) any) fun
 			return m.Handler(impl(s), stream)
 		}
 	}
-	return func(r grpc.ServiceRegistrar) { r.RegisterService(&wrapped, nil) }
+	return func(r grpc.ServiceRegistrar, _ txn.Runner) { r.RegisterService(&wrapped, nil) }
 }

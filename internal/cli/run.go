@@ -32,6 +32,7 @@ type runFlags struct {
 	logs      logFlags
 	telemetry telemetryFlags
 	cluster   clusterFlags
+	store     storeFlags
 	embedded  bool
 	update    bool
 	dataDir   string
@@ -138,6 +139,7 @@ accepted and then exits. On the second, it exits immediately.`,
 	f.dev.add(cmd)
 	f.addInsecure(cmd)
 	f.cluster.add(cmd)
+	f.store.add(cmd)
 	flags.StringVar(&f.runner, "runner", runnerRoutine,
 		"how to run the roles: \"routine\" runs them all in this process, and \"process\" starts a child process for each role")
 	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess},
@@ -182,6 +184,10 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		return err
 	}
 	if err := f.dropReadyFile(); err != nil {
+		return err
+	}
+	edgeStore, err := f.storeConfig()
+	if err != nil {
 		return err
 	}
 	gossip, err := f.cluster.config()
@@ -276,7 +282,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		app: app, cfg: cfg, flags: f, out: out, serversPath: note, role: strings.Join(f.roles.names, ","),
 		node: node.Config{
 			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
-			DevTokens: tokens, Cluster: gossip, SessionTimeout: f.session, Logger: logger,
+			DevTokens: tokens, Cluster: gossip, Store: edgeStore, SessionTimeout: f.session, Logger: logger,
 		},
 	}
 	if f.runner == runnerProcess {

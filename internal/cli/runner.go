@@ -141,6 +141,7 @@ func childArgs(role string, s serveConfig) []string {
 	case rolePortal:
 		return append(args, s.flags.portal.args()...)
 	case roleEdge:
+		args = append(args, "--store-dir", s.node.Store.Dir, "--store-size", s.flags.store.size)
 		if s.cfg.GetEdge().GetAdminApi() {
 			args = append(args, "--set", "edge.admin_api=true")
 		}

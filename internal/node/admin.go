@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -200,16 +201,16 @@ func author(ctx context.Context) string {
 }
 
 // adminServices returns the admin API if all is true, and otherwise only the part that clients need.
-func (n *Node) adminServices(all bool) ([]gateway.Service, error) {
+func (n *Node) adminServices(all bool) ([]service.Definition, error) {
 	transactions := func(s *admin.Service) any { return &admin.TransactionService{Platform: s, Rules: n.rules} }
 	if !all {
 		desc, document, err := admin.TransactionQueries()
 		if err != nil {
 			return nil, err
 		}
-		return []gateway.Service{{Register: n.admin.Register(desc, transactions), OpenAPI: document}}, nil
+		return []service.Definition{{Register: n.admin.Register(desc, transactions), OpenAPI: document}}, nil
 	}
-	return []gateway.Service{
+	return []service.Definition{
 		{Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, transactions), OpenAPI: adminv1.OpenAPI},
 		{
 			Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),

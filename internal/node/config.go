@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -54,6 +55,8 @@ type Config struct {
 	DevTokens *devtoken.Issuer
 	// Cluster configures gossip and the tunnel.
 	Cluster peers.Config
+	// Store configures the edge's store.
+	Store store.Config
 	// SessionTimeout is how long a group member may be silent before others take over. The default
 	// is 6 s.
 	SessionTimeout time.Duration

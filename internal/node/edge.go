@@ -13,14 +13,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -37,12 +39,20 @@ func (n *Node) newEdge() (err error) {
 	edgeconfig.WarnWithoutTenants(n.cfg.Platform.GetEdge(), app.Concerns, n.rules, n.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = n.cfg.Now, n.cfg.Logger, n.cfg.TracerProvider, n.cfg.MeterProvider
-	n.server, err = edgeserver.New(cfg, slices.Concat(edgeserver.ServicesOf(
-		gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}, app.Services...), operations, []gateway.Service{
-		{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, n.reads) }, OpenAPI: edgev1.ReadOpenAPI},
-		n.push.Service(),
-	})...)
-	return err
+	cfg.Store = n.cfg.Store
+	readService := service.Definition{
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterReadServiceServer(r, n.reads) }, OpenAPI: edgev1.ReadOpenAPI,
+	}
+	services := append(slices.Concat(app.Services, operations), readService, n.push.Service())
+	n.server, err = edge.NewServer(cfg, serviceRunner{&n.runner, n.database}, services...)
+	if err != nil {
+		return err
+	}
+	parts := edgeparts.Of(n.server)
+	parts.ID = n.id
+	parts.Peers = n.peers
+	n.gateway = parts.Gateway
+	return nil
 }
 
 // sessionConfig configures a session that submits every transaction through the log.
@@ -67,7 +77,7 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 		Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight()),
 	}
 	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight()), quantity.Duration(e.GetDefaultTimeout())
-	cfg.Client.OnDebt = n.server.AdoptDebt
+	cfg.Client.OnDebt = n.gateway.AdoptDebt
 	return submit.Open(cfg)
 }
 
@@ -119,7 +129,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 // startTriggers starts the schedules and sources, which call the services of the edge.
 func (n *Node) startTriggers(ctx context.Context, router *topology.Router, c *components) {
 	triggers := &trigger.Runner{
-		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, CutNumber: n.runner.CutNumber, Member: n.id,
+		Server: n.gateway, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, CutNumber: n.runner.CutNumber, Member: n.id,
 		SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
 	}
 	n.triggers.Store(triggers)

@@ -60,8 +60,8 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 			if previous == nil || previous.Current != s.Current {
 				limits := s.Current.GetConfig().GetCallers()
 				n.processors.budgets.SetLimits(limits)
-				if n.server != nil {
-					n.server.LimitCallers(limits)
+				if n.gateway != nil {
+					n.gateway.LimitCallers(limits)
 				}
 			}
 		},

@@ -24,7 +24,7 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 		cfg.Concerns = n.cfg.concernNames()
 	}
 	if n.cfg.Roles.Edge {
-		cfg.Edge = n.server.Status
+		cfg.Edge = n.gateway.Status
 		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return diagnose(ctx, n, router) }
 	}
 	return cfg
@@ -59,14 +59,14 @@ func (n *Node) observe(m *monitor.Monitor) (stop func() error, err error) {
 }
 
 func (n *Node) observeEdge(i *telemetry.Instruments) {
-	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) { s(float64(n.server.Status().InFlight)) })
-	i.Observe("rkcy.edge.shed", func(s telemetry.Sample) { s(float64(n.server.Status().Shed)) })
+	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) { s(float64(n.gateway.Status().InFlight)) })
+	i.Observe("rkcy.edge.shed", func(s telemetry.Sample) { s(float64(n.gateway.Status().Shed)) })
 	i.Observe("rkcy.edge.limited", func(s telemetry.Sample) {
-		for entry, count := range n.server.Status().Limited {
+		for entry, count := range n.gateway.Status().Limited {
 			s(float64(count), attribute.String(telemetry.LabelLimit, entry))
 		}
 	})
-	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(n.server.Status().WebSockets)) })
+	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(n.gateway.Status().WebSockets)) })
 	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) { s(float64(n.runner.InFlight())) })
 	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) { s(float64(len(n.peers.Nodes()))) })
 	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.reads.RemoteReads())) })

@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
@@ -30,6 +30,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -58,7 +59,8 @@ type Node struct {
 
 	// The following fields belong to the edge role, and are zero on a node without it.
 	edgeID   uint64 // marks the responses that are addressed to this edge
-	server   *edgeserver.Server
+	server   *edge.Server
+	gateway  *gateway.Gateway // of server
 	runner   submit.Runner
 	database *query.Database
 	reads    *reads.Service

@@ -6,11 +6,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -35,7 +35,7 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 	}
 	self := peers.Identity{
 		ID: n.id, Platform: n.cfg.Platform.GetName() + "." + n.cfg.Platform.GetEnvironment(), TopicID: topicID,
-		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
+		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(), Gateway: n.gateway,
 	}
 	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
 		self.Handler = tunnelHandler{&n.processors}
@@ -54,7 +54,7 @@ func (n *Node) localState() peers.Local {
 
 // callers implements peers.Callers.
 func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
-	for _, u := range n.server.Callers(limit) {
+	for _, u := range n.gateway.Callers(limit) {
 		out = append(out, &adminv1.CallerUse{
 			//nolint:gosec // the value is too small to overflow
 			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests),
@@ -64,7 +64,7 @@ func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
 	return out
 }
 
-func (n *Node) clusterService() gateway.Service {
+func (n *Node) clusterService() service.Definition {
 	s := &peers.Service{
 		Peers: n.peers, ID: n.id,
 		CheckStarted: func() error {
@@ -83,8 +83,9 @@ func (n *Node) clusterService() gateway.Service {
 	if n.cfg.Roles.Edge {
 		s.Callers = n.callers
 	}
-	return gateway.Service{
-		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterClusterServiceServer(r, s) }, OpenAPI: adminv1.ClusterOpenAPI,
+	return service.Definition{
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { adminv1.RegisterClusterServiceServer(r, s) },
+		OpenAPI:  adminv1.ClusterOpenAPI,
 	}
 }
 

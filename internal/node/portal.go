@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -57,7 +57,7 @@ func (c PortalConfig) validate() error {
 // portalRole holds the portal of a node.
 type portalRole struct {
 	// server is nil until the portal is serving.
-	server atomic.Pointer[edgeserver.Server]
+	server atomic.Pointer[edge.Server]
 }
 
 // PortalAddr returns the HTTP address of the portal, or "" before Ready or without that role.
@@ -77,14 +77,16 @@ func (n *Node) PortalGRPCAddr() string {
 	return ""
 }
 
-func (n *Node) newPortal(addr string) (*edgeserver.Server, error) {
+func (n *Node) newPortal(addr string) (*edge.Server, error) {
 	services, err := n.adminServices(true)
 	if err != nil {
 		return nil, err
 	}
-	return edgeserver.New(n.security.Apply(n.portalServer(addr)), append(services, gateway.Service{
-		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterPortalServiceServer(r, portalService{node: n}) },
-		OpenAPI:  adminv1.PortalOpenAPI,
+	return edge.NewServer(n.security.Apply(n.portalServer(addr)), nil, append(services, service.Definition{
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
+			adminv1.RegisterPortalServiceServer(r, portalService{node: n})
+		},
+		OpenAPI: adminv1.PortalOpenAPI,
 	})...)
 }
 

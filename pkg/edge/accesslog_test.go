@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -128,7 +127,7 @@ func TestAccessLogSampling(t *testing.T) {
 		})
 	}
 	for _, bad := range []string{"some", "1/0", "1/x", "2/3"} {
-		if _, err := edgeserver.New(edge.Config{AccessLog: bad}); err == nil || !strings.Contains(err.Error(), "1/N") {
+		if _, err := newServer(edge.Config{AccessLog: bad}); err == nil || !strings.Contains(err.Error(), "1/N") {
 			t.Errorf("%s: %v", bad, err)
 		}
 	}

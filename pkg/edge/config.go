@@ -19,11 +19,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Config configures an edge in a test; see edgetest.Config. A deployed edge takes its settings from the platform file
-// and the command line. Fields that are left zero take their default values.
+// Config configures a Server. The platform derives that of its own edge from the platform file and the command line.
+// Fields that are left zero take their default values.
 type Config struct {
 	// HTTPAddr is the host:port on which to serve REST, Connect, gRPC-Web and WebSockets. Port 0 picks
 	// a free port. Default 127.0.0.1:0.
@@ -90,7 +91,7 @@ type Config struct {
 	Concerns []concern.Definition
 	// Interceptors wrap every unary method on every protocol.
 	// The first interceptor is the outermost. Interceptors run after authorization, so they
-	// never see calls to internal methods or from unauthorized callers. They have access to the
+	// never see unauthorized callers, and see internal methods only through the tunnel. They have access to the
 	// principal, the decoded request and the response, and can reject a request by returning a
 	// txn.Error. The visibility rules apply to the response that they return.
 	Interceptors []grpc.UnaryServerInterceptor
@@ -101,6 +102,12 @@ type Config struct {
 	TrustedProxies []string
 	// TLS, if set, enables TLS on both addresses.
 	TLS TLSConfig
+	// Store configures the store, which opens on first use. Its logger defaults to the server's.
+	Store store.Config
+	// Cluster, if set, makes the server a member of a cluster. See Server.Members.
+	Cluster *ClusterConfig
+	// Tunnel, if set, lets the members of the cluster call each other. See Server.Tunnel.
+	Tunnel *TunnelConfig
 	// TracerProvider, if set, receives a span for each request.
 	TracerProvider trace.TracerProvider
 	// MeterProvider, if set, receives request metrics.
@@ -187,6 +194,9 @@ func (c Config) WithDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+	if c.Store.Logger == nil {
+		c.Store.Logger = c.Logger
+	}
 	return c
 }
 
@@ -218,7 +228,7 @@ func (c Config) Validate() error {
 		}
 	}
 	errs = append(errs, c.TLS.Validate(), gateway.CheckProxies(c.TrustedProxies), gateway.CheckAccessLog(c.AccessLog),
-		c.Keepalive.validate())
+		c.Keepalive.validate(), c.Store.Validate(), c.validateCluster())
 	for _, o := range c.AllowedOrigins {
 		if o != "*" && !weborigin.Valid(o) {
 			errs = append(errs, fmt.Errorf("AllowedOrigins: %q is not scheme://host[:port]", o))

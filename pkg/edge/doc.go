@@ -1,9 +1,9 @@
-// Package edge tells the methods and clients of an application's gRPC services about the edge: the server that offers
-// those services over gRPC, HTTP/JSON, Connect, gRPC-Web and WebSockets. The edge authenticates callers, enforces
-// limits and converts errors to status codes.
+// Package edge provides the [Server] that offers an application's gRPC services over gRPC, HTTP/JSON, Connect, gRPC-Web
+// and WebSockets. It authenticates callers, enforces limits and converts errors to status codes. It also has a
+// persistent store, and can find other servers and call them through a tunnel.
 //
-// The platform starts an edge for the services in platform.Application. A hand-written method learns about its request
-// from its context:
+// The platform starts a Server for the services in platform.Application. [NewServer] creates one without a platform.
+// In both, a hand-written method finds its server with [ServerFrom], and learns about its request from its context:
 //
 //	func (Bank) Report(ctx context.Context, runner txn.Runner, in *bankv1.ReportRequest) (*bankv1.Account, error) {
 //		addr, _ := edge.ClientAddr(ctx)
@@ -17,15 +17,13 @@
 //
 // # Contexts
 //
-// The context that a method receives is the innermost of three layers. Canceling a layer cancels
-// the layers inside it.
+// A call has three layers of context, on every protocol. Each [Layer] has its own lifetime and state.
 //
-//   - The connection context lasts as long as a client's connection. On a WebSocket, it carries the
-//     principal, which is established by the handshake.
-//   - The message context lasts for one HTTP request, gRPC call or frame. A frame holds the
+//   - The connection context ([ConnectionFrom]) lasts as long as the client's network connection.
+//   - The message context ([MessageFrom]) lasts for one HTTP request, gRPC call or frame. A frame holds the
 //     requests that a client has sent together on a WebSocket or on a shared gRPC stream.
-//   - The request context lasts for one call of a method. It carries the deadline, the headers, the
-//     idempotency key and the trace span, and collects the response headers.
+//   - The request context ([RequestFrom]) lasts for one call of a method. The context that the method receives is
+//     derived from it, and carries the deadline, the headers, the idempotency key and the trace span.
 //
 // A method finds its caller with auth.PrincipalFrom and [ClientAddr], and its headers with gRPC's
 // metadata package, on every protocol. It must pass its context to the txn.Runner, or the request's
@@ -41,7 +39,7 @@
 // A method with a google.api.http option is also served over HTTP.
 // An envelope (rkcy.edge.v1.Envelope) names a method and carries its request. A frame is a list of
 // envelopes with one response each; it is not a transaction. Methods marked internal are rejected
-// on every protocol.
+// on every protocol; only other servers can call them, through [Server.Tunnel].
 //
 // # Errors
 //

@@ -20,9 +20,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -86,7 +88,7 @@ func (f *fake) service(t testing.TB) gateway.Service {
 
 // running is a server that runs until the test ends.
 type running struct {
-	*edgeserver.Server
+	*edge.Server
 	t      testing.TB
 	stop   context.CancelFunc
 	done   chan struct{}
@@ -96,6 +98,24 @@ type running struct {
 	shared *grpc.ClientConn
 }
 
+func (r *running) gateway() *gateway.Gateway { return edgeparts.Of(r.Server).Gateway }
+
+func (r *running) Status() gateway.Status { return r.gateway().Status() }
+
+func (r *running) Serving() bool { return r.gateway().Serving() }
+
+// newServer returns a server for services that bring their own runner, or need none.
+func newServer(cfg edge.Config, services ...gateway.Service) (*edge.Server, error) {
+	definitions := make([]service.Definition, len(services))
+	for i, s := range services {
+		definitions[i] = service.Definition{OpenAPI: s.OpenAPI, Pages: s.Pages, PagesPath: s.PagesPath}
+		if s.Register != nil {
+			definitions[i].Register = func(r grpc.ServiceRegistrar, _ txn.Runner) { s.Register(r) }
+		}
+	}
+	return edge.NewServer(cfg, nil, definitions...)
+}
+
 func start(t testing.TB, cfg edge.Config, f *fake) *running {
 	t.Helper()
 	return startServices(t, cfg, f.service(t))
@@ -103,7 +123,7 @@ func start(t testing.TB, cfg edge.Config, f *fake) *running {
 
 func startServices(t testing.TB, cfg edge.Config, services ...gateway.Service) *running {
 	t.Helper()
-	s, err := edgeserver.New(cfg, services...)
+	s, err := newServer(cfg, services...)
 	if err != nil {
 		t.Fatal(err)
 	}

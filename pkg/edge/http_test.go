@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
@@ -236,7 +235,7 @@ func TestOpenAPI(t *testing.T) {
 	broken.OpenAPI = []byte(`{`)
 	other.Register = nil
 	for _, bad := range []gateway.Service{conflict, broken, other} {
-		if _, err := edgeserver.New(edge.Config{}, one.service(t), bad); err == nil {
+		if _, err := newServer(edge.Config{}, one.service(t), bad); err == nil {
 			t.Errorf("accepted: %+v", bad)
 		}
 	}

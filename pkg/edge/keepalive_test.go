@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -131,7 +130,7 @@ func TestKeepalive(t *testing.T) {
 	if text, err := io.ReadAll(raw); err != nil || !strings.Contains(string(text), "ALIVE") {
 		t.Errorf("an idle connection is not closed: %v %s", err, text)
 	}
-	if _, err := edgeserver.New(edge.Config{Keepalive: edge.KeepaliveConfig{MinPing: -1, MaxAge: -1}}); err == nil ||
+	if _, err := newServer(edge.Config{Keepalive: edge.KeepaliveConfig{MinPing: -1, MaxAge: -1}}); err == nil ||
 		!strings.Contains(err.Error(), "MinPing") || !strings.Contains(err.Error(), "MaxAge") {
 		t.Errorf("negative: %v", err)
 	}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -139,7 +138,7 @@ func (l *labCalls) service(t testing.TB) gateway.Service {
 // internal.
 func TestServiceWithoutDescriptor(t *testing.T) {
 	desc := &grpc.ServiceDesc{ServiceName: "no.such.Service", HandlerType: (*any)(nil)}
-	_, err := edgeserver.New(edge.Config{}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
+	_, err := newServer(edge.Config{}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
 	if err == nil {
 		t.Error("accepted")
 	}

@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -33,12 +33,12 @@ func TestIdleWatchStaysOpen(t *testing.T) {
 		}
 		return nil
 	}
-	s, err := edgeserver.New(edge.Config{SlowReader: limit}, lastingService(t, quiet))
+	s, err := newServer(edge.Config{SlowReader: limit}, lastingService(t, quiet))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	handler := s.Gateway
+	handler := edgeparts.Of(s).Gateway
 	web := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		handler.ServeHTTP(w, r)
 		if w.Header().Get("X-Accel-Buffering") != "no" {

@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -123,7 +122,7 @@ func TestOpenAPIConflictsAreRejected(t *testing.T) {
 		"an object that is no JSON": {`{"paths"`, false},
 	} {
 		other := gateway.Service{Register: func(grpc.ServiceRegistrar) {}, OpenAPI: []byte(c.document)}
-		server, err := edgeserver.New(edge.Config{}, good, other)
+		server, err := newServer(edge.Config{}, good, other)
 		if (err == nil) != c.accepted {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -137,7 +136,7 @@ func TestOpenAPIConflictsAreRejected(t *testing.T) {
 func TestDuplicateServiceIsRejected(t *testing.T) {
 	service := (&fake{}).service(t)
 	service.OpenAPI = nil
-	if _, err := edgeserver.New(edge.Config{}, service, service); err == nil || !strings.Contains(err.Error(), "registered twice") {
+	if _, err := newServer(edge.Config{}, service, service); err == nil || !strings.Contains(err.Error(), "registered twice") {
 		t.Error(err)
 	}
 }

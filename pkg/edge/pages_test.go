@@ -6,7 +6,6 @@ import (
 	"testing"
 	"testing/fstest"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -34,7 +33,7 @@ func TestPages(t *testing.T) {
 	}
 	for _, path := range []string{"", "/", "play", "/play", "/v1/play/", "/{x}/"} {
 		service.PagesPath = path
-		if _, err := edgeserver.New(edge.Config{}, service); err == nil {
+		if _, err := newServer(edge.Config{}, service); err == nil {
 			t.Errorf("path %q is accepted", path)
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
@@ -93,7 +92,7 @@ func TestClientAddress(t *testing.T) {
 		})
 	}
 	for _, bad := range []string{"", "proxy", "10.0.0.0/99", "10.0.0.1:80"} {
-		if _, err := edgeserver.New(edge.Config{TrustedProxies: []string{bad}}); err == nil ||
+		if _, err := newServer(edge.Config{TrustedProxies: []string{bad}}); err == nil ||
 			!strings.Contains(err.Error(), "TrustedProxies") {
 			t.Errorf("%q: %v", bad, err)
 		}

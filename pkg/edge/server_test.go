@@ -14,7 +14,6 @@ import (
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
@@ -219,7 +218,7 @@ func TestTwoServersInOneProcess(t *testing.T) {
 }
 
 func TestStartupErrors(t *testing.T) {
-	_, err := edgeserver.New(edge.Config{HTTPAddr: "x", GRPCAddr: "y", MaxInFlight: -1, MaxRequestBytes: -1})
+	_, err := newServer(edge.Config{HTTPAddr: "x", GRPCAddr: "y", MaxInFlight: -1, MaxRequestBytes: -1})
 	for _, want := range []string{"HTTPAddr", "GRPCAddr", "MaxInFlight", "MaxRequestBytes"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s is not in %v", want, err)
@@ -227,7 +226,7 @@ func TestStartupErrors(t *testing.T) {
 	}
 	s := start(t, edge.Config{}, &fake{})
 	for _, cfg := range []edge.Config{{HTTPAddr: s.HTTPAddr()}, {GRPCAddr: s.GRPCAddr()}} {
-		other, err := edgeserver.New(cfg, (&fake{}).service(t))
+		other, err := newServer(cfg, (&fake{}).service(t))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -351,7 +350,7 @@ func TestInvalidUpgradeIsRejected(t *testing.T) {
 	if a := other.do("GET", edge.SocketPath, "", with("Sec-WebSocket-Protocol", frame.SubprotocolJSON)...); a.Code != 404 {
 		t.Errorf("disabled: %d %s", a.Code, a.Body)
 	}
-	if _, err := edgeserver.New(edge.Config{AllowedOrigins: []string{"game.example"}}); err == nil {
+	if _, err := newServer(edge.Config{AllowedOrigins: []string{"game.example"}}); err == nil {
 		t.Error("an origin without a scheme was accepted")
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
@@ -247,7 +246,7 @@ func TestInvalidTLSConfigIsRejected(t *testing.T) {
 		"no file":         {edge.TLSConfig{CertFile: "/no/such", KeyFile: one.KeyFile}, "no such file"},
 		"empty authority": {edge.TLSConfig{CertFile: one.CertFile, KeyFile: one.KeyFile, ClientCAFile: empty}, "no certificate"},
 	} {
-		s, err := edgeserver.New(edge.Config{TLS: c.cfg}, (&fake{}).service(t))
+		s, err := newServer(edge.Config{TLS: c.cfg}, (&fake{}).service(t))
 		if err == nil {
 			s.Close()
 		}

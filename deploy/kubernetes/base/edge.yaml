@@ -45,7 +45,7 @@ spec:
       containers:
         - name: edge
           image: rocketcycle/rpg
-          args: [run, --role, edge, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
+          args: [run, --role, edge, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --store-dir, /var/lib/rpg]
           envFrom:
             - secretRef:
                 name: rpg-servers
@@ -99,6 +99,8 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            - name: store
+              mountPath: /var/lib/rpg
       volumes:
         - name: platform
           configMap:
@@ -107,6 +109,10 @@ spec:
           emptyDir:
             medium: Memory
             sizeLimit: 16Mi
+        # The edge's store outlasts a restart of the container, but not the Pod.
+        - name: store
+          emptyDir:
+            sizeLimit: 512Mi
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

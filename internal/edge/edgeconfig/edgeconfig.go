@@ -1,5 +1,5 @@
 // Package edgeconfig converts the edge section of the platform file to the configuration of an
-// edgeserver.Server. It must not depend on how the file is read or published.
+// edge.Server. It must not depend on how the file is read or published.
 package edgeconfig
 
 import (

@@ -43,6 +43,8 @@ type Config struct {
 	MeterProvider           metric.MeterProvider
 	Logger                  *slog.Logger
 
+	// Server is the *edge.Server, which methods find in their context.
+	Server any
 	// Rules holds the visibility rules of the application's Concerns.
 	Rules *access.Rules
 	// TLS enables TLS on both listeners if it is not nil.

@@ -46,12 +46,19 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 	var previous *client
 	var queued *txnclient.Client // has transactions to flush
 	hint := true                 // only the first invalid call of a frame can get one
+	var shared *message          // nil until a call needs it
 	for _, r := range d.Requests {
 		r.conn, r.start = d.Conn, now
 		if st := c.resolve(r); st != nil {
 			c.finish(r, c.chargeInvalid(r, previous, st, hint))
 			previous, hint = cmp.Or(r.client, previous), false
 			continue
+		}
+		if r.method.straight == nil { // the call runs the application's code, which can ask for its message
+			if shared == nil {
+				shared = newMessage(d.Conn)
+			}
+			r.message = shared.hold()
 		}
 		c.observer.begin(r)
 		r.client = c.identity.recognize(r, previous)
@@ -68,6 +75,7 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 			flush(c.launch(r, nil))
 		}()
 	}
+	shared.release()
 	flush(queued)
 }
 
@@ -196,11 +204,13 @@ func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 
 // admit checks the role and the limits of an authenticated call, and takes its permit. A watch has limits of its own.
 func (c *calls) admit(r *RequestCtx) *status.Status {
-	if st := c.identity.authorize(r.method, r.client); st != nil {
-		return st
-	}
-	if r.method.internal {
-		return r.method.internalError()
+	if !r.conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
+		if st := c.identity.authorize(r.method, r.client); st != nil {
+			return st
+		}
+		if r.method.internal {
+			return r.method.internalError()
+		}
 	}
 	if r.method.lasting {
 		return nil
@@ -237,6 +247,7 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 	if r.permit != nil {
 		c.limit.callers.leave(c.limit.pool, r.permit)
 	}
+	r.message.release()
 	c.observer.end(r)
 	c.access.call(r)
 	if r.running {

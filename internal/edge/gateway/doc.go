@@ -1,4 +1,4 @@
-// Package gateway handles the requests of an edgeserver.Server. It calls the methods of gRPC services for
+// Package gateway handles the requests of an edge.Server. It calls the methods of gRPC services for
 // clients that use gRPC, HTTP/JSON, Connect, gRPC-Web or WebSockets.
 //
 // Each call is a RequestCtx, which passes through the functions in dispatch.go:

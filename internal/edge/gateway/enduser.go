@@ -28,7 +28,7 @@ func (c *calls) allowedTimeout(ctx context.Context, timeout time.Duration) time.
 
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
 func (c *calls) mask(r *RequestCtx, response proto.Message) proto.Message {
-	if r.method.appliesRules {
+	if r.method.appliesRules || r.conn.tunneled { // the calling edge masks what it passes on to its client
 		return response
 	}
 	return c.cfg.Rules.Filter(r.client.caller, response)

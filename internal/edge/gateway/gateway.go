@@ -38,6 +38,8 @@ type Gateway struct {
 	builtin *watches
 
 	draining chan struct{} // closed when built-in streams and WebSockets must finish
+	// abortSockets cancels sockets.work, which must exist before Serve, because the tunnel may start first.
+	abortSockets context.CancelFunc
 
 	mu       sync.Mutex
 	names    []string // service names, for health checks
@@ -85,6 +87,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		},
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
 	}
+	s.sockets.work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
 	s.grpc = newGRPC(cfg, s.endWithServer, c.methods)
 	defer func() {
 		if err != nil {
@@ -203,7 +206,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	work, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
 	context.AfterFunc(work, func() { close(s.calls.cutOff) })
-	s.sockets.work = work
+	context.AfterFunc(work, s.abortSockets)
 	at, ok := httpListener.Addr().(*net.TCPAddr)
 	s.sockets.origins.local = ok && at.IP.IsLoopback() && s.calls.cfg.open()
 	web := &http.Server{
@@ -223,13 +226,14 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	// The group's context ends when one of the servers fails.
 	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
-		if err := s.grpc.Serve(grpcListener); !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
+		err := s.grpc.Serve(layerListener{grpcListener})
+		if !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
 		}
 		return nil
 	})
 	group.Go(func() error {
-		if err := s.serveWeb(web, httpListener); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.serveWeb(web, layerListener{httpListener}); !errors.Is(err, http.ErrServerClosed) {
 			return err
 		}
 		return nil

@@ -64,6 +64,7 @@ func (c *calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc
 	defer c.guard(r, &st)
 	ctx, cancel := c.newContext(r)
 	defer cancel()
+	ctx = c.withLayers(ctx, r)
 	setContext(stream, ctx)
 	if err := handler(r.method.impl, stream); err != nil {
 		return c.fail(ctx, r, err)
@@ -93,6 +94,7 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	defer c.guard(r, &st)
 	ctx, cancel := c.newContext(r)
 	defer cancel()
+	ctx = c.withLayers(ctx, r)
 	r.mu.Lock()
 	r.cancel = cancel
 	if r.canceled != nil {

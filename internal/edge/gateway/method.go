@@ -41,6 +41,7 @@ type method struct {
 	visitors      bool      // so may visitors
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
 	internal      bool      // clients may not call it
+	tunneled      bool      // other edges may call it
 	readOnly      bool      // it has no side effects
 	manyWrites    bool      // it is hand-written, and may run several transactions that write
 	lasting       bool      // the method is a watch: a stream with no deadline
@@ -142,6 +143,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	// These are the reads and subscriptions. An application's methods can rely on a caller who has a name.
 	m.visitors = m.endUsers && d.ParentFile().Package() == "rkcy.edge.v1"
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
+	m.tunneled = m.internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
 	for _, r := range m.rules {
 		m.paths = append(m.paths, r.Pattern())
 	}

@@ -38,6 +38,9 @@ func (r Runner) Unwrap() txn.Runner { return r.Runner }
 
 // Run implements txn.Runner.
 func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
+	if err := checkTunneled(ctx, step); err != nil {
+		return nil, err
+	}
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	result, err := r.run(ctx, o, step)
 	if o != nil {
@@ -80,6 +83,9 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 
 // RunFor serves txn.Submit, whose transaction counts as a write of its request like any other.
 func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
+	if err := checkTunneled(ctx, step); err != nil {
+		return nil, txn.ID{}, err
+	}
 	async, ok := r.Runner.(asyncRunner)
 	if !ok {
 		return nil, txn.ID{}, txn.Errorf(errcode.Unimplemented, "this runner does not support Submit; use Run")

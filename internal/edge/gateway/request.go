@@ -44,6 +44,8 @@ type ConnCtx struct {
 	web bool
 	// enclosed is true if the call is part of a request that already holds a permit.
 	enclosed bool
+	// tunneled is true if a method at another edge makes the call, on behalf of client.
+	tunneled bool
 	// done, if not nil, is called once with each finished call, on any goroutine. It must not block.
 	done func(*RequestCtx)
 }
@@ -130,6 +132,8 @@ type RequestCtx struct {
 	conn   *ConnCtx
 	method *method
 	client *client
+	// message is the layer that the call shares with others of its frame, or nil.
+	message *message
 	// decode, if not nil, decodes the request in place of Body.
 	decode          func(any) error
 	start, deadline time.Time

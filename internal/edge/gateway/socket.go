@@ -29,7 +29,7 @@ type sockets struct {
 	// stopping rejects a call on a connection that is draining. The client can go to another edge at once.
 	stopping *status.Status
 	// work is canceled when the graceful shutdown times out, which cancels the contexts of all open
-	// connections. Serve sets it before it accepts connections.
+	// connections.
 	work context.Context //nolint:containedctx // connections outlive their requests
 
 	mu     sync.Mutex

@@ -10,11 +10,14 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
+
+// fakeEdge is ready once it is closed.
+type fakeEdge chan struct{}
+
+func (e fakeEdge) Ready() <-chan struct{} { return e }
+func (fakeEdge) HTTPAddr() string         { return "127.0.0.1:1" }
+func (fakeEdge) GRPCAddr() string         { return "127.0.0.1:2" }
 
 // Attempts to join unresponsive nodes must block neither advertisements nor shutdown.
 func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
@@ -47,23 +50,15 @@ func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, err := edgeserver.New(edge.Config{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	server := make(fakeEdge)
 	p := New(Config{Join: join}, slog.New(slog.DiscardHandler))
 	p.cluster = c
-	local := Local{
-		Members: func() []*rkcyv1.Member { return nil },
-		Owned:   func() map[string][]int32 { return nil },
-		Edge:    server, Callers: func(int) []*adminv1.CallerUse { return nil },
-	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var parts sync.WaitGroup
-	parts.Go(func() { p.Gossip(ctx, local) })
+	parts.Go(func() { p.Gossip(ctx, Standalone(server)) })
 	<-first
-	parts.Go(func() { _ = server.Run(ctx) })
+	close(server)
 	for c.Self().HTTP == "" {
 		time.Sleep(time.Millisecond)
 	}

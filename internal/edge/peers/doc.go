@@ -7,6 +7,6 @@
 //	go p.Gossip(ctx, local)
 //	go p.Serve(ctx)
 //
-// Everything here only reduces latency: when a peer is unknown or unreachable, the caller falls back
+// For the platform, all this only reduces latency: when a peer is unknown or unreachable, the caller falls back
 // to the log. The package must not depend on Kafka or on the processor.
 package peers

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -31,6 +32,16 @@ type Local struct {
 	Edge Edge
 	// Callers lists the callers of Edge. It must be set if Edge is.
 	Callers Callers
+}
+
+// Standalone returns the local state of an edge that is not part of a platform.
+func Standalone(server Edge) Local {
+	return Local{
+		Members: func() []*rkcyv1.Member { return nil },
+		Owned:   func() map[string][]int32 { return nil },
+		Edge:    server,
+		Callers: func(int) []*adminv1.CallerUse { return nil },
+	}
 }
 
 // Edge is the server of an edge.
@@ -82,6 +93,7 @@ func (p *Peers) advertiseAddrs(ctx context.Context, server Edge) {
 func (p *Peers) disconnectDeparted(e cluster.Event) {
 	if e.Kind == cluster.Leave || e.Kind == cluster.Fail {
 		p.client.Forget(e.Node.ID)
+		p.application.Forget(e.Node.ID)
 	}
 }
 

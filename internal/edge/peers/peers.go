@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 )
 
@@ -19,7 +20,9 @@ type Peers struct {
 	cluster *cluster.Cluster // nil without gossip
 	server  *tunnel.Server   // nil without a tunnel
 	client  *tunnel.Client   // nil without a tunnel
-	leave   sync.Once
+	// application has connections of its own, so that calls which clients cause never queue ahead of the platform's.
+	application *tunnel.Client // nil without a tunnel
+	leave       sync.Once
 }
 
 // Identity describes the local node to its peers.
@@ -34,8 +37,10 @@ type Identity struct {
 	TopicID string
 	// Roles are the names of the node's roles.
 	Roles []string
-	// Handler serves calls from other nodes. If it is nil, the node has no tunnel.
+	// Handler serves the platform's calls from other nodes, and Gateway the application's. If both are nil, the node
+	// has no tunnel.
 	Handler tunnel.Handler
+	Gateway *gateway.Gateway
 	// RequireCert disables the tunnel unless the node has a certificate. Without one, any local
 	// process could call the tunnel and bypass the authentication of the edge.
 	RequireCert bool
@@ -60,7 +65,7 @@ func (p *Peers) Open(self Identity) (err error) {
 }
 
 func (p *Peers) openTunnel(self Identity) (err error) {
-	if self.Handler == nil {
+	if self.Handler == nil && self.Gateway == nil {
 		return nil
 	}
 	cfg := p.cfg.tunnel(self.Platform)
@@ -73,10 +78,18 @@ func (p *Peers) openTunnel(self Identity) (err error) {
 	if err != nil {
 		return err
 	}
-	p.client, err = tunnel.NewClient(cfg, func(id string) (string, bool) {
+	if self.Gateway != nil {
+		p.server.AddGateway(self.Gateway)
+	}
+	find := func(id string) (string, bool) {
 		node, ok := p.cluster.Find(id)
 		return node.Tunnel, ok && node.Tunnel != ""
-	})
+	}
+	p.client, err = tunnel.NewClient(cfg, find)
+	if err != nil {
+		return err
+	}
+	p.application, err = tunnel.NewClient(cfg, find)
 	return err
 }
 
@@ -101,6 +114,9 @@ func (p *Peers) CloseTunnel() {
 	if p.client != nil {
 		p.client.Close()
 	}
+	if p.application != nil {
+		p.application.Close()
+	}
 }
 
 // Serve serves tunnel calls until ctx is done.
@@ -118,6 +134,9 @@ func (p *Peers) Cluster() *cluster.Cluster { return p.cluster }
 
 // Tunnel returns the client for calls to other nodes, or nil without a tunnel.
 func (p *Peers) Tunnel() *tunnel.Client { return p.client }
+
+// ApplicationTunnel is like Tunnel, for the application's calls.
+func (p *Peers) ApplicationTunnel() *tunnel.Client { return p.application }
 
 // Addr returns the node's gossip address, or "" without gossip.
 func (p *Peers) Addr() string {

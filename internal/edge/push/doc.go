@@ -2,7 +2,7 @@
 // rkcy.edge.v1.PushService:
 //
 //	service := push.New(push.Config{...})
-//	server, err := edgeserver.New(cfg, service.Service(), ...)
+//	server, err := edge.NewServer(cfg, runner, service.Service(), ...)
 //	...
 //	service.Start(log)  // once the log can be read
 //	defer service.Close()

@@ -5,17 +5,16 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
 
 // Serve an edge whose clients can subscribe to instances. Package kafkalog provides
 // the Log.
 func Example() {
-	_ = func(ctx context.Context, log push.Log, own gateway.Service) error {
-		service := push.New(push.Config{
+	_ = func(ctx context.Context, log push.Log, own service.Definition) error {
+		pusher := push.New(push.Config{
 			InstanceType: func(concern string) protoreflect.FullName {
 				return map[string]protoreflect.FullName{"character": "rpg.v1.Character"}[concern]
 			},
@@ -23,12 +22,12 @@ func Example() {
 				return 0, nil, nil // a real implementation reads the instance in a transaction
 			},
 		})
-		server, err := edgeserver.New(edge.Config{}, own, service.Service())
+		server, err := edge.NewServer(edge.Config{}, nil, own, pusher.Service())
 		if err != nil {
 			return err
 		}
-		service.Start(log) // the log is read on demand
-		defer service.Close()
+		pusher.Start(log) // the log is read on demand
+		defer pusher.Close()
 		return server.Run(ctx)
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/anypb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -104,9 +104,9 @@ func (s *Service) started() (*hubs, error) {
 }
 
 // Service returns the description with which an edge registers s.
-func (s *Service) Service() gateway.Service {
-	return gateway.Service{
-		Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterPushServiceServer(r, s) },
+func (s *Service) Service() service.Definition {
+	return service.Definition{
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterPushServiceServer(r, s) },
 		OpenAPI:  edgev1.PushOpenAPI,
 	}
 }

@@ -46,6 +46,8 @@ type peer struct {
 	until time.Time
 	// pause is the current backoff. It doubles with each consecutive timeout.
 	pause time.Duration
+	// calls counts the running calls of the application.
+	calls int
 }
 
 const (
@@ -97,10 +99,11 @@ func (c *Client) Close() {
 func (c *Client) Forget(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if p := c.peers[id]; p != nil {
+	// A node leaves when it begins to drain. The application's calls cannot fall back to the log, so they may finish.
+	if p := c.peers[id]; p != nil && p.calls == 0 {
 		_ = p.conn.Close()
-		delete(c.peers, id)
 	}
+	delete(c.peers, id)
 }
 
 // errUnavailable returns the error for an unavailable node. Callers fall back to the log.
@@ -108,10 +111,19 @@ func errUnavailable(id string, why any) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "node %s is unavailable: %v", id, why)
 }
 
-// peer returns the connection to a node.
+// peer returns a client for the platform's calls to a node.
 func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	p, err := c.connect(id)
+	if err != nil {
+		return nil, err
+	}
+	return edgev1.NewTunnelServiceClient(p.conn), nil
+}
+
+// connect returns the connection to a node. c.mu must be held.
+func (c *Client) connect(id string) (*peer, error) {
 	if c.closed {
 		return nil, errUnavailable(id, "this node is shutting down")
 	}
@@ -119,7 +131,7 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 		if time.Now().Before(p.until) {
 			return nil, errUnavailable(id, "backing off after a timeout")
 		}
-		return edgev1.NewTunnelServiceClient(p.conn), nil
+		return p, nil
 	}
 	addr, ok := c.find(id)
 	switch {
@@ -142,7 +154,7 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 		return nil, errUnavailable(id, err)
 	}
 	c.peers[id] = &peer{conn: conn}
-	return edgev1.NewTunnelServiceClient(conn), nil
+	return c.peers[id], nil
 }
 
 // outcome updates a node's backoff from the result of a call, and converts err to a txn.Error.

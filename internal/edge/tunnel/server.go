@@ -76,7 +76,7 @@ const chunkBytes = 512 << 10
 // maxRequestBytes limits the size of a request. It fits 1,000 keys of 512 bytes plus overhead.
 const maxRequestBytes = 1 << 20
 
-// Listen opens the listener and returns a server. Call Run to start serving.
+// Listen opens the listener and returns a server. Call Run to start serving. h is nil outside a platform.
 func Listen(cfg Config, h Handler) (*Server, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -103,7 +103,9 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: keepaliveTime / 2, PermitWithoutStream: true}),
 		grpc.StreamInterceptor(s.intercept),
 	)
-	edgev1.RegisterTunnelServiceServer(s.grpc, s)
+	if h != nil {
+		edgev1.RegisterTunnelServiceServer(s.grpc, s)
+	}
 	return s, nil
 }
 
@@ -139,6 +141,9 @@ func (s *Server) Close() { s.grpc.Stop(); _ = s.listener.Close() }
 
 // intercept enforces MaxInFlight, recovers from panics, and converts errors to gRPC statuses.
 func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+	if info.FullMethod == applicationMethod { // the gateway has its own limits, so clients cannot use up the platform's
+		return next(srv, stream)
+	}
 	if n := s.inFlight.Add(1); n > int64(s.cfg.MaxInFlight) {
 		s.inFlight.Add(-1)
 		return status.Errorf(codes.ResourceExhausted, "this node has reached its limit of %d calls in flight", s.cfg.MaxInFlight)

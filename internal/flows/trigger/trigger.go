@@ -14,7 +14,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -69,7 +68,7 @@ func (r *Runner) callOnce(
 
 // Runner calls the methods of one edge. All exported fields are required.
 type Runner struct {
-	Server *edgeserver.Server
+	Server *gateway.Gateway
 	Log    kafka.Config
 	Names  topology.Names
 	// State returns the latest state of the platform topic.

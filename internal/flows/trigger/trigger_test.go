@@ -9,10 +9,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -31,8 +31,8 @@ func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
 		errs <- txn.Errorf(errcode.Unavailable, "lost").With(errdetail.Outcome, errdetail.OutcomeUnknown)
 		errs <- last
 		fail := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) { return nil, <-errs }
-		server, err := edgeserver.New(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}},
-			gateway.Service{Register: func(r grpc.ServiceRegistrar) {
+		server, err := edge.NewServer(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}}, nil,
+			service.Definition{Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
 				edgev1.RegisterReadServiceServer(r, edgev1.UnimplementedReadServiceServer{})
 			}})
 		if err != nil {
@@ -40,7 +40,7 @@ func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
 		}
 		t.Cleanup(server.Close)
 		r := &Runner{
-			Server: server, State: func() *registry.State { return &registry.State{} }, Now: time.Now,
+			Server: edgeparts.Of(server).Gateway, State: func() *registry.State { return &registry.State{} }, Now: time.Now,
 			Logger: slog.New(slog.DiscardHandler),
 		}
 		ids, err := r.callOnce(t.Context(), auth.Principal{Kind: auth.KindSource, Name: "s", Role: auth.Submitter}, false, time.Now(),

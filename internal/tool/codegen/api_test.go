@@ -15,8 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/teller"
@@ -219,7 +218,7 @@ func TestInternalFunctionIsOnlyForSagas(t *testing.T) {
 // Schedules and sources use Server.Call.
 func TestPlatformCallsGeneratedMethod(t *testing.T) {
 	b := newBranch(t)
-	server, err := edgeserver.New(edge.Config{}, edgeserver.ServicesOf(gateway.Runner{Runner: b.runner}, teller.NewTeller(clerk{}))...)
+	server, err := edge.NewServer(edge.Config{}, b.runner, teller.NewTeller(clerk{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -229,7 +228,7 @@ func TestPlatformCallsGeneratedMethod(t *testing.T) {
 		Body: []byte(`{"from":"a","to":"b","amount":{"value":1}}`),
 	}
 	for range 2 {
-		id, _, err := server.Call(t.Context(), auth.Principal{Kind: "schedule", Name: "rent", Role: auth.Submitter}, true, request)
+		id, _, err := edgeparts.Of(server).Gateway.Call(t.Context(), auth.Principal{Kind: "schedule", Name: "rent", Role: auth.Submitter}, true, request)
 		b.want(codes.OK, 9)(id, err)
 	}
 }

@@ -39,6 +39,7 @@ func targets() []target {
 		{"proto", []string{"go", "go-grpc", "openapiv3", "vtproto"}},
 		{"internal/base/codec/testdata", []string{"go", "vtproto"}},
 		{"examples/exchange/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"examples/presence/proto", []string{"go", "go-grpc"}},
 		{"examples/rpg/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/shop/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},

@@ -20,10 +20,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -117,7 +116,7 @@ func (g *game) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.ServerStr
 }
 
 type running struct {
-	*edgeserver.Server
+	*edge.Server
 	stop func()
 }
 
@@ -138,7 +137,7 @@ func services(g *game) func(grpc.ServiceRegistrar) {
 func serveServices(t testing.TB, cfg edge.Config, register func(grpc.ServiceRegistrar)) *running {
 	t.Helper()
 	cfg.DrainTimeout = 2 * time.Second
-	s, err := edgeserver.New(cfg, gateway.Service{Register: register})
+	s, err := edge.NewServer(cfg, nil, service.Definition{Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { register(r) }})
 	if err != nil {
 		t.Fatal(err)
 	}

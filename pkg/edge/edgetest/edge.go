@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeserver"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -20,6 +18,8 @@ import (
 // for concurrent use; Stop must be called from the test's goroutine.
 type Edge struct {
 	*Clients
+	// Server is the running server, with its store and its cluster.
+	Server *edge.Server
 
 	t      testing.TB
 	cfg    Config
@@ -45,7 +45,7 @@ func Start(t testing.TB, cfg Config) *Edge {
 		e.tokens = devtoken.New()
 		cfg.Edge.Authenticator = e.tokens
 	}
-	server, err := edgeserver.New(cfg.Edge, edgeserver.ServicesOf(gateway.Runner{Runner: e.faults}, cfg.Services...)...)
+	server, err := edge.NewServer(cfg.Edge, e.faults, cfg.Services...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,6 +61,7 @@ func Start(t testing.TB, cfg Config) *Edge {
 	case <-time.After(cfg.Timeout):
 		t.Fatalf("the edge is not ready after %v", cfg.Timeout)
 	}
+	e.Server = server
 	e.Clients = Connect(t, server.HTTPAddr(), server.GRPCAddr())
 	return e
 }

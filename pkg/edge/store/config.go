@@ -1,63 +1,29 @@
 package store
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
-	"time"
 )
 
 // Config configures a Store.
 type Config struct {
-	// Dir is the store's directory. Only one process can use it at a time.
+	// Dir is the store's directory, which is created on first use. Only one store can use it at a time. By default, the
+	// store logs a warning and uses a temporary directory, which Close deletes.
 	Dir string
-	// MaxBytes limits the size of the stored data. Above the limit, the oldest eighth is evicted.
-	// Disk usage may temporarily reach about twice the limit plus 64 MiB. Default 64 MiB.
+	// MaxBytes limits the total size of the keys and values, counting 64 more bytes for each key. The files may take
+	// about twice as much, plus 100 MiB. Default DefaultMaxBytes.
 	MaxBytes int64
-	// MaxAge is the retention time of a value. Default 1 h.
-	MaxAge time.Duration
+	// Logger receives warnings. By default they are discarded.
 	Logger *slog.Logger
-
-	now func() time.Time
 }
 
-// Minimum values of Config.MaxBytes and Config.MaxAge.
-const (
-	MinBytes = 1 << 20
-	MinAge   = time.Second
-)
+// DefaultMaxBytes is the default of Config.MaxBytes.
+const DefaultMaxBytes = 64 << 20
 
-// WithDefaults returns the configuration with defaults in place of zero values.
-func (c Config) WithDefaults() Config {
-	if c.MaxBytes == 0 {
-		c.MaxBytes = 64 << 20
-	}
-	if c.MaxAge == 0 {
-		c.MaxAge = time.Hour
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.now == nil {
-		c.now = time.Now
-	}
-	return c
-}
-
-// Validate reports all errors in the configuration.
+// Validate returns an error if a field is invalid.
 func (c Config) Validate() error {
-	var errs []error
-	if c.Dir == "" {
-		errs = append(errs, errors.New("a directory is required; set Dir"))
-	}
-	if c.MaxBytes < MinBytes {
-		errs = append(errs, fmt.Errorf("size limit of %d bytes is below the minimum of %d", c.MaxBytes, MinBytes))
-	}
-	if c.MaxAge < MinAge {
-		errs = append(errs, fmt.Errorf("maximum age of %v is below the minimum of %v", c.MaxAge, MinAge))
-	}
-	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("store: %w", err)
+	if c.MaxBytes < 0 {
+		return fmt.Errorf("store: MaxBytes is %d; it must be 0 or greater", c.MaxBytes)
 	}
 	return nil
 }

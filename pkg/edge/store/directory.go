@@ -8,28 +8,25 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/dgraph-io/badger/v4"
 	badgeroptions "github.com/dgraph-io/badger/v4/options"
 	"github.com/dgraph-io/badger/v4/table"
-
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// directory is a store's directory. It contains the file "lock", which the owning process locks,
-// and the database in "data-1". If the database may be corrupt and must not be opened, the file
-// "suspect" records the reason.
+// directory is a store's directory. It contains the file "lock", which the owning store locks, and the database in
+// "data".
 type directory struct {
-	path string
-	lock *os.File
+	path      string
+	temporary bool
+	lock      *os.File
 }
 
 // memtableBytes is the size of a Badger memtable.
 const memtableBytes = 8 << 20
 
-// options configures Badger for a small database that may lose its most recent writes.
+// options configures Badger for a small database. All values stay in its tables, so its value log needs no garbage
+// collection.
 func options(dir string, logger *slog.Logger) badger.Options {
 	return badger.DefaultOptions(dir).
 		WithMemTableSize(memtableBytes).WithNumMemtables(2).WithNumLevelZeroTables(2).WithNumLevelZeroTablesStall(6).
@@ -41,95 +38,74 @@ func options(dir string, logger *slog.Logger) badger.Options {
 		WithLogger(badgerLogger{logger})
 }
 
-// lockDirectory creates the directory if necessary and locks it.
-func lockDirectory(path string) (*directory, error) {
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
+// lockDirectory creates a directory if necessary, and locks it. If path is empty, it creates a temporary one.
+func lockDirectory(path string) (_ *directory, err error) {
+	d := &directory{path: path, temporary: path == ""}
+	if d.temporary {
+		d.path, err = os.MkdirTemp("", "rkcy-store-")
+	} else {
+		err = os.MkdirAll(path, 0o700)
 	}
-	lock, err := os.OpenFile(filepath.Join(path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
+		return nil, err
 	}
-	//nolint:gosec // a file descriptor fits in an int
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		_ = lock.Close()
-		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"store: directory %s is in use by another process; stop that process or choose another directory", path)
-	}
-	return &directory{path: path, lock: lock}, nil
-}
-
-func (f *directory) unlock() error { return f.lock.Close() }
-
-func (f *directory) data() string { return filepath.Join(f.path, "data-1") }
-
-func (f *directory) suspect() string { return filepath.Join(f.path, "suspect") }
-
-// mark flags the database as suspect, so that the next Open discards it.
-func (f *directory) mark(reason string) error {
-	return os.WriteFile(f.suspect(), []byte(reason), 0o600)
-}
-
-func (f *directory) unmark() error { return os.Remove(f.suspect()) }
-
-// suspicion returns the reason passed to mark, or nil if the database is not flagged.
-func (f *directory) suspicion() error {
-	reason, err := os.ReadFile(f.suspect())
+	// Badger has a lock too, but takes it only after checkFiles has run.
+	d.lock, err = os.OpenFile(filepath.Join(d.path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil //nolint:nilerr // a missing flag file is not an error
+		return nil, err
 	}
-	return errors.New(string(reason))
+	if err := syscall.Flock(int(d.lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		_ = d.lock.Close()
+		return nil, fmt.Errorf("the directory %s is in use by another store; give each edge its own", d.path)
+	}
+	return d, nil
 }
 
-// moveAside renames the database to make room for a new one, and returns the new path. Only the most
-// recent damaged database is kept for inspection, until removeDamaged deletes it.
-func (f *directory) moveAside(now time.Time) (string, error) {
-	old, err := filepath.Glob(filepath.Join(f.path, "damaged-*"))
-	if err != nil {
-		return "", err
-	}
-	for _, dir := range old {
-		if err := os.RemoveAll(dir); err != nil {
-			return "", err
-		}
-	}
-	aside := filepath.Join(f.path, "damaged-"+now.UTC().Format(damagedLayout))
-	if err := os.Rename(f.data(), aside); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", err
-	}
-	if err := f.unmark(); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", err
-	}
-	return aside, nil
-}
-
-// damagedLayout is the layout of the time in the name of a damaged database.
-const damagedLayout = "20060102T150405.000"
-
-// removeDamaged deletes the databases that were moved aside before the given time.
-func (f *directory) removeDamaged(before time.Time) error {
-	dirs, err := filepath.Glob(filepath.Join(f.path, "damaged-*"))
-	for _, dir := range dirs {
-		if at, parseErr := time.Parse("damaged-"+damagedLayout, filepath.Base(dir)); parseErr == nil && at.Before(before) {
-			err = errors.Join(err, os.RemoveAll(dir))
-		}
+// release unlocks the directory, and deletes it if it is temporary.
+func (d *directory) release() error {
+	err := d.lock.Close()
+	if d.temporary {
+		err = errors.Join(err, os.RemoveAll(d.path))
 	}
 	return err
 }
 
-// full reports whether the disk has too little free space for the files that Badger may create at
-// any time.
-func (f *directory) full() bool {
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(f.path, &disk); err != nil {
-		return false // let Badger report the underlying problem
+// open opens the database. It never discards one, because Badger's errors do not tell damage from a passing fault, such
+// as a lack of file descriptors.
+func (d *directory) open(logger *slog.Logger) (_ *badger.DB, err error) {
+	if err := d.checkSpace(); err != nil {
+		return nil, err
 	}
-	//nolint:gosec,unconvert // the field types differ between operating systems
-	return uint64(disk.Bavail)*uint64(disk.Bsize) < 6*memtableBytes
+	opts := options(filepath.Join(d.path, "data"), logger)
+	defer func() {
+		if p := recover(); p != nil { // Badger panics on some kinds of damage
+			err = fmt.Errorf("%.200v", p)
+		}
+		if err != nil {
+			err = fmt.Errorf("%w; if the files are damaged, delete %s to start with an empty store", err, opts.Dir)
+		}
+	}()
+	if err := checkFiles(opts); err != nil {
+		return nil, err
+	}
+	return badger.Open(opts)
 }
 
-func outOfSpace(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+// minFreeBytes is enough for the files that Badger may create at any time.
+const minFreeBytes = 6 * memtableBytes
+
+// checkSpace returns an error if the disk is almost full. Badger maps sparse files into memory, so a write to a full
+// disk would crash the process.
+func (d *directory) checkSpace() error {
+	var disk syscall.Statfs_t
+	if err := syscall.Statfs(d.path, &disk); err != nil {
+		return fmt.Errorf("%s: %w", d.path, err)
+	}
+	//nolint:unconvert // the field types differ between operating systems
+	if uint64(disk.Bavail)*uint64(disk.Bsize) < minFreeBytes {
+		return fmt.Errorf("less than %d MiB are free in %s; make room, or choose another directory", minFreeBytes>>20, d.path)
+	}
+	return nil
 }
 
 // badgerLogger forwards Badger's log messages at debug level, since few of them matter.
@@ -151,31 +127,46 @@ func (l badgerLogger) Infof(format string, args ...any) { l.debugf(format, args.
 // Debugf implements badger.Logger.
 func (l badgerLogger) Debugf(format string, args ...any) { l.debugf(format, args...) }
 
-// verify checks every table of a closed database. Badger reads tables on background goroutines,
-// where a corrupt table would crash the process.
-func verify(data string) error {
-	tables, err := filepath.Glob(filepath.Join(data, "*.sst"))
+// checkFiles prepares a closed database for Badger. It verifies the tables, because Badger reads them on background
+// goroutines, where a corrupt one would crash the process.
+func checkFiles(opts badger.Options) error {
+	file, err := os.Open(filepath.Join(opts.Dir, badger.ManifestFilename))
+	if errors.Is(err, os.ErrNotExist) { // a new database
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	for _, file := range tables {
-		if err := verifyTable(file); err != nil {
-			return fmt.Errorf("%s: %w", filepath.Base(file), err)
+	defer func() { _ = file.Close() }()
+	// A killed process can leave half a table, which is harmless because the manifest does not list it.
+	manifest, _, err := badger.ReplayManifestFile(file, opts.ExternalMagicVersion, opts)
+	if err != nil {
+		return err
+	}
+	for id := range manifest.Tables {
+		if err := verifyTable(table.NewFilename(id, opts.Dir)); err != nil {
+			return fmt.Errorf("table %d: %w", id, err)
 		}
 	}
-	return nil
+	return removeEmptyFiles(opts.Dir)
 }
 
-func verifyTable(file string) (err error) {
+// removeEmptyFiles removes the files that a killed process had begun to create or to delete. Badger refuses to open them.
+func removeEmptyFiles(dir string) error {
+	files, err := os.ReadDir(dir)
+	for _, f := range files {
+		if info, statErr := f.Info(); statErr == nil && info.Size() == 0 {
+			err = errors.Join(err, os.Remove(filepath.Join(dir, f.Name())))
+		}
+	}
+	return err
+}
+
+func verifyTable(file string) error {
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("unreadable table: %.200v", p)
-		}
-	}()
 	t, err := table.OpenInMemoryTable(raw, 1, &table.Options{
 		ReadOnly: true, ChkMode: badgeroptions.OnTableAndBlockRead, Compression: badgeroptions.None,
 	})

@@ -1,15 +1,14 @@
-// Package store is an on-disk key-value cache for an application's edge services. Use it for values that are
-// expensive to compute or fetch, and that should survive a restart of the process.
+// Package store is an edge's persistent key-value store, in which each key has its own time to live (TTL). Use it for
+// values that belong to one edge and should survive its restart, such as the responses of a slow service.
 //
-//	s, err := store.Open(store.Config{Dir: "/var/lib/rpg/edge"})
-//	defer s.Close()
-//	s.Put(key, value)
-//	value, ok := s.Get(key)
+//	s := edge.ServerFrom(ctx).Store()
+//	err := s.Put("rates/EUR", rates, time.Hour)
+//	rates, found, err := s.Get("rates/EUR")
 //
-// The store is local to one process, is bounded by size and age, and may lose any value at any time, so callers
-// must handle misses. Writes are asynchronous and take no part in transactions. A corrupt database is moved aside
-// and replaced by an empty one.
+// A value that Put has accepted stays until it expires or is deleted, even if the process is killed. A power failure can
+// undo the latest writes. A full store rejects writes; it never evicts a value.
 //
-// The platform keeps nothing in a store, and erasure does not reach it. Keep data that must not be lost in a
-// Concern instead; see package concern.
+// The store is not replicated, and takes no part in transactions. Backups and erasure do not reach it, and a value that
+// is gone may remain in its files until later writes displace it. Keep personal data, and data that must not be lost, in
+// a Concern instead. The platform keeps nothing in the store.
 package store

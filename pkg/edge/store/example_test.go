@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 )
@@ -16,23 +17,22 @@ func Example() {
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // example
 
-	s, err := store.Open(store.Config{Dir: dir})
+	s, err := store.New(store.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
-	s.Put([]byte("motd"), []byte("welcome"))
-	if err := s.Close(); err != nil { // flushes queued writes
+	if err := s.Put("motd", []byte("welcome"), time.Hour); err != nil {
 		log.Fatal(err)
 	}
-	if s, err = store.Open(store.Config{Dir: dir}); err != nil {
+	if err := s.Close(); err != nil {
+		log.Fatal(err)
+	}
+
+	if s, err = store.New(store.Config{Dir: dir}); err != nil {
 		log.Fatal(err)
 	}
 	defer s.Close() //nolint:errcheck // example
-	value, ok := s.Get([]byte("motd"))
-	fmt.Println(string(value), ok)
-	_, ok = s.Get([]byte("another"))
-	fmt.Println(ok)
-	// Output:
-	// welcome true
-	// false
+	value, found, err := s.Get("motd")
+	fmt.Println(string(value), found, err)
+	// Output: welcome true <nil>
 }

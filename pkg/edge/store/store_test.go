@@ -2,15 +2,14 @@ package store
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
-	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,248 +23,186 @@ const envChild = "RKCY_STORE_CHILD"
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(envChild); dir != "" {
-		s, err := Open(Config{Dir: dir})
-		if err != nil {
-			fmt.Println(err)
-			os.Exit(1)
-		}
-		for i := 0; ; i++ {
-			s.Put(key(i), value(i))
-			for i%100 == 99 && s.Stats().Written < uint64(i) { // keep the queue from overflowing
-				time.Sleep(time.Millisecond)
-			}
+		s, err := New(Config{Dir: dir})
+		for i := 0; err == nil; i++ {
+			err = s.Put(key(i%10_000), value(i%10_000), time.Hour)
 			if i == 5000 {
 				fmt.Println("written")
 			}
 		}
+		fmt.Println(err)
+		os.Exit(1)
 	}
 	os.Exit(m.Run())
 }
 
-func key(i int) []byte { return binary.BigEndian.AppendUint32([]byte("key-"), uint32(i)) }
+func key(i int) string { return fmt.Sprintf("key-%06d", i) }
 
 func value(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 200+i%100) }
 
-func open(t *testing.T, cfg Config) *Store {
+func must(t *testing.T, err error) {
 	t.Helper()
-	s, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+}
+
+func wantCode(t *testing.T, err error, want errcode.Code) {
+	t.Helper()
+	if txn.CodeOf(err) != want {
+		t.Errorf("got %v, want %v", err, want)
+	}
+}
+
+func open(t *testing.T, cfg Config) *Store {
+	t.Helper()
+	s, err := New(cfg)
+	must(t, err)
+	t.Cleanup(func() { must(t, s.Close()) })
 	return s
 }
 
-// fill puts n values, starting at index begin, and waits for the writer to keep up.
-func fill(t *testing.T, s *Store, begin, n int) {
+const missing = "(missing)"
+
+func get(t *testing.T, s *Store, key string) string {
 	t.Helper()
-	for i := begin; i < begin+n; i++ {
-		before := s.Stats()
-		s.Put(key(i), value(i))
-		if i%1000 == 999 || i == begin+n-1 {
-			testkit.Until(t, "nothing is written", func() bool {
-				now := s.Stats()
-				return now.Written+now.Dropped >= uint64(i-begin+1) || now.Dropped > before.Dropped
-			})
-		}
+	value, found, err := s.Get(key)
+	must(t, err)
+	if !found {
+		return missing
 	}
+	return string(value)
 }
 
 func TestValuesSurviveRestart(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "made", "by", "open")
-	s, err := Open(Config{Dir: dir})
-	if err != nil {
-		t.Fatal(err)
+	cfg := Config{Dir: filepath.Join(t.TempDir(), "made", "on", "use")}
+	s := open(t, cfg)
+	values := map[string]string{"k": "new", "empty": "", "!badger!head": "reserved", "l": strings.Repeat("x", MaxValueBytes-1)}
+	for k, v := range values {
+		must(t, s.Put(k, []byte("old"), time.Nanosecond))
+		must(t, s.Put(k, []byte(v), math.MaxInt64))
 	}
-	s.Put([]byte("k"), []byte("old"))
-	testkit.Until(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
-	s.Put([]byte("k"), []byte("new"))
-	s.Put([]byte("long"), make([]byte, MaxValueBytes))
-	if err := s.Close(); err != nil { // flushes queued writes
-		t.Fatal(err)
-	}
-	s.Put([]byte("late"), nil)
-	if _, ok := s.Get([]byte("k")); ok {
-		t.Error("Get succeeded on a closed store")
-	}
-	if err := s.Each(nil); txn.CodeOf(err) != errcode.Unavailable {
-		t.Error(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Error(err)
-	}
-	again := open(t, Config{Dir: dir})
-	again.Put([]byte("l"), []byte("newer"))
-	testkit.Until(t, "nothing is written", func() bool { return again.Stats().Written == 1 })
-	for k, want := range map[string]string{"k": "new", "l": "newer"} {
-		if v, ok := again.Get([]byte(k)); !ok || string(v) != want {
-			t.Errorf("%s: %q, %v", k, v, ok)
+	must(t, s.Put("deleted", nil, 0))
+	must(t, s.Delete("deleted"))
+	must(t, s.Close())
+	wantCode(t, s.Put("late", nil, 0), errcode.Unavailable)
+
+	s = open(t, cfg)
+	values["deleted"], values["late"] = missing, missing
+	for k, want := range values {
+		if got := get(t, s, k); got != want {
+			t.Errorf("%s: got %.20q, want %.20q", k, got, want)
 		}
-	}
-	for _, k := range []string{"", "kk", "long", "late"} {
-		if v, ok := again.Get([]byte(k)); ok {
-			t.Errorf("%q is %d bytes", k, len(v))
-		}
-	}
-	n := 0
-	if err := again.Each(func(k, v []byte) bool { n++; return n < 2 }); err != nil || n != 2 {
-		t.Errorf("%d values, %v", n, err)
-	}
-	if st := again.Stats(); st.Hits != 2 || st.Misses != 4 || st.Bytes < 10 || st.Faults != 0 {
-		t.Errorf("%+v", st)
 	}
 }
 
-func TestBoundedByBytes(t *testing.T) {
+func TestTemporaryDirectoryExistsOnlyWhileInUse(t *testing.T) {
+	parent := t.TempDir()
+	t.Setenv("TMPDIR", parent)
+	wantDirs := func(want int) {
+		t.Helper()
+		if dirs, _ := os.ReadDir(parent); len(dirs) != want {
+			t.Errorf("got %v, want %d directories", dirs, want)
+		}
+	}
+	var log bytes.Buffer
+	s := open(t, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	wantDirs(0)
+	var first sync.WaitGroup
+	for i := range 1000 {
+		first.Go(func() { wantCode(t, s.Put(key(i), nil, 0), 0) })
+	}
+	first.Wait()
+	wantDirs(1)
+	must(t, s.Close())
+	wantDirs(0)
+	if strings.Count(log.String(), "a restart will lose") != 1 {
+		t.Errorf("want one warning, got %s", &log)
+	}
+}
+
+func TestEachKeyHasItsOwnTTL(t *testing.T) {
+	s := open(t, Config{Dir: t.TempDir()})
+	must(t, s.Put("long", []byte("v"), time.Hour))
+	must(t, s.Put("renewed", []byte("v"), time.Nanosecond))
+	must(t, s.Put("renewed", []byte("v"), 0))
+	must(t, s.Put("short", []byte("v"), 0))
+	start := time.Now()
+	must(t, s.Put("short", []byte("v"), time.Second))
+	testkit.Until(t, "the key expires", func() bool { return get(t, s, "short") == missing })
+	if took := time.Since(start); took < time.Second {
+		t.Errorf("the key expired after %v", took)
+	}
+	must(t, s.db.sweep())
+	if get(t, s, "long") != "v" || get(t, s, "renewed") != "v" || get(t, s, "short") != missing {
+		t.Error("the sweep has changed a key")
+	}
+}
+
+func TestFullStoreRejectsOnlyGrowth(t *testing.T) {
+	cfg := Config{Dir: t.TempDir(), MaxBytes: 3 * (2 + entryOverhead)}
+	s := open(t, cfg)
+	for _, k := range []string{"a", "b", "c", "a"} {
+		must(t, s.Put(k, []byte("v"), time.Hour))
+	}
+	wantCode(t, s.Put("a", []byte("vv"), 0), errcode.ResourceExhausted)
+	must(t, s.Close())
+
+	cfg.MaxBytes /= 3
+	s = open(t, cfg)
+	if got := get(t, s, "a"); got != "v" {
+		t.Errorf("a rejected write has left %q", got)
+	}
+	for _, k := range []string{"a", "b", "c"} {
+		wantCode(t, s.Put("d", nil, 0), errcode.ResourceExhausted)
+		must(t, s.Delete(k))
+	}
+	must(t, s.Put("d", []byte("v"), 0))
+}
+
+// The keys ascend, so no later write makes Badger compact the tables of the expired ones.
+func TestExpiredKeysFreeTheirSpace(t *testing.T) {
+	const limit = 48 << 20
 	dir := t.TempDir()
-	const limit = 2 << 20
 	s := open(t, Config{Dir: dir, MaxBytes: limit})
-	const n = 60_000 // 18 MB
-	fill(t, s, 0, n)
-	st := s.Stats()
-	if st.Bytes > limit+limit/segmentsKept || st.Bytes < limit/2 || st.Evicted == 0 || st.Dropped != 0 {
-		t.Errorf("%+v", st)
+	large := make([]byte, 256<<10)
+	for i := range 7 * limit / len(large) {
+		testkit.Until(t, "there is room", func() bool { return s.Put(key(i), large, time.Second) == nil })
 	}
-	if v, ok := s.Get(key(n - 1)); !ok || !bytes.Equal(v, value(n-1)) {
-		t.Error("the newest value was evicted")
-	}
-	if _, ok := s.Get(key(0)); ok {
-		t.Error("the oldest value was not evicted")
-	}
+	must(t, s.Close())
+	files, err := os.ReadDir(filepath.Join(dir, "data"))
+	must(t, err)
 	var disk int64
-	if err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
-			return err
-		}
-		var st syscall.Stat_t // the files are sparse
-		if err := syscall.Stat(path, &st); err != nil && !os.IsNotExist(err) {
-			return err
-		}
-		disk += st.Blocks * 512
-		return nil
-	}); err != nil && !os.IsNotExist(err) {
-		t.Fatal(err)
+	for _, f := range files {
+		info, err := f.Info()
+		must(t, err)
+		disk += info.Size()
 	}
-	if disk > 2*limit+(64<<20) {
-		t.Errorf("%d bytes on disk", disk)
+	t.Logf("%d MiB on disk", disk>>20)
+	if disk > 2*limit+(100<<20) {
+		t.Error("the files exceed their limit")
 	}
 }
 
-// onDisk reports whether any file in dir contains text.
-func onDisk(t *testing.T, dir, text string) (found bool) {
-	t.Helper()
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		var raw []byte
-		if err == nil && !d.IsDir() {
-			raw, err = os.ReadFile(path)
-		}
-		found = found || bytes.Contains(raw, []byte(text)) || os.IsNotExist(err) // the text may have moved to a new file
-		if os.IsNotExist(err) {
-			return nil
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return found
-}
-
-func TestExpiredValuesLeaveTheDisk(t *testing.T) {
-	const secret = "a value that must not stay"
-	for _, restart := range []bool{false, true} {
-		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
-			t.Parallel()
-			cfg := Config{Dir: t.TempDir(), MaxAge: 3 * time.Second}
-			s := open(t, cfg)
-			s.Put([]byte("k"), []byte(secret))
-			testkit.Until(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
-			expiry := time.After(cfg.MaxAge + time.Second)
-			if restart {
-				if err := s.Close(); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if !onDisk(t, cfg.Dir, secret) {
-				t.Fatal("the search does not find the value")
-			}
-			if restart {
-				<-expiry
-				s = open(t, cfg)
-			}
-			testkit.Until(t, "the segment is not dropped", func() bool { return s.Stats().Evicted > 0 })
-			testkit.Until(t, "the value is still on the disk", func() bool { return !onDisk(t, cfg.Dir, secret) })
-		})
-	}
-}
-
-func TestDamagedDatabaseExpires(t *testing.T) {
-	dir := t.TempDir()
-	damaged := filepath.Join(dir, "damaged-"+time.Now().UTC().Format(damagedLayout))
-	if err := os.Mkdir(damaged, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	open(t, Config{Dir: dir, MaxAge: time.Second})
-	testkit.Until(t, "the damaged database is still there", func() bool { _, err := os.Stat(damaged); return os.IsNotExist(err) })
-}
-
-func TestBoundedByAge(t *testing.T) {
-	now := time.Now()
-	s := open(t, Config{Dir: t.TempDir(), MaxAge: time.Hour, now: func() time.Time { return now }})
-	fill(t, s, 0, 10)
-	s.mu.Lock()
-	s.segments = append(s.segments, segment{number: s.segments[len(s.segments)-1].number + 1})
-	s.mu.Unlock()
-	now = now.Add(2 * time.Hour)
-	s.Put([]byte("new"), []byte("v"))
-	testkit.Until(t, "expired values were not evicted", func() bool { return s.Stats().Evicted > 0 })
-	if _, ok := s.Get(key(1)); ok {
-		t.Error("Get returned an expired value")
-	}
-	if _, ok := s.Get([]byte("new")); !ok {
-		t.Error("the new value is missing")
-	}
-	// Values also expire across a restart.
-	short := Config{Dir: t.TempDir(), MaxAge: time.Second}
-	aged, err := Open(short)
-	if err != nil {
-		t.Fatal(err)
-	}
-	aged.Put([]byte("k"), []byte("v"))
-	if err := aged.Close(); err != nil {
-		t.Fatal(err)
-	}
-	again := open(t, short)
-	testkit.Until(t, "expired values were not evicted", func() bool { _, ok := again.Get([]byte("k")); return !ok })
-}
-
-func TestOpenFailsWhileLocked(t *testing.T) {
-	dir := t.TempDir()
-	open(t, Config{Dir: dir})
-	if _, err := Open(Config{Dir: dir}); txn.CodeOf(err) != errcode.FailedPrecondition ||
-		!strings.Contains(err.Error(), "another process") {
+func TestStoreOpensOnceItsDirectoryIsFree(t *testing.T) {
+	cfg := Config{Dir: t.TempDir()}
+	first, second := open(t, cfg), open(t, cfg)
+	must(t, first.Put("k", nil, 0))
+	if err := second.Delete("k"); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "another store") {
 		t.Error(err)
 	}
+	must(t, first.Close())
+	testkit.Until(t, "the store opens", func() bool { return second.Delete("k") == nil })
 }
 
-func TestOpenRejectsInvalidConfig(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for want, cfg := range map[string]Config{
-		"a directory is required": {}, "minimum of 1048576": {Dir: "x", MaxBytes: 1}, "minimum of 1s": {Dir: "x", MaxAge: 1},
+func TestInvalidInputIsRejected(t *testing.T) {
+	_, negative := New(Config{MaxBytes: -1})
+	s := open(t, Config{})
+	for _, err := range []error{
+		negative, s.Put("", nil, 0), s.Put("k", nil, -1), s.Put("k", make([]byte, MaxValueBytes), 0),
+		s.Delete(strings.Repeat("k", MaxKeyBytes+1)),
 	} {
-		if _, err := Open(cfg); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", want, err)
-		}
-	}
-	if _, err := Open(Config{Dir: file}); txn.CodeOf(err) != errcode.FailedPrecondition {
-		t.Error(err)
+		wantCode(t, err, errcode.InvalidArgument)
 	}
 }
 
@@ -287,7 +224,7 @@ func TestStoreSurvivesKill(t *testing.T) {
 	}
 	line := make([]byte, 8)
 	_, err = out.Read(line)
-	if _, busy := Open(Config{Dir: dir}); txn.CodeOf(busy) != errcode.FailedPrecondition {
+	if busy := open(t, Config{Dir: dir}).Delete("k"); txn.CodeOf(busy) != errcode.Unavailable {
 		t.Errorf("opened a store that another process has locked: %v", busy)
 	}
 	_ = cmd.Process.Kill()
@@ -295,25 +232,31 @@ func TestStoreSurvivesKill(t *testing.T) {
 	if err != nil || string(line) != "written\n" {
 		t.Fatalf("%q, %v", line, err)
 	}
+	// Add what a kill at the worst moments would leave.
+	for name, content := range map[string]string{"00099.mem": "", "000099.vlog": "", "000099.sst": "half a table"} {
+		must(t, os.WriteFile(filepath.Join(dir, "data", name), []byte(content), 0o600))
+	}
 	s := open(t, Config{Dir: dir})
-	for i := range 4000 {
-		if v, ok := s.Get(key(i)); !ok || !bytes.Equal(v, value(i)) {
+	for i := range 5001 {
+		if get(t, s, key(i)) != string(value(i)) {
 			t.Fatalf("%d is lost", i)
 		}
 	}
-	if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) != 0 {
-		t.Error("the database was moved aside as damaged")
-	}
 }
 
-// However its files are damaged, the store opens, returns no wrong values and accepts writes.
-func TestOpenRecoversFromDamagedFiles(t *testing.T) {
+// However its files are damaged, the store neither crashes nor returns a wrong value. It works, or names a remedy that does.
+func TestDamagedFilesAreReported(t *testing.T) {
 	made := t.TempDir()
-	s, err := Open(Config{Dir: made})
-	if err != nil {
-		t.Fatal(err)
+	var s *Store
+	for half := range 2 { // the first ends up in a table, and the second in the write-ahead log
+		s = open(t, Config{Dir: made})
+		for i := range 1000 {
+			must(t, s.Put(key(2*i+half), value(2*i+half), 0))
+		}
+		if half == 0 {
+			must(t, s.Close())
+		}
 	}
-	fill(t, s, 0, 40_000) // more than fits in the memtables
 	// Copy the files of the open store, to get the state that a killed process leaves.
 	var left string
 	testkit.Until(t, "the files cannot be copied", func() bool { // a file may be deleted during the copy
@@ -324,11 +267,11 @@ func TestOpenRecoversFromDamagedFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	made = left
-	files, err := filepath.Glob(filepath.Join(made, "data-1", "*"))
+	files, err := filepath.Glob(filepath.Join(made, "data", "*"))
 	if err != nil || len(files) < 4 {
 		t.Fatalf("%v, %v", files, err)
 	}
-	resets := 0
+	reported := 0
 	for _, file := range files {
 		for how, damage := range map[string]func([]byte) []byte{
 			"cut":     func(b []byte) []byte { return b[:len(b)/2] },
@@ -348,7 +291,7 @@ func TestOpenRecoversFromDamagedFiles(t *testing.T) {
 				if err := os.CopyFS(dir, os.DirFS(made)); err != nil {
 					t.Fatal(err)
 				}
-				victim := filepath.Join(dir, "data-1", filepath.Base(file))
+				victim := filepath.Join(dir, "data", filepath.Base(file))
 				if damage == nil {
 					if err := os.Remove(victim); err != nil {
 						t.Fatal(err)
@@ -362,44 +305,24 @@ func TestOpenRecoversFromDamagedFiles(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				var log bytes.Buffer
-				s := open(t, Config{Dir: dir, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-				for i := 0; i < 40_000; i += 97 {
-					if v, ok := s.Get(key(i)); ok && !bytes.Equal(v, value(i)) {
-						t.Fatalf("%d has a wrong value", i)
+				s := open(t, Config{Dir: dir})
+				if err := s.Put("new", nil, 0); err != nil {
+					reported++
+					if !strings.Contains(err.Error(), "delete "+filepath.Dir(victim)) {
+						t.Errorf("no remedy in %v", err)
 					}
+					must(t, os.RemoveAll(filepath.Dir(victim)))
+					s.failedAt = time.Time{}
 				}
-				s.Put([]byte("new"), []byte("v"))
-				testkit.Until(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
-				if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) == 1 {
-					resets++
-					if !strings.Contains(log.String(), "was damaged and has been reset") || !strings.Contains(log.String(), "reason=") {
-						t.Errorf("the reset was not logged: %s", log.String())
+				for i := range 2000 {
+					if got := get(t, s, key(i)); got != missing && got != string(value(i)) {
+						t.Fatalf("%d has a wrong value", i)
 					}
 				}
 			})
 		}
 	}
-	if resets == 0 {
+	if reported == 0 {
 		t.Error("no damage was detected in any case")
-	}
-	// A database flagged as suspect is not opened again, and only one damaged database is kept.
-	for range 2 {
-		if err := os.WriteFile(filepath.Join(made, "suspect"), []byte("it could not be read"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		s, err := Open(Config{Dir: made})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, ok := s.Get(key(39_999)); ok {
-			t.Error("the suspect database was opened again")
-		}
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	}
-	if aside, _ := filepath.Glob(filepath.Join(made, "damaged-*")); len(aside) != 1 {
-		t.Errorf("%v", aside)
 	}
 }

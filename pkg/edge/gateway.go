@@ -1,4 +1,4 @@
-package edgeserver
+package edge
 
 import (
 	"crypto/tls"
@@ -14,11 +14,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
 // gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.
-func gatewayConfig(c edge.Config, encryption *tls.Config, rules *access.Rules) gateway.Config {
+func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules) gateway.Config {
 	return gateway.Config{
 		HTTPAddr:                c.HTTPAddr,
 		MaxRequestBytes:         c.MaxRequestBytes,
@@ -44,6 +43,7 @@ func gatewayConfig(c edge.Config, encryption *tls.Config, rules *access.Rules) g
 		TracerProvider:          c.TracerProvider,
 		MeterProvider:           c.MeterProvider,
 		Logger:                  c.Logger,
+		Server:                  s,
 		Rules:                   rules,
 		TLS:                     encryption,
 		GRPCOptions:             grpcKeepalive(c.Keepalive),
@@ -52,7 +52,7 @@ func gatewayConfig(c edge.Config, encryption *tls.Config, rules *access.Rules) g
 }
 
 // grpcKeepalive returns the gRPC server options for c.
-func grpcKeepalive(c edge.KeepaliveConfig) []grpc.ServerOption {
+func grpcKeepalive(c KeepaliveConfig) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: c.MinPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
@@ -63,7 +63,7 @@ func grpcKeepalive(c edge.KeepaliveConfig) []grpc.ServerOption {
 
 // configureHTTP configures the server to serve HTTP/1.1 and HTTP/2. With TLS, clients negotiate HTTP/2
 // through ALPN. Without TLS, they must start the connection in HTTP/2 ("prior knowledge").
-func configureHTTP(c edge.KeepaliveConfig, web *http.Server, encrypted bool) {
+func configureHTTP(c KeepaliveConfig, web *http.Server, encrypted bool) {
 	web.IdleTimeout = c.HTTPIdle
 	web.Protocols = new(http.Protocols)
 	web.Protocols.SetHTTP1(true)
@@ -73,7 +73,7 @@ func configureHTTP(c edge.KeepaliveConfig, web *http.Server, encrypted bool) {
 }
 
 // loadTLS returns the listeners' TLS configuration, or nil if TLS is off.
-func loadTLS(c edge.TLSConfig, logger *slog.Logger) (*tls.Config, error) {
+func loadTLS(c TLSConfig, logger *slog.Logger) (*tls.Config, error) {
 	if !c.Enabled() {
 		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}

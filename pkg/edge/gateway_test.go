@@ -1,4 +1,4 @@
-package edgeserver
+package edge
 
 import (
 	"crypto/tls"
@@ -12,20 +12,19 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 func TestConfigSetsEveryGatewayField(t *testing.T) {
-	cfg := edge.Config{
+	cfg := Config{
 		Callers: []*platformv1.CallerLimit{}, DrainDelay: time.Second, AllowedOrigins: []string{}, Hosts: []string{},
 		RESTDisabled: true, AccessLog: "all",
 		Wrap: func(h http.Handler) http.Handler { return h }, Authenticator: &auth.Authenticator{},
 		Interceptors: []grpc.UnaryServerInterceptor{}, StreamInterceptors: []grpc.StreamServerInterceptor{}, TrustedProxies: []string{},
 		TracerProvider: tracenoop.NewTracerProvider(), MeterProvider: noop.NewMeterProvider(),
 	}.WithDefaults()
-	for field, value := range reflect.ValueOf(gatewayConfig(cfg, &tls.Config{}, &access.Rules{})).Fields() {
+	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{})).Fields() {
 		if value.IsZero() {
 			t.Errorf("gateway.Config.%s is not set", field.Name)
 		}

@@ -1,0 +1,172 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/google/uuid"
+	"google.golang.org/grpc"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Server is an edge. It consists of a gateway, which serves gRPC services on every protocol, and a store. With
+// Config.Cluster it finds other servers, and with Config.Tunnel it can call them.
+//
+// A Server goes through the states new → ready → draining → stopped, and cannot be restarted. Its methods are safe for
+// concurrent use. Two servers in one process share no state.
+type Server struct {
+	holder
+	cfg     Config
+	store   *store.Store
+	started atomic.Bool
+	ready   chan struct{}
+
+	mu       sync.Mutex
+	httpAddr string
+	grpcAddr string
+}
+
+// holder has the gateway, the cluster and the tunnel. The alias keeps the embedded field unexported.
+type holder = edgeparts.Holder
+
+// NewServer returns a server for the given services, whose methods run their transactions through runner. If runner
+// is nil, transactions fail. NewServer starts goroutines, so the caller must call Run or Close.
+func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*Server, error) {
+	cfg = cfg.WithDefaults()
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
+	encryption, err := loadTLS(cfg.TLS, cfg.Logger)
+	if err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
+	rules, err := access.NewRules(cfg.Concerns...)
+	if err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
+	s := &Server{cfg: cfg, ready: make(chan struct{})}
+	s.store, err = store.New(cfg.Store)
+	if err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
+	g, err := gateway.New(gatewayConfig(s, cfg, encryption, rules), servicesOf(runner, services)...)
+	if err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
+	*edgeparts.Of(s) = edgeparts.Parts{Gateway: g, ID: uuid.NewString(), Peers: peers.New(cfg.peers(), cfg.Logger)}
+	return s, nil
+}
+
+// Run listens and serves until ctx ends, and then drains: it reports not serving, stops accepting
+// requests after DrainDelay, and waits up to DrainTimeout for running requests. It returns nil
+// after a clean drain, and an error if a listener failed or requests were aborted. Run may be
+// called only once.
+func (s *Server) Run(ctx context.Context) error {
+	if !s.started.CompareAndSwap(false, true) {
+		return errors.New("edge: Run was already called")
+	}
+	defer s.Close()
+	if s.cfg.Cluster != nil {
+		leave, err := s.join(ctx)
+		if err != nil {
+			return fmt.Errorf("edge: %w", err)
+		}
+		defer leave()
+	}
+	var listen net.ListenConfig
+	httpListener, err := listen.Listen(ctx, "tcp", s.cfg.HTTPAddr)
+	if err != nil {
+		return cannotListen("HTTP", err)
+	}
+	grpcListener, err := listen.Listen(ctx, "tcp", s.cfg.GRPCAddr)
+	if err != nil {
+		return errors.Join(cannotListen("gRPC", err), httpListener.Close())
+	}
+	s.mu.Lock()
+	s.httpAddr, s.grpcAddr = httpListener.Addr().String(), grpcListener.Addr().String()
+	s.mu.Unlock()
+	close(s.ready)
+	s.cfg.Logger.InfoContext(ctx, "edge is ready", "http", s.HTTPAddr(), "grpc", s.GRPCAddr())
+	if err := edgeparts.Of(s).Gateway.Serve(ctx, httpListener, grpcListener); err != nil {
+		return fmt.Errorf("edge: %w", err)
+	}
+	return nil
+}
+
+// Close releases a server on which Run was not called. To stop a running server, cancel the context of Run instead.
+// Close may be called more than once.
+func (s *Server) Close() {
+	edgeparts.Of(s).Gateway.Close()
+	if err := s.store.Close(); err != nil {
+		s.cfg.Logger.Warn("cannot close the edge's store", "error", err)
+	}
+}
+
+// cannotListen wraps a listen error, adding a hint if the address is in use.
+func cannotListen(what string, err error) error {
+	hint := ""
+	if errors.Is(err, syscall.EADDRINUSE) {
+		hint = "; is another edge running there? Choose another address, or port 0 for a free one"
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "edge: %s address: %w%s", what, err, hint)
+}
+
+// Ready returns a channel that is closed once the server listens on both addresses.
+func (s *Server) Ready() <-chan struct{} { return s.ready }
+
+// SetServing sets the status that /readyz and the gRPC health service report until the server drains. It is initially
+// true. The server accepts requests either way.
+func (s *Server) SetServing(serving bool) { edgeparts.Of(s).Gateway.SetServing(serving) }
+
+// Store returns the server's store, which it closes when it stops.
+func (s *Server) Store() *store.Store { return s.store }
+
+// HTTPAddr returns the address of the HTTP listener, or "" before the server is ready.
+func (s *Server) HTTPAddr() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.httpAddr
+}
+
+// GRPCAddr returns the address of the gRPC listener, or "" before the server is ready.
+func (s *Server) GRPCAddr() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.grpcAddr
+}
+
+// servicesOf returns the services of an application, with methods that run their transactions through runner.
+func servicesOf(runner txn.Runner, definitions []service.Definition) []gateway.Service {
+	if runner == nil {
+		runner = noRunner{}
+	}
+	out := make([]gateway.Service, len(definitions))
+	for i, d := range definitions {
+		out[i] = gateway.Service{OpenAPI: d.OpenAPI, Pages: d.Pages, PagesPath: d.PagesPath}
+		if d.Register != nil { // the gateway reports a missing function
+			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, gateway.Runner{Runner: runner}) }
+		}
+	}
+	return out
+}
+
+// noRunner is the runner of a server that was given none.
+type noRunner struct{}
+
+// Run implements txn.Runner.
+func (noRunner) Run(context.Context, txn.Step) (*txn.Result, error) {
+	return nil, txn.Errorf(errcode.Unimplemented, "this server cannot run transactions; list the service in platform.Application")
+}
