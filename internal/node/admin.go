@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -177,14 +179,21 @@ func (a Application) checkDatabase(
 // because portal pages repeat their requests periodically; it does not apply to the command line.
 const maxFeed = 50_000
 
-// startAdmin starts the admin services of the edge and the portal.
-func (n *Node) startAdmin(router *topology.Router) {
-	c := n.cfg.Application.Admin(n.cfg.Platform, n.cfg.log(), router, n.targets)
-	c.Author, c.MaxFeed, c.Now = author, maxFeed, n.cfg.Now
+// adminAPI holds the admin services, which the edge and the portal share.
+type adminAPI struct {
+	*process
+	deferred admin.Deferred
+	callers  peers.Callers // nil without the edge role
+}
+
+// start makes the services accept calls. Only its first call has an effect.
+func (a *adminAPI) start(router *topology.Router) {
+	c := a.cfg.Application.Admin(a.cfg.Platform, a.cfg.log(), router, a.targets)
+	c.Author, c.MaxFeed, c.Now = author, maxFeed, a.cfg.Now
 	for i := range c.Databases {
 		c.Databases[i].Address = "" // do not reveal addresses to API callers
 	}
-	n.admin.Start(admin.New(c))
+	a.deferred.Start(admin.New(c))
 }
 
 // author names the caller for the audit log. It uses only the credentials and the connection,
@@ -200,22 +209,44 @@ func author(ctx context.Context) string {
 	return name
 }
 
-// adminServices returns the admin API if all is true, and otherwise only the part that clients need.
-func (n *Node) adminServices(all bool) ([]service.Definition, error) {
-	transactions := func(s *admin.Service) any { return &admin.TransactionService{Platform: s, Rules: n.rules} }
+// services returns the admin API if all is true, and otherwise only the part that clients need.
+func (a *adminAPI) services(all bool) ([]service.Definition, error) {
+	transactions := func(s *admin.Service) any { return &admin.TransactionService{Platform: s, Rules: a.rules} }
 	if !all {
 		desc, document, err := admin.TransactionQueries()
 		if err != nil {
 			return nil, err
 		}
-		return []service.Definition{{Register: n.admin.Register(desc, transactions), OpenAPI: document}}, nil
+		return []service.Definition{{Register: a.deferred.Register(desc, transactions), OpenAPI: document}}, nil
 	}
 	return []service.Definition{
-		{Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, transactions), OpenAPI: adminv1.OpenAPI},
+		{Register: a.deferred.Register(&adminv1.TransactionService_ServiceDesc, transactions), OpenAPI: adminv1.OpenAPI},
 		{
-			Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),
+			Register: a.deferred.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),
 			OpenAPI:  adminv1.PlatformOpenAPI,
 		},
-		n.clusterService(),
+		a.clusterService(),
 	}, nil
+}
+
+func (a *adminAPI) clusterService() service.Definition {
+	s := &peers.Service{
+		Peers: a.peers, ID: a.id, Callers: a.callers,
+		CheckStarted: func() error {
+			_, err := a.deferred.Service()
+			return err
+		},
+		ProcessTopic: func(name string) (string, int32, error) {
+			v := a.versions.Version()
+			c, err := topology.ConcernOf(v.GetConfig(), name)
+			if err != nil {
+				return "", 0, err
+			}
+			return topology.NewNames(v.GetConfig()).ProcessTopic(name), c.GetPartitions(), nil
+		},
+	}
+	return service.Definition{
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { adminv1.RegisterClusterServiceServer(r, s) },
+		OpenAPI:  adminv1.ClusterOpenAPI,
+	}
 }

@@ -19,15 +19,15 @@ import (
 )
 
 // diagnose tries what the requests of the edge depend on: the partitions, and the tables of the primary database.
-func diagnose(ctx context.Context, n *Node, router *topology.Router) monitor.Diagnosis {
+func (e *edgeRole) diagnose(ctx context.Context, router *topology.Router) monitor.Diagnosis {
 	tables := make(chan monitor.Diagnosis, 1)
-	go func() { tables <- diagnoseTables(ctx, n) }()
-	partitions := diagnosePartitions(ctx, n, router)
+	go func() { tables <- e.diagnoseTables(ctx) }()
+	partitions := e.diagnosePartitions(ctx, router)
 	return cmp.Or(<-tables, partitions)
 }
 
-func diagnoseTables(ctx context.Context, n *Node) (none monitor.Diagnosis) {
-	db, ok := n.targets[n.cfg.Platform.Primary().GetName()].(*pg.Target)
+func (e *edgeRole) diagnoseTables(ctx context.Context) (none monitor.Diagnosis) {
+	db, ok := e.targets[e.cfg.Platform.Primary().GetName()].(*pg.Target)
 	if !ok { // the edge has no address for it, or a test keeps it in memory
 		return none
 	}
@@ -41,7 +41,7 @@ func diagnoseTables(ctx context.Context, n *Node) (none monitor.Diagnosis) {
 	if err == nil {
 		return none
 	}
-	n.cfg.Logger.WarnContext(ctx, "requests have failed, and the primary database cannot be read", "error", err)
+	e.cfg.Logger.WarnContext(ctx, "requests have failed, and the primary database cannot be read", "error", err)
 	const unreadable = "the primary database cannot be read: "
 	if cause, remedy := pg.Diagnose(err); cause != "" {
 		return monitor.Diagnosis{Cause: unreadable + cause, Remedy: remedy}
@@ -60,8 +60,8 @@ const (
 )
 
 // diagnosePartitions asks every partition for its position, and describes the first one that fails.
-func diagnosePartitions(ctx context.Context, n *Node, router *topology.Router) (found monitor.Diagnosis) {
-	client, err := n.runner.Client()
+func (e *edgeRole) diagnosePartitions(ctx context.Context, router *topology.Router) (found monitor.Diagnosis) {
+	client, err := e.runner.Client()
 	if err != nil { // the edge is starting, and the errors of its requests say so
 		return found
 	}
@@ -73,7 +73,7 @@ func diagnosePartitions(ctx context.Context, n *Node, router *topology.Router) (
 			group.Go(func() error {
 				response, err := client.Position(ctx, router.Names().ProcessTopic(c.GetName()), p)
 				var cause, remedy string
-				switch code, skew := txn.CodeOf(err), time.UnixMilli(response.GetEndedMs()).Sub(n.cfg.Now()); {
+				switch code, skew := txn.CodeOf(err), time.UnixMilli(response.GetEndedMs()).Sub(e.cfg.Now()); {
 				case code == errcode.ResourceExhausted:
 					cause, remedy = "cannot be reached: "+txn.AsError(err).Message, "follow the runbook edge-shedding"
 				case err != nil && code != errcode.Aborted: // Aborted means that the Concern was repartitioned

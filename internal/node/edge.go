@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 
@@ -14,6 +15,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -26,99 +30,118 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// newEdge creates the server of the edge and its services.
-func (n *Node) newEdge() (err error) {
-	n.database = &query.Database{Target: n.targets[n.cfg.Platform.Primary().GetName()], Client: n.runner.Client, Published: n.currentConfig}
-	n.edgeID = newEdgeID()
-	n.push, n.reads = n.newPush(), n.newReads()
-	operations, err := n.adminServices(n.cfg.Platform.GetEdge().GetAdminApi())
+// edgeRole holds the node's edge.Server, and the services of the platform that it offers next to the application's.
+type edgeRole struct {
+	*process
+	api      *adminAPI
+	security edgeconfig.Security
+	// processors takes the requests and reads for partitions that this node owns.
+	processors *processorRole
+
+	edgeID   uint64 // marks the responses that are addressed to this edge
+	server   *edge.Server
+	gateway  *gateway.Gateway // of server
+	runner   submit.Runner
+	database *query.Database
+	reads    *reads.Service
+	push     *push.Service
+	triggers atomic.Pointer[trigger.Runner] // nil until the edge serves
+}
+
+// open creates the server of the edge and its services.
+func (e *edgeRole) open() (err error) {
+	e.database = &query.Database{Target: e.targets[e.cfg.Platform.Primary().GetName()], Client: e.runner.Client, Published: e.currentConfig}
+	e.edgeID = newEdgeID()
+	e.push, e.reads = e.newPush(), e.newReads()
+	operations, err := e.api.services(e.cfg.Platform.GetEdge().GetAdminApi())
 	if err != nil {
 		return err
 	}
-	app, cfg := n.cfg.Application, n.security.Edge(n.cfg.Platform.GetEdge())
-	edgeconfig.WarnWithoutTenants(n.cfg.Platform.GetEdge(), app.Concerns, n.rules, n.cfg.Logger)
+	app, cfg := e.cfg.Application, e.security.Edge(e.cfg.Platform.GetEdge())
+	edgeconfig.WarnWithoutTenants(e.cfg.Platform.GetEdge(), app.Concerns, e.rules, e.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
-	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = n.cfg.Now, n.cfg.Logger, n.cfg.TracerProvider, n.cfg.MeterProvider
-	cfg.Store = n.cfg.Store
+	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
+	cfg.Store = e.cfg.Store
 	readService := service.Definition{
-		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterReadServiceServer(r, n.reads) }, OpenAPI: edgev1.ReadOpenAPI,
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterReadServiceServer(r, e.reads) }, OpenAPI: edgev1.ReadOpenAPI,
 	}
-	services := append(slices.Concat(app.Services, operations), readService, n.push.Service())
-	n.server, err = edge.NewServer(cfg, serviceRunner{&n.runner, n.database}, services...)
+	services := append(slices.Concat(app.Services, operations), readService, e.push.Service())
+	e.server, err = edge.NewServer(cfg, serviceRunner{&e.runner, e.database}, services...)
 	if err != nil {
 		return err
 	}
-	parts := edgeparts.Of(n.server)
-	parts.ID = n.id
-	parts.Peers = n.peers
-	n.gateway = parts.Gateway
+	parts := edgeparts.Of(e.server)
+	parts.ID = e.id
+	parts.Peers = e.peers
+	e.gateway = parts.Gateway
 	return nil
 }
 
 // sessionConfig configures a session that submits every transaction through the log.
-func (n *Node) sessionConfig(router *topology.Router) submit.Config {
-	types := n.cfg.Application.Types()
+func (p *process) sessionConfig(router *topology.Router) submit.Config {
+	types := p.cfg.Application.Types()
 	return submit.Config{
-		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(),
-		ResponsePartitions: router.Config().GetResponsePartitions(), Logger: n.cfg.Logger,
+		Log: p.cfg.log(), ResponseTopic: router.Names().ResponseTopic(),
+		ResponsePartitions: router.Config().GetResponsePartitions(), Logger: p.cfg.Logger,
 		Client: txnclient.Config{
 			Router: router, Describe: types.Describe,
-			RecordBytes: router.RecordBytes, EdgeID: n.edgeID, Now: n.cfg.Now,
+			RecordBytes: router.RecordBytes, Now: p.cfg.Now,
 		},
 	}
 }
 
-// openEdgeSession opens the session of the edge, which adds direct submission and limits.
-func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error) {
-	e := n.cfg.Platform.GetEdge()
-	cfg := n.sessionConfig(router)
-	cfg.Owners = &submit.Owners{Local: n.processors.submitLocal, Peers: n.peers}
+// openSession opens the session of the edge, which adds direct submission and limits.
+func (e *edgeRole) openSession(router *topology.Router) (*submit.Session, error) {
+	limits := e.cfg.Platform.GetEdge()
+	cfg := e.sessionConfig(router)
+	cfg.Client.EdgeID = e.edgeID
+	cfg.Owners = &submit.Owners{Local: e.processors.submitLocal, Peers: e.peers}
 	cfg.Client.Router = &submit.PauseGate{
-		Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight()),
+		Router: router, Pause: e.member.Pause, InFlight: e.runner.InFlight, MaxInFlight: int(limits.GetMaxInFlight()),
 	}
-	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight()), quantity.Duration(e.GetDefaultTimeout())
-	cfg.Client.OnDebt = n.gateway.AdoptDebt
+	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(limits.GetMaxInFlight()), quantity.Duration(limits.GetDefaultTimeout())
+	cfg.Client.OnDebt = e.gateway.AdoptDebt
 	return submit.Open(cfg)
 }
 
-// runEdge serves until ctx is done and the accepted requests have finished. It keeps reading the
-// response topic until the longer-lived context core is done.
-func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *components) error {
-	session, err := n.openEdgeSession(router)
+// run serves until ctx is done and the accepted requests have finished. It keeps reading the
+// response topic until the longer-lived context core is done. It calls becomeReady once it can serve.
+func (e *edgeRole) run(ctx, core context.Context, router *topology.Router, c *components, becomeReady func(context.Context)) error {
+	session, err := e.openSession(router)
 	if err != nil {
 		return fmt.Errorf("edge: %w", err)
 	}
 	defer session.Close()
-	n.server.SetServing(false)
+	e.server.SetServing(false)
 	c.supervise(core, "responses", session.Run)
 
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
 	served := make(chan error, 1)
-	go func() { served <- n.server.Run(serving) }()
+	go func() { served <- e.server.Run(serving) }()
 	select {
-	case <-both(serving, session.Ready(), n.member.Announced()):
+	case <-both(serving, session.Ready(), e.member.Announced()):
 		if ctx.Err() == nil {
-			n.runner.Start(session.Client())
-			n.startAdmin(router)
-			stopPush, err := n.startPush(router)
+			e.runner.Start(session.Client())
+			e.api.start(router)
+			stopPush, err := e.startPush(router)
 			if err != nil {
 				stop()
 				return errors.Join(err, <-served)
 			}
 			defer stopPush()
-			n.startTriggers(serving, router, c)
+			e.startTriggers(serving, router, c)
 		}
-	case <-n.member.Evicted():
+	case <-e.member.Evicted():
 	case err := <-served:
 		return err
 	}
-	c.Go(func() { n.becomeReady(serving) })
+	c.Go(func() { becomeReady(serving) })
 	select {
 	case err = <-served:
-	case <-n.member.Evicted():
+	case <-e.member.Evicted():
 		stop()
-		return errors.Join(n.member.Err(), <-served)
+		return errors.Join(e.member.Err(), <-served)
 	}
 	if err == nil && ctx.Err() == nil {
 		return errors.New("the edge stopped unexpectedly")
@@ -127,12 +150,12 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 }
 
 // startTriggers starts the schedules and sources, which call the services of the edge.
-func (n *Node) startTriggers(ctx context.Context, router *topology.Router, c *components) {
+func (e *edgeRole) startTriggers(ctx context.Context, router *topology.Router, c *components) {
 	triggers := &trigger.Runner{
-		Server: n.gateway, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, CutNumber: n.runner.CutNumber, Member: n.id,
-		SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
+		Server: e.gateway, Log: e.cfg.log(), Names: router.Names(), State: e.member.State, CutNumber: e.runner.CutNumber, Member: e.id,
+		SessionTimeout: e.cfg.SessionTimeout, Now: e.cfg.Now, Logger: e.cfg.Logger,
 	}
-	n.triggers.Store(triggers)
+	e.triggers.Store(triggers)
 	c.supervise(ctx, "schedules", triggers.ServeSchedules)
 	c.Go(func() { triggers.ServeSources(ctx) })
 }

@@ -52,21 +52,21 @@ func (r *processorRole) setIndexes(s *registry.State) error {
 }
 
 // buildTarget returns the database from which the node builds indexes, or nil if it builds none.
-func (n *Node) buildTarget() *pg.Target {
-	primary := n.cfg.Platform.Primary()
-	if db, ok := n.targets[primary.GetName()].(*pg.Target); ok && n.cfg.writes(primary) {
+func (p *process) buildTarget() *pg.Target {
+	primary := p.cfg.Platform.Primary()
+	if db, ok := p.targets[primary.GetName()].(*pg.Target); ok && p.cfg.writes(primary) {
 		return db
 	}
 	return nil
 }
 
 // runIndexing moves the indexes through their phases until ctx is done.
-func (n *Node) runIndexing(ctx context.Context, router *topology.Router, c *components) error {
-	if !await(ctx, n.member.Announced()) {
+func (s *storageRole) runIndexing(ctx context.Context, router *topology.Router, c *components) error {
+	if !await(ctx, s.member.Announced()) {
 		return nil
 	}
 	return indexing.Run(ctx, indexing.Config{
-		Log: n.cfg.log(), Names: router.Names(), Member: n.id, State: n.member.State, Position: n.guard.Position, Target: n.buildTarget(),
-		Connect: func(ctx context.Context) (txn.Runner, error) { return n.storageClient(ctx, router, c) }, Logger: n.cfg.Logger,
+		Log: s.cfg.log(), Names: router.Names(), Member: s.id, State: s.member.State, Position: s.guard.Position, Target: s.buildTarget(),
+		Connect: func(ctx context.Context) (txn.Runner, error) { return s.storageClient(ctx, router, c) }, Logger: s.cfg.Logger,
 	})
 }

@@ -33,7 +33,10 @@ func (r Roles) names() (names []string) {
 // newMember creates the member.Member that represents this node in the platform topic. It follows that topic, and
 // passes new pauses and newly published platform versions to the node's components.
 func (n *Node) newMember(router *topology.Router) *member.Member {
-	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr(), Edge: n.edgeID}
+	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr()}
+	if n.edge != nil {
+		self.Edge = n.edge.edgeID
+	}
 	self.Host, _ = os.Hostname()
 	self.Indexes, self.BuildsIndexes = n.cfg.Application.indexNames(), n.buildTarget() != nil
 	if n.cfg.Roles.Processor {
@@ -60,8 +63,8 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 			if previous == nil || previous.Current != s.Current {
 				limits := s.Current.GetConfig().GetCallers()
 				n.processors.budgets.SetLimits(limits)
-				if n.gateway != nil {
-					n.gateway.LimitCallers(limits)
+				if n.edge != nil {
+					n.edge.gateway.LimitCallers(limits)
 				}
 			}
 		},
@@ -70,30 +73,30 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 
 // runMaintenance runs the platform's maintenance tasks whenever this node is the maintenance
 // leader, until ctx is done.
-func (n *Node) runMaintenance(ctx context.Context, router *topology.Router) error {
-	if !await(ctx, n.member.Announced()) {
+func (p *process) runMaintenance(ctx context.Context, router *topology.Router) error {
+	if !await(ctx, p.member.Announced()) {
 		return nil
 	}
-	return maintenance.Run(ctx, n.maintenanceConfig(router))
+	return maintenance.Run(ctx, p.maintenanceConfig(router))
 }
 
-func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
-	primary := n.cfg.Platform.Primary().GetName()
-	log := n.cfg.log()
+func (p *process) maintenanceConfig(router *topology.Router) maintenance.Config {
+	primary := p.cfg.Platform.Primary().GetName()
+	log := p.cfg.log()
 	author := "maintenance " + log.ClientID
 	cfg := maintenance.Config{
-		Log: log, Router: router, Member: n.id, State: n.member.State, Author: author, Logger: n.cfg.Logger,
-		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: n.cfg.Roles.Processor,
-		Report: n.member.SetMaintenanceStall,
+		Log: log, Router: router, Member: p.id, State: p.member.State, Author: author, Logger: p.cfg.Logger,
+		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: p.cfg.Roles.Processor,
+		Report: p.member.SetMaintenanceStall,
 		Operator: admin.New(admin.Config{
-			Log: log, Router: router, Primary: primary, History: history.TableIn(n.targets[primary]), HistoryOff: n.cfg.history() == 0,
+			Log: log, Router: router, Primary: primary, History: history.TableIn(p.targets[primary]), HistoryOff: p.cfg.history() == 0,
 			Author: func(context.Context) string { return author },
 		}),
 		RenewOffsets: func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error {
-			return changehandler.RenewOffsets(ctx, n.changeHandlerConfig(c, handler, topic))
+			return changehandler.RenewOffsets(ctx, p.changeHandlerConfig(c, handler, topic))
 		},
 	}
-	for _, t := range n.cfg.Platform.GetStorage().GetTargets() {
+	for _, t := range p.cfg.Platform.GetStorage().GetTargets() {
 		cfg.Targets = append(cfg.Targets, t.GetName())
 	}
 	return cfg

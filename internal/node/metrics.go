@@ -24,8 +24,8 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 		cfg.Concerns = n.cfg.concernNames()
 	}
 	if n.cfg.Roles.Edge {
-		cfg.Edge = n.gateway.Status
-		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return diagnose(ctx, n, router) }
+		cfg.Edge = n.edge.gateway.Status
+		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return n.edge.diagnose(ctx, router) }
 	}
 	return cfg
 }
@@ -39,7 +39,10 @@ func (n *Node) edgeStalls() (stalls []*rkcyv1.Stall) {
 			Remedy: "start the identity provider, or correct its entry in edge.auth.issuers and restart that process",
 		})
 	}
-	if triggers := n.triggers.Load(); triggers != nil {
+	if n.edge == nil {
+		return stalls
+	}
+	if triggers := n.edge.triggers.Load(); triggers != nil {
 		stalls = append(stalls, triggers.Stalls()...)
 	}
 	return stalls
@@ -53,21 +56,21 @@ func (n *Node) observe(m *monitor.Monitor) (stop func() error, err error) {
 		i.Observe("rkcy.config.version", func(s telemetry.Sample) { s(float64(n.ConfigVersion())) })
 	}
 	if n.cfg.Roles.Edge {
-		n.observeEdge(i)
+		n.edge.observe(i)
 	}
 	return i.Start(m.Observe(i, n.cfg.Now))
 }
 
-func (n *Node) observeEdge(i *telemetry.Instruments) {
-	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) { s(float64(n.gateway.Status().InFlight)) })
-	i.Observe("rkcy.edge.shed", func(s telemetry.Sample) { s(float64(n.gateway.Status().Shed)) })
+func (e *edgeRole) observe(i *telemetry.Instruments) {
+	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) { s(float64(e.gateway.Status().InFlight)) })
+	i.Observe("rkcy.edge.shed", func(s telemetry.Sample) { s(float64(e.gateway.Status().Shed)) })
 	i.Observe("rkcy.edge.limited", func(s telemetry.Sample) {
-		for entry, count := range n.gateway.Status().Limited {
+		for entry, count := range e.gateway.Status().Limited {
 			s(float64(count), attribute.String(telemetry.LabelLimit, entry))
 		}
 	})
-	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(n.gateway.Status().WebSockets)) })
-	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) { s(float64(n.runner.InFlight())) })
-	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) { s(float64(len(n.peers.Nodes()))) })
-	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.reads.RemoteReads())) })
+	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(e.gateway.Status().WebSockets)) })
+	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) { s(float64(e.runner.InFlight())) })
+	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) { s(float64(len(e.peers.Nodes()))) })
+	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(e.reads.RemoteReads())) })
 }

@@ -6,67 +6,28 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
-
-	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/control/generation"
-	"github.com/rocketcycle/rocketcycle/internal/control/member"
-	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
-	"github.com/rocketcycle/rocketcycle/internal/edge/push"
-	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
-	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
-	"github.com/rocketcycle/rocketcycle/internal/storage/query"
-	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Node is the part of a platform that one process runs. Run must be called only once; the other
-// methods are safe for concurrent use.
+// Node is the part of a platform that one process runs. It starts and stops the roles, each of which owns its state.
+// Run must be called only once; the other methods are safe for concurrent use.
 type Node struct {
-	cfg Config
-	// id identifies the node in the platform topic and in the cluster.
-	id      string
-	targets targetSet
-	// rules holds the application's visibility rules, which all services share.
-	rules *access.Rules
-	// guard watches the position of the primary target, that is, how far the database has applied the log. Its
-	// Target field is nil if the node has not opened that target.
-	guard *writer.Guard
-	ready chan struct{}
-
-	// member is set by Run before it starts any component.
-	member   *member.Member
-	versions *generation.Tracker
-	peers    *peers.Peers
-	admin    admin.Deferred
+	*process
+	// security is shared by the edge and the portal.
 	security edgeconfig.Security
+	ready    chan struct{}
 
-	// The following fields belong to the edge role, and are zero on a node without it.
-	edgeID   uint64 // marks the responses that are addressed to this edge
-	server   *edge.Server
-	gateway  *gateway.Gateway // of server
-	runner   submit.Runner
-	database *query.Database
-	reads    *reads.Service
-	push     *push.Service
-	triggers atomic.Pointer[trigger.Runner] // nil until the edge serves
-
+	edge       *edgeRole // nil without that role
 	portal     portalRole
 	processors processorRole
 	storage    storageRole
@@ -78,17 +39,12 @@ func New(cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	cfg.rejections, cfg.pool = &kafka.Rejections{}, &kafka.Pool{}
-	n := &Node{
-		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(), rules: cfg.Application.Rules(),
-		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
-	}
-	var err error
-	n.targets, err = openTargets(&n.cfg)
+	p, err := newProcess(cfg)
 	if err != nil {
 		return nil, err
 	}
-	n.guard = &writer.Guard{Log: cfg.log(), Published: n.published, Target: n.targets[cfg.Platform.Primary().GetName()]}
+	n := &Node{process: p, ready: make(chan struct{})}
+	api := &adminAPI{process: p, deferred: admin.Deferred{ErrStarting: submit.ErrStarting}}
 	n.processors = processorRole{
 		cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers, budgets: budget.NewLedger(),
 	}
@@ -96,11 +52,18 @@ func New(cfg Config) (*Node, error) {
 		n.security, err = edgeconfig.OpenSecurity(cfg.Platform.File, cfg.DevTokens, cfg.Now, cfg.Logger)
 	}
 	if err == nil && cfg.Roles.Edge {
-		err = n.newEdge()
+		n.edge = &edgeRole{process: p, api: api, security: n.security, processors: &n.processors}
+		api.callers = n.edge.callers
+		err = n.edge.open()
 	}
 	if err != nil {
 		n.close()
 		return nil, err
+	}
+	n.portal = portalRole{process: p, api: api, security: n.security}
+	n.storage = storageRole{process: p}
+	if n.edge != nil {
+		n.storage.edgeClient = n.edge.runner.Client
 	}
 	return n, nil
 }
@@ -116,18 +79,18 @@ func (n *Node) Ready() <-chan struct{} { return n.ready }
 
 // HTTPAddr returns the HTTP address of the edge, or "" before Ready or without that role.
 func (n *Node) HTTPAddr() string {
-	if n.server == nil {
+	if n.edge == nil {
 		return ""
 	}
-	return n.server.HTTPAddr()
+	return n.edge.server.HTTPAddr()
 }
 
 // GRPCAddr returns the gRPC address of the edge, or "" before Ready or without that role.
 func (n *Node) GRPCAddr() string {
-	if n.server == nil {
+	if n.edge == nil {
 		return ""
 	}
-	return n.server.GRPCAddr()
+	return n.edge.server.GRPCAddr()
 }
 
 // Run runs the node until ctx is done, and then drains it: the edge finishes the requests it has
@@ -140,8 +103,8 @@ func (n *Node) GRPCAddr() string {
 // database.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.close()
-	if n.server != nil {
-		defer n.server.Close()
+	if n.edge != nil {
+		defer n.edge.server.Close()
 	}
 	state, err := n.readState(ctx)
 	if err != nil {
@@ -182,24 +145,6 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	defer func() { _ = unobserve() }()
 	return n.serve(ctx, router, m)
-}
-
-// published returns the latest configuration that the node has read.
-func (n *Node) published() *rkcyv1.PlatformConfig { return n.versions.Version().GetConfig() }
-
-// readState reads the state of the published platform, waiting for at most StartTimeout.
-func (n *Node) readState(ctx context.Context) (*registry.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
-	defer cancel()
-	warning := time.AfterFunc(3*time.Second, func() {
-		n.cfg.Logger.WarnContext(ctx, "waiting for the brokers", "kafka", n.cfg.Platform.GetKafka().GetBootstrap())
-	})
-	defer warning.Stop()
-	s, err := registry.Published(ctx, n.cfg.log(), n.cfg.Platform.Names())
-	if err != nil {
-		return nil, err
-	}
-	return s, member.CheckTopics(ctx, n.cfg.log(), s.Current)
 }
 
 // components tracks the goroutines of a node.
@@ -273,22 +218,22 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 		c.supervise(core, "progress watch", m.WatchProgress)
 	}
 	if roles.Processor || n.cfg.writes(n.cfg.Platform.Primary()) {
-		c.supervise(core, "indexes", func(ctx context.Context) error { return n.runIndexing(ctx, router, c) })
+		c.supervise(core, "indexes", func(ctx context.Context) error { return n.storage.runIndexing(ctx, router, c) })
 	}
 	if roles.Processor {
 		n.processors.start(core, n.member, router.Names(), c)
 	}
 	if roles.Storage {
-		n.startStorage(core, router, c)
+		n.storage.start(core, router, c)
 	}
 	if roles.Portal {
-		if err := n.startPortal(front, router, c); err != nil {
+		if err := n.portal.start(front, router, c); err != nil {
 			return err
 		}
 	}
 	if roles.Edge {
 		c.supervise(front, "request watch", m.WatchRequests)
-		return n.runEdge(ctx, core, router, c)
+		return n.edge.run(ctx, core, router, c, n.becomeReady)
 	}
 	c.Go(func() { n.becomeReady(front) })
 	select {
@@ -314,8 +259,8 @@ func (n *Node) becomeReady(ctx context.Context) {
 		case <-tick.C:
 		}
 	}
-	if n.server != nil {
-		n.server.SetServing(true)
+	if n.edge != nil {
+		n.edge.server.SetServing(true)
 	}
 	close(n.ready)
 }

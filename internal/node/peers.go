@@ -3,14 +3,11 @@ package node
 import (
 	"context"
 
-	"google.golang.org/grpc"
-
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -35,10 +32,13 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 	}
 	self := peers.Identity{
 		ID: n.id, Platform: n.cfg.Platform.GetName() + "." + n.cfg.Platform.GetEnvironment(), TopicID: topicID,
-		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(), Gateway: n.gateway,
+		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
 	}
 	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
 		self.Handler = tunnelHandler{&n.processors}
+	}
+	if n.edge != nil {
+		self.Gateway = n.edge.gateway
 	}
 	return n.peers.Open(self)
 }
@@ -47,14 +47,14 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 func (n *Node) localState() peers.Local {
 	local := peers.Local{Owned: n.processors.owned, Members: n.member.Members}
 	if n.cfg.Roles.Edge {
-		local.Edge, local.Callers = n.server, n.callers
+		local.Edge, local.Callers = n.edge.server, n.edge.callers
 	}
 	return local
 }
 
 // callers implements peers.Callers.
-func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
-	for _, u := range n.gateway.Callers(limit) {
+func (e *edgeRole) callers(limit int) (out []*adminv1.CallerUse) {
+	for _, u := range e.gateway.Callers(limit) {
 		out = append(out, &adminv1.CallerUse{
 			//nolint:gosec // the value is too small to overflow
 			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests),
@@ -62,31 +62,6 @@ func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
 		})
 	}
 	return out
-}
-
-func (n *Node) clusterService() service.Definition {
-	s := &peers.Service{
-		Peers: n.peers, ID: n.id,
-		CheckStarted: func() error {
-			_, err := n.admin.Service()
-			return err
-		},
-		ProcessTopic: func(name string) (string, int32, error) {
-			v := n.versions.Version()
-			c, err := topology.ConcernOf(v.GetConfig(), name)
-			if err != nil {
-				return "", 0, err
-			}
-			return topology.NewNames(v.GetConfig()).ProcessTopic(name), c.GetPartitions(), nil
-		},
-	}
-	if n.cfg.Roles.Edge {
-		s.Callers = n.callers
-	}
-	return service.Definition{
-		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { adminv1.RegisterClusterServiceServer(r, s) },
-		OpenAPI:  adminv1.ClusterOpenAPI,
-	}
 }
 
 // tunnelHandler serves calls from other nodes.

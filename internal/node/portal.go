@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -56,6 +57,10 @@ func (c PortalConfig) validate() error {
 
 // portalRole holds the portal of a node.
 type portalRole struct {
+	*process
+	api      *adminAPI
+	security edgeconfig.Security
+
 	// server is nil until the portal is serving.
 	server atomic.Pointer[edge.Server]
 }
@@ -77,45 +82,45 @@ func (n *Node) PortalGRPCAddr() string {
 	return ""
 }
 
-func (n *Node) newPortal(addr string) (*edge.Server, error) {
-	services, err := n.adminServices(true)
+func (p *portalRole) newServer(addr string) (*edge.Server, error) {
+	services, err := p.api.services(true)
 	if err != nil {
 		return nil, err
 	}
-	return edge.NewServer(n.security.Apply(n.portalServer(addr)), nil, append(services, service.Definition{
+	return edge.NewServer(p.security.Apply(p.serverConfig(addr)), nil, append(services, service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
-			adminv1.RegisterPortalServiceServer(r, portalService{node: n})
+			adminv1.RegisterPortalServiceServer(r, portalService{node: p.process})
 		},
 		OpenAPI: adminv1.PortalOpenAPI,
 	})...)
 }
 
-// portalServer configures the portal's server. Its drain timeout is short, so that open pages do
+// serverConfig configures the portal's server. Its drain timeout is short, so that open pages do
 // not delay the shutdown.
-func (n *Node) portalServer(addr string) edge.Config {
+func (p *portalRole) serverConfig(addr string) edge.Config {
 	host, _, _ := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
 	// The host name check protects against requests from other websites. With authentication it is
 	// unnecessary, because those websites lack the credentials.
-	local := !n.cfg.Platform.Authenticates() && (host == "localhost" || ip != nil && ip.IsLoopback())
-	pages := portal.Config{Local: local, Hosts: n.cfg.Portal.Hosts}
+	local := !p.cfg.Platform.Authenticates() && (host == "localhost" || ip != nil && ip.IsLoopback())
+	pages := portal.Config{Local: local, Hosts: p.cfg.Portal.Hosts}
 	return edge.Config{
-		HTTPAddr: addr, GRPCAddr: n.cfg.Portal.GRPC, Wrap: pages.Wrap, Hosts: n.cfg.Portal.Hosts,
+		HTTPAddr: addr, GRPCAddr: p.cfg.Portal.GRPC, Wrap: pages.Wrap, Hosts: p.cfg.Portal.Hosts,
 		WebSocket: edge.WebSocketConfig{Disabled: true}, DrainTimeout: 2 * time.Second,
-		Logger: n.cfg.Logger, TracerProvider: n.cfg.TracerProvider,
+		Logger: p.cfg.Logger, TracerProvider: p.cfg.TracerProvider,
 	}
 }
 
-// startPortal starts the portal and returns once it is serving. The portal stops when ctx is done.
-func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *components) error {
-	n.startAdmin(router)
+// start starts the portal and returns once it is serving. The portal stops when ctx is done.
+func (p *portalRole) start(ctx context.Context, router *topology.Router, c *components) error {
+	p.api.start(router)
 	var err error
-	addrs := []string{n.cfg.Portal.HTTP}
-	if n.cfg.Portal.HTTP == "" {
+	addrs := []string{p.cfg.Portal.HTTP}
+	if p.cfg.Portal.HTTP == "" {
 		addrs = []string{DefaultPortalAddr, "127.0.0.1:0"}
 	}
 	for _, addr := range addrs {
-		if err = n.servePortal(ctx, addr, c); !errors.Is(err, syscall.EADDRINUSE) {
+		if err = p.serve(ctx, addr, c); !errors.Is(err, syscall.EADDRINUSE) {
 			break
 		}
 	}
@@ -125,10 +130,10 @@ func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *comp
 	return nil
 }
 
-// servePortal starts a server on addr and returns once it is serving. The server stops when ctx is
+// serve starts a server on addr and returns once it is serving. The server stops when ctx is
 // done.
-func (n *Node) servePortal(ctx context.Context, addr string, c *components) error {
-	server, err := n.newPortal(addr)
+func (p *portalRole) serve(ctx context.Context, addr string, c *components) error {
+	server, err := p.newServer(addr)
 	if err != nil {
 		return err
 	}
@@ -136,13 +141,13 @@ func (n *Node) servePortal(ctx context.Context, addr string, c *components) erro
 	c.Go(func() {
 		err := server.Run(ctx)
 		if err != nil && ctx.Err() != nil { // the drain timed out because a page still had a stream open
-			n.cfg.Logger.Debug("the portal did not drain", "error", err)
+			p.cfg.Logger.Debug("the portal did not drain", "error", err)
 		}
 		failed <- err
 	})
 	select {
 	case <-server.Ready():
-		n.portal.server.Store(server)
+		p.server.Store(server)
 		return nil
 	case err := <-failed:
 		server.Close()
@@ -153,7 +158,7 @@ func (n *Node) servePortal(ctx context.Context, addr string, c *components) erro
 // portalService implements adminv1.PortalServiceServer.
 type portalService struct {
 	adminv1.UnimplementedPortalServiceServer
-	node *Node
+	node *process
 }
 
 // GetPortal implements adminv1.PortalServiceServer.

@@ -5,7 +5,7 @@ package node
 func (n Probe) Advertise(partitions map[string][]int32) { n.peers.Cluster().Own(partitions) }
 
 // DirectReads returns the number of reads that did not need the log.
-func (n Probe) DirectReads() uint64 { return n.reads.RemoteReads() }
+func (n Probe) DirectReads() uint64 { return n.edge.reads.RemoteReads() }
 
 // TunnelSubmits returns the number of calls in which other nodes have submitted records to this one.
 func (n Probe) TunnelSubmits() uint64 { return n.processors.tunnelSubmits.Load() }

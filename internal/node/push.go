@@ -13,35 +13,35 @@ import (
 )
 
 // newPush returns the push service. It rejects calls until startPush has been called.
-func (n *Node) newPush() *push.Service {
-	types, db := n.cfg.Application.Types(), n.database
+func (e *edgeRole) newPush() *push.Service {
+	types, db := e.cfg.Application.Types(), e.database
 	lists := live.Config{
-		Database: query.Live{Target: db.Target, Slow: n.cfg.Platform.GetEdge().GetSlowLists() == "report"},
+		Database: query.Live{Target: db.Target, Slow: e.cfg.Platform.GetEdge().GetSlowLists() == "report"},
 		Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
-			return topology.StorageOf(n.published(), concern)
+			return topology.StorageOf(e.published(), concern)
 		},
 	}
 	return push.New(push.Config{
-		Logger:       n.cfg.Logger,
-		Rules:        n.rules,
+		Logger:       e.cfg.Logger,
+		Rules:        e.rules,
 		InstanceType: types.InstanceName,
 		Lists:        lists,
 		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {
-			instance, err := reads.ThroughLog(ctx, &n.runner, concern, key)
+			instance, err := reads.ThroughLog(ctx, &e.runner, concern, key)
 			return instance.GetVersion(), instance.GetValue(), err
 		},
 	})
 }
 
 // startPush connects the push service to the log, until stop is called.
-func (n *Node) startPush(router *topology.Router) (stop func(), err error) {
-	log, err := kafkalog.Open(kafkalog.Config{Kafka: n.cfg.log(), Router: router})
+func (e *edgeRole) startPush(router *topology.Router) (stop func(), err error) {
+	log, err := kafkalog.Open(kafkalog.Config{Kafka: e.cfg.log(), Router: router})
 	if err != nil {
 		return nil, err
 	}
-	n.push.Start(log)
+	e.push.Start(log)
 	return func() {
-		n.push.Close()
+		e.push.Close()
 		log.Close()
 	}, nil
 }

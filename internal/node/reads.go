@@ -15,25 +15,25 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func (n *Node) newReads() *reads.Service {
+func (e *edgeRole) newReads() *reads.Service {
 	types := map[string]string{}
-	for _, c := range n.cfg.Application.AllConcerns() {
+	for _, c := range e.cfg.Application.AllConcerns() {
 		types[c.Name] = ""
 		if !c.Mapping.InsertOnly {
 			types[c.Name] = string(c.New().ProtoReflect().Descriptor().FullName())
 		}
 	}
 	return reads.New(reads.Config{
-		Types: types, Rules: n.rules, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
-		Runner: &n.runner, Peers: n.peers, Database: listDatabase{n.database, n.cfg.Platform, n.rules}, Logger: n.cfg.Logger,
+		Types: types, Rules: e.rules, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
+		Runner: &e.runner, Peers: e.peers, Database: listDatabase{e.database, e.cfg.Platform, e.rules}, Logger: e.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
-			if p := n.processors.current.Load(); p == nil || !p.Serves(r.Concern) {
+			if p := e.processors.current.Load(); p == nil || !p.Serves(r.Concern) {
 				return nil, nil
 			}
-			return n.processors.read(ctx, r)
+			return e.processors.read(ctx, r)
 		},
 		Route: func(concern, key string) (string, int32, error) {
-			s, err := n.admin.Service()
+			s, err := e.api.deferred.Service()
 			if err != nil {
 				return "", 0, err
 			}

@@ -23,6 +23,10 @@ import (
 
 // storageRole holds the readers of storage topics: the storage workers and the change handlers.
 type storageRole struct {
+	*process
+	// edgeClient returns the client of the node's edge. It is nil without that role.
+	edgeClient func() (*txnclient.Client, error)
+
 	mu      sync.Mutex
 	readers []*storageReader
 }
@@ -50,54 +54,54 @@ func (n *Node) StorageStatus() []monitor.ReaderStatus {
 	return out
 }
 
-// startStorage starts the components of the storage role.
-func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *components) {
+// start starts the components of the storage role.
+func (s *storageRole) start(ctx context.Context, router *topology.Router, c *components) {
 	var readers []*storageReader
-	for _, t := range n.cfg.writtenTargets() {
+	for _, t := range s.cfg.writtenTargets() {
 		var own []*storageReader
-		for _, k := range n.cfg.Application.AllConcerns() {
+		for _, k := range s.cfg.Application.AllConcerns() {
 			own = append(own, &storageReader{concern: k.Name, name: t.GetName(), group: router.Names().TargetGroup(t.GetName())})
 		}
 		readers = append(readers, own...)
 		c.supervise(ctx, "storage in "+t.GetName(), func(ctx context.Context) error {
-			return generation.UnlessPaused(ctx, n.member, t.GetName(), func(ctx context.Context) error {
-				return n.runWriter(ctx, t.GetName(), own)
+			return generation.UnlessPaused(ctx, s.member, t.GetName(), func(ctx context.Context) error {
+				return s.runWriter(ctx, t.GetName(), own)
 			})
 		})
 		c.Go(func() {
-			erasure.Expire(ctx, n.targets[t.GetName()], n.cfg.history(), n.published,
-				func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
+			erasure.Expire(ctx, s.targets[t.GetName()], s.cfg.history(), s.published,
+				func() bool { return s.member.TargetPaused(t.GetName()) }, s.cfg.Logger.With("target", t.GetName()))
 		})
-		c.Go(func() { recovery.Keep(ctx, n.cfg.log(), n.member.State, t.GetName(), n.targets[t.GetName()]) })
+		c.Go(func() { recovery.Keep(ctx, s.cfg.log(), s.member.State, t.GetName(), s.targets[t.GetName()]) })
 	}
-	for _, h := range n.cfg.Application.changeHandlers() {
-		if concern := n.cfg.Application.concernOf(h); slices.Contains(n.cfg.concernNames(), concern) {
+	for _, h := range s.cfg.Application.changeHandlers() {
+		if concern := s.cfg.Application.concernOf(h); slices.Contains(s.cfg.concernNames(), concern) {
 			r := &storageReader{concern: concern, name: h.Name, group: router.Names().HandlerGroup(concern, h.Name)}
 			readers = append(readers, r)
 			f := &generation.Follower{
-				Log: n.cfg.log(), Versions: n.versions, Pauses: n.member, State: n.member.State, Concern: concern, Name: h.Name,
-				Read: func(ctx context.Context, topic string) error { return n.runChangeHandler(ctx, h, topic, r) },
+				Log: s.cfg.log(), Versions: s.versions, Pauses: s.member, State: s.member.State, Concern: concern, Name: h.Name,
+				Read: func(ctx context.Context, topic string) error { return s.runChangeHandler(ctx, h, topic, r) },
 			}
 			c.supervise(ctx, "change handler "+h.Name+" of "+concern, f.Run)
 		}
 	}
-	n.storage.mu.Lock()
-	n.storage.readers = readers
-	n.storage.mu.Unlock()
+	s.mu.Lock()
+	s.readers = readers
+	s.mu.Unlock()
 
-	if !n.cfg.writes(n.cfg.Platform.Primary()) {
+	if !s.cfg.writes(s.cfg.Platform.Primary()) {
 		return
 	}
-	n.startJobs(ctx, router, c)
+	s.startJobs(ctx, router, c)
 }
 
 // runWriter runs the storage worker of a target. Each element of readers reports the worker's status for
 // one Concern.
-func (n *Node) runWriter(ctx context.Context, target string, readers []*storageReader) error {
+func (s *storageRole) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
-		Indexes: func() []*rkcyv1.IndexState { return n.member.State().Indexes() },
-		Stream:  n.cfg.log(), Published: n.published, Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,
-		Logger: n.cfg.Logger.With("target", target), TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
+		Indexes: func() []*rkcyv1.IndexState { return s.member.State().Indexes() },
+		Stream:  s.cfg.log(), Published: s.published, Target: s.targets[target], TargetName: target, SessionTimeout: s.cfg.SessionTimeout,
+		Logger: s.cfg.Logger.With("target", target), TracerProvider: s.cfg.TracerProvider, MeterProvider: s.cfg.MeterProvider,
 	})
 	if err != nil {
 		return err
@@ -110,18 +114,18 @@ func (n *Node) runWriter(ctx context.Context, target string, readers []*storageR
 
 // runChangeHandler runs a change handler on one generation of a storage topic, and reports its status
 // through r.
-func (n *Node) runChangeHandler(ctx context.Context, h ChangeHandler, topic string, r *storageReader) error {
-	c, err := topology.ConcernOf(n.published(), r.concern)
+func (s *storageRole) runChangeHandler(ctx context.Context, h ChangeHandler, topic string, r *storageReader) error {
+	c, err := topology.ConcernOf(s.published(), r.concern)
 	if err != nil {
 		return err
 	}
-	cfg := n.changeHandlerConfig(c, h.Name, topic)
+	cfg := s.changeHandlerConfig(c, h.Name, topic)
 	if h.Name == eventsHandler {
-		p := changehandler.NewPublisher(cfg, n.cfg.eventEncoder(r.concern).Encode)
+		p := changehandler.NewPublisher(cfg, s.cfg.eventEncoder(r.concern).Encode)
 		r.status.Store(new(asWriterStatus(p.Status)))
 		return p.Run(ctx)
 	}
-	cfg.Do, cfg.Skip = h.Do, func(id string) bool { return n.member.State().Skips(h.Name, id) }
+	cfg.Do, cfg.Skip = h.Do, func(id string) bool { return s.member.State().Skips(h.Name, id) }
 	w := changehandler.New(cfg)
 	r.status.Store(new(asWriterStatus(w.Status)))
 	return w.Run(ctx)
@@ -137,17 +141,17 @@ func asWriterStatus(status func() (uint64, string, time.Time)) func() writer.Sta
 }
 
 // changeHandlerConfig configures a published change handler of c for one storage topic.
-func (n *Node) changeHandlerConfig(c *rkcyv1.ConcernConfig, name, topic string) changehandler.Config {
-	names, published := n.cfg.Platform.Names(), topology.ChangeHandlerOf(c, name)
+func (p *process) changeHandlerConfig(c *rkcyv1.ConcernConfig, name, topic string) changehandler.Config {
+	names, published := p.cfg.Platform.Names(), topology.ChangeHandlerOf(c, name)
 	group := names.HandlerGroup(c.GetName(), name)
 	return changehandler.Config{
-		Log: n.cfg.log(), Concern: c.GetName(), Group: group, Topic: topic, Partitions: topology.PartitionsOf(c, topic),
-		Primary: names.TargetGroup(n.cfg.Platform.Primary().GetName()),
+		Log: p.cfg.log(), Concern: c.GetName(), Group: group, Topic: topic, Partitions: topology.PartitionsOf(c, topic),
+		Primary: names.TargetGroup(p.cfg.Platform.Primary().GetName()),
 		Guard: &registry.OffsetGuard{
-			Log: n.cfg.log(), Names: names, State: n.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group,
+			Log: p.cfg.log(), Names: names, State: p.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group,
 		},
 		Since: time.UnixMilli(published.GetSinceMs()), All: published.GetAll(),
-		SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger.With("change_handler", name),
+		SessionTimeout: p.cfg.SessionTimeout, Logger: p.cfg.Logger.With("change_handler", name),
 	}
 }
 
@@ -165,17 +169,17 @@ func (c Config) eventEncoder(concern string) changehandler.Encoder {
 // storageClient returns the client through which jobs and index builds submit transactions. On a node with the
 // edge role, this is the edge's client. Otherwise storageClient opens a session that lasts until ctx
 // is done.
-func (n *Node) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {
-	if n.cfg.Roles.Edge {
-		return n.runner.Client()
+func (s *storageRole) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {
+	if s.edgeClient != nil {
+		return s.edgeClient()
 	}
-	session, err := submit.Open(n.sessionConfig(router))
+	session, err := submit.Open(s.sessionConfig(router))
 	if err != nil {
 		return nil, err
 	}
 	c.Go(func() {
 		defer session.Close()
-		supervise.Run(ctx, n.cfg.Logger, "responses", session.Run)
+		supervise.Run(ctx, s.cfg.Logger, "responses", session.Run)
 	})
 	if !await(ctx, session.Ready()) {
 		return nil, ctx.Err()
