@@ -177,7 +177,7 @@ func mustModel(t testing.TB, def concern.Definition) *model.Concern {
 	return m
 }
 
-// A call passes messages without encoding them, but neither side may reach the other's memory through them.
+// Neither a function nor a handler may reach the other's memory through the messages of a call.
 func TestCallsShareNoMemory(t *testing.T) {
 	x := newTable(t)
 	x.redefine("alpha", func(def *concern.Definition) {

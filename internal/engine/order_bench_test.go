@@ -115,8 +115,8 @@ func TestAllocationBudget(t *testing.T) {
 		warmup, n      int
 		objects, bytes uint64
 	}{
-		"trade":     {rpgTrades(0), 5000, 5000, 52, 4608},
-		"new order": {newOrders(), 500, 500, 1100, 100 << 10},
+		"trade":     {rpgTrades(0), 5000, 5000, 66, 5 << 10},
+		"new order": {newOrders(), 500, 500, 1200, 100 << 10},
 	} {
 		var before, after runtime.MemStats
 		c.app.run(t, c.warmup, c.n, 1, func() { runtime.ReadMemStats(&before) })

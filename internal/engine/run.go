@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
@@ -110,8 +108,6 @@ type entry struct {
 	// change combines Copy.Change and Copy.Calls once this run has changed either, and is nil until then. Its field
 	// After is nil if only the calls have changed.
 	change *rkcyv1.Change
-	// returnedBy is the last call, if its result is equal to Copy.Decoded.
-	returnedBy *rkcyv1.Step
 	// deferred lists the deferred steps of the last write. stale is set until run.gather has copied them to the visit,
 	// and gathered once it has done so for any write.
 	deferred        []*rkcyv1.Step
@@ -276,7 +272,7 @@ func (r *run) unwatch() {
 }
 
 // Call implements function.Host.
-func (r *run) Call(s *rkcyv1.Step, payload proto.Message) error {
+func (r *run) Call(s *rkcyv1.Step) error {
 	// If the watchdog abandons a function, unwatch ends its goroutine, which still runs the function's defer statements.
 	// The engine has been discarded by then, so their calls must not touch it.
 	if r.watch == 0 {
@@ -284,10 +280,7 @@ func (r *run) Call(s *rkcyv1.Step, payload proto.Message) error {
 	}
 	// The watchdog may abandon only the code of the application, never the engine in the middle of a change.
 	r.unwatch()
-	// If the call runs now, the model can use the message instead of decoding the payload.
-	r.x.runner.typed, r.x.runner.payload = s, payload
 	err := r.addCall(s)
-	r.x.runner.typed, r.x.runner.payload = nil, nil
 	r.watch = r.x.runner.beginFunction(r.v, r.unit)
 	return err
 }
@@ -310,15 +303,6 @@ func (r *run) addCall(s *rkcyv1.Step) error {
 		return err
 	}
 	return nil
-}
-
-// Take returns the result of s as a decoded message if s is the last call on its instance and returned that instance.
-// Otherwise it returns nil. The caller owns the message, so a later call decodes the instance again.
-func (r *run) Take(s *rkcyv1.Step) (result proto.Message) {
-	if e := r.find(s); e != nil && e.returnedBy == s {
-		result, e.Decoded, e.returnedBy = e.Decoded, nil, nil
-	}
-	return result
 }
 
 // mustWaitForIndex reports whether s reads an index that an outstanding call may change. The steps that update

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"runtime/debug"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -24,9 +22,6 @@ type runner struct {
 
 	// arena holds the steps, results and changes of the current run.
 	arena protocol.Arena
-	// typed is the call that a function is making, and payload its argument as a message. Both are nil between calls.
-	typed   *rkcyv1.Step
-	payload proto.Message
 	// call and effect are the arguments of the command that is running.
 	call   seam.Call
 	effect seam.Effect
@@ -43,10 +38,7 @@ func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added [
 		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Cache: in.x.loader, Schedule: e.part.site,
 		Config: r.env.configSet, Indexes: r.env.indexes, Limits: r.env.cfg.effectLimits(), Arena: &r.arena,
 	}
-	if s == r.typed {
-		r.call.Payload = r.payload
-	}
-	r.effect, e.returnedBy = seam.Effect{}, nil
+	r.effect = seam.Effect{}
 	out := &r.effect
 	r.started(v)
 	abort = r.execute(e.part, c)
@@ -65,9 +57,6 @@ func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added [
 	s.Result = r.arena.Result(out.Result, out.Version)
 	if out.Err != nil {
 		s.Result.Error = protocol.ErrorToProto(protocol.StepError(out.Err, s))
-	}
-	if out.Returned {
-		e.returnedBy = s
 	}
 	in.writePages(s, out.Pages)
 	if out.Change == nil && out.Calls == nil {

@@ -47,8 +47,6 @@ func (f *modelFuture) Get() ([]byte, error) {
 	return f.value, f.err
 }
 
-func (*modelFuture) Take() proto.Message { return nil }
-
 func (t *modelTx) ID() txn.ID       { return t.id }
 func (t *modelTx) Version() int     { return t.version }
 func (*modelTx) Now() time.Time     { return time.Time{} }

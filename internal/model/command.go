@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"iter"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -44,32 +43,7 @@ type Command struct {
 
 // runFunc executes a command, and returns the new instance and the result. A nil instance means that the instance does
 // not exist.
-type runFunc func(ctx concern.Context, instance proto.Message, arg payload) (after, result proto.Message, err error)
-
-// payload is the argument of a command.
-type payload struct {
-	raw []byte
-	// message, if not nil, is the message that raw encodes. It belongs to the function that has made the call.
-	message proto.Message
-}
-
-// decode returns a copy of the payload that has the given type. newMessage returns an empty message of that type.
-func (p payload) decode(command string, typ reflect.Type, newMessage func() proto.Message) (proto.Message, error) {
-	if len(p.raw) > 0 && reflect.TypeOf(p.message) == typ {
-		return codec.Clone(p.message), nil
-	}
-	m := newMessage()
-	return m, decodePayload(p.raw, "payload", command, m)
-}
-
-// goType returns the type of a generated message. The Go type of a dynamic message does not identify its descriptor, so
-// the result is then one that no message has.
-func goType(m proto.Message) reflect.Type {
-	if _, dynamic := m.(protoreflect.Message); dynamic {
-		return reflect.TypeFor[struct{}]()
-	}
-	return reflect.TypeOf(m)
-}
+type runFunc func(ctx concern.Context, instance proto.Message, payload []byte) (after, result proto.Message, err error)
 
 // ReadOnly implements seam.Command.
 func (c *Command) ReadOnly() bool { return c.readOnly }
@@ -84,8 +58,6 @@ type Concern struct {
 	rule    *access.Rule
 	// indexedRule is the rule of Definition.IndexOf.
 	indexedRule *access.Rule
-	// typ is the goType of an instance.
-	typ reflect.Type
 	// undefined is set in a Placeholder. It is the error for a command.
 	undefined *txn.Error
 }
@@ -109,11 +81,15 @@ func New(def concern.Definition) (*Concern, error) {
 	if err := def.Validate(); err != nil {
 		return nil, err
 	}
+	if level := def.Level; level != nil {
+		// The predicate gets a copy, because the message goes on to a handler, or is about to be stored.
+		def.Level = func(c txn.Caller, instance proto.Message) concern.Level { return level(c, codec.Clone(instance)) }
+	}
 	rule, err := access.NewRule(def)
 	if err != nil {
 		return nil, err
 	}
-	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule, typ: goType(def.New())}
+	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule}
 	for _, c := range []*Command{
 		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
@@ -148,7 +124,7 @@ func New(def concern.Definition) (*Concern, error) {
 	if def.Mapping.InsertOnly {
 		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete, txn.CommandUpsert, txn.CommandEnsure} {
 			s.byName[name].upserts = false
-			s.byName[name].run = func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+			s.byName[name].run = func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
 				return nil, nil, s.errInsertOnly()
 			}
 		}
@@ -219,8 +195,8 @@ func decodePayload(raw []byte, part, command string, into proto.Message) error {
 
 // creator returns the run function of a create command. validate may be nil.
 func (s *Concern) creator(validate func(concern.Context, proto.Message) error) runFunc {
-	return func(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
-		in, err := s.decodeNew(ctx, instance, arg)
+	return func(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
+		in, err := s.decodeNew(ctx, instance, payload)
 		if err == nil && validate != nil {
 			err = validate(ctx, in)
 		}
@@ -229,15 +205,15 @@ func (s *Concern) creator(validate func(concern.Context, proto.Message) error) r
 }
 
 // decodeNew returns the instance that a create command is to store.
-func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, error) {
+func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, error) {
 	if instance != nil && s.Definition.Taken != nil {
 		return nil, s.Definition.Taken(ctx)
 	}
 	if instance != nil {
 		return nil, txn.Errorf(errcode.AlreadyExists, "%s %q already exists", s.Definition.Name, ctx.Key())
 	}
-	in, err := arg.decode(txn.CommandCreate, s.typ, s.Definition.New)
-	if err != nil {
+	in := s.Definition.New()
+	if err := decodePayload(payload, "payload", txn.CommandCreate, in); err != nil {
 		return nil, err
 	}
 	if key := s.Definition.KeyOf(in); key != ctx.Key() {
@@ -247,19 +223,19 @@ func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, arg pay
 	return in, nil
 }
 
-func (s *Concern) read(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
+func (s *Concern) read(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
 	return instance, instance, nil
 }
 
-func (s *Concern) update(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
+func (s *Concern) update(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
 	change := &rkcyv1.UpdatePayload{}
-	if err := decodePayload(arg.raw, "payload", txn.CommandUpdate, change); err != nil {
+	if err := decodePayload(payload, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, nil, err
 	}
 	in := s.Definition.New()
@@ -310,7 +286,7 @@ func setPath(dst, src protoreflect.Message, path string) error {
 	return nil
 }
 
-func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
+func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx.Key())
 	}
@@ -324,13 +300,12 @@ func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ payload)
 }
 
 func (s *Concern) own(own concern.Command) runFunc {
-	typ := goType(own.NewPayload())
-	return func(ctx concern.Context, instance proto.Message, arg payload) (proto.Message, proto.Message, error) {
+	return func(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
 		if instance == nil {
 			return nil, nil, s.missing(ctx.Key())
 		}
-		in, err := arg.decode(own.Name, typ, own.NewPayload)
-		if err != nil {
+		in := own.NewPayload()
+		if err := decodePayload(payload, "payload", own.Name, in); err != nil {
 			return nil, nil, err
 		}
 		if !own.ReadOnly {
@@ -338,7 +313,7 @@ func (s *Concern) own(own concern.Command) runFunc {
 			return instance, result, err
 		}
 		var result proto.Message
-		err = lend(own.Name, instance, func(given proto.Message) (err error) {
+		err := lend(own.Name, instance, func(given proto.Message) (err error) {
 			result, err = own.Run(ctx, given, in)
 			return err
 		})

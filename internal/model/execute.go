@@ -103,7 +103,7 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if p.restricted {
 		after, result, err = s.runRestricted(ctx, call.Visit, c, w, p)
 	} else {
-		after, result, err = s.call(ctx, call.Visit, c, w.Current, w.Decoded, payload{call.Step.GetPayload(), call.Payload})
+		after, result, err = s.call(ctx, call.Visit, c, w.Current, w.Decoded, call.Step.GetPayload())
 	}
 	if err != nil {
 		return txn.AsError(err)
@@ -112,8 +112,8 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if err != nil {
 		return err
 	}
-	out.Returned = !c.readOnly && after != nil && result == after
-	if !out.Returned {
+	returnsInstance := !c.readOnly && after != nil && result == after
+	if !returnsInstance {
 		out.Result, _, err = call.Arena.Encode(result)
 		if err != nil {
 			return txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
@@ -125,12 +125,14 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if n := protocol.EventsSize(events); n > call.Limits.Events {
 		return protocol.ErrTooLarge("list of published events", n, call.Limits.Events)
 	}
-	w.Decoded = after
+	// The next call decodes the stored value, as it would on another worker. The handler's message can share parts with a
+	// global variable or another instance, and even a clone would differ, for example by an empty map that is not nil.
+	w.Decoded = nil
 	value, err := s.store(call, after)
 	if err != nil {
 		return err
 	}
-	if out.Returned {
+	if returnsInstance {
 		out.Result = value
 	}
 	out.Deferred, err = s.constrain(call.Indexes, key, w.Notes, after)

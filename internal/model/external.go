@@ -25,7 +25,7 @@ func (s *Concern) External(v *rkcyv1.Visit) *Command {
 // misplaced returns the run function of an external command, which always fails. A saga makes its external calls
 // through ExternalCall, so they never reach this function.
 func misplaced(name string) runFunc {
-	return func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+	return func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
 		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, so only a saga function can call it", name)
 	}
 }

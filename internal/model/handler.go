@@ -16,13 +16,13 @@ import (
 
 // call runs a command on instance, the decoded value of stored. It returns the instance to store, and the result.
 func (s *Concern) call(
-	ctx concern.Context, v *rkcyv1.Visit, c *Command, stored *rkcyv1.Instance, instance proto.Message, arg payload,
+	ctx concern.Context, v *rkcyv1.Visit, c *Command, stored *rkcyv1.Instance, instance proto.Message, payload []byte,
 ) (after, result proto.Message, err error) {
 	var unknown protoreflect.RawFields
 	if instance != nil {
 		unknown = instance.ProtoReflect().GetUnknown()
 	}
-	after, result, err = c.run(ctx, instance, arg)
+	after, result, err = c.run(ctx, instance, payload)
 	if err != nil { // a handler or a validator has refused; the built-in checks have no transient errors
 		return nil, nil, protocol.ApplicationError(err)
 	}
@@ -35,8 +35,14 @@ func (s *Concern) call(
 	if after == instance && len(unknown) > 0 { // the handler may have reset the message
 		after.ProtoReflect().SetUnknown(unknown)
 	}
-	if err == nil && instance != nil {
-		err = keepUnknown(s, stored, after, after != instance && cannotKnow(v, c, instance))
+	if err == nil && instance != nil && codec.Scan(instance.ProtoReflect().Descriptor(), stored.GetValue()).Unknown() {
+		// keepUnknown writes to nested messages, which the handler may also put into other instances.
+		private := codec.Clone(after)
+		err = keepUnknown(s, stored, private, after != instance && cannotKnow(v, c, instance))
+		if result == after {
+			result = private
+		}
+		after = private
 	}
 	if err == nil && s.Definition.Fit != nil {
 		err = s.Definition.Fit(ctx.EffectiveTime(), after)

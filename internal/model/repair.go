@@ -23,7 +23,7 @@ func isRepair(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 
 // misplacedRepair is the handler registered for protocol.CommandRepair, and always fails. Execute
 // intercepts valid repairs (see isRepair), so only an invalid one reaches this handler.
-func misplacedRepair(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+func misplacedRepair(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
 	return nil, nil, txn.Errorf(errcode.InvalidArgument,
 		"%s must be the only step of an isolated transaction, and have a precondition; run \"instance repair\"", protocol.CommandRepair)
 }

@@ -99,9 +99,6 @@ func cannotKnow(v *rkcyv1.Visit, c *Command, instance proto.Message) bool {
 // keepUnknown looks for unknown fields of a stored instance that are missing from the same place in its successor. It
 // copies them if restore is true. Otherwise it fails, because copying them could duplicate a value that was moved or spent.
 func keepUnknown(s *Concern, stored *rkcyv1.Instance, after proto.Message, restore bool) error {
-	if !codec.Scan(after.ProtoReflect().Descriptor(), stored.GetValue()).Unknown() {
-		return nil
-	}
 	before, _ := s.decode(stored, "") // cannot fail: the command has decoded it
 	size := codec.Size(after)
 	lost := eachPair(before.ProtoReflect(), after.ProtoReflect(), false, copyUnknown)

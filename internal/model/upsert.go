@@ -22,7 +22,7 @@ func upsert(s *Concern, call seam.Call, out *seam.Effect) (abort *txn.Error) {
 		if err := decodePayload(step.GetPayload(), "payload", txn.CommandUpsert, in); err != nil {
 			return txn.AsError(err)
 		}
-		step.Command, step.Payload, call.Payload = txn.CommandCreate, in.GetValue(), nil
+		step.Command, step.Payload = txn.CommandCreate, in.GetValue()
 	}
 	call.Step = step
 	return s.byName[step.GetCommand()].Execute(&call, out)

@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -73,16 +72,19 @@ func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
 	return err
 }
 
-// EncodeStep is like the function EncodeStep for the call of a function, and keeps the payload in a. It returns the payload
-// as a message, of which a clone is the same as the decoded payload. The payload keeps its unknown fields, because it may
-// be part of an instance that a newer program has stored, and a command must not store it without them.
+// EncodeStep is like the function EncodeStep for the call of a function, and keeps the payload in a. It returns the
+// message that it has encoded. The payload keeps its unknown fields, because it may be part of an instance that a newer
+// program has stored, and a command must not store it without them.
 func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload proto.Message, _ *txn.Error) {
 	return a.encodeStep(out, s, saga, true)
 }
 
 func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
-	out.Access, out.Precondition, out.AsCaller = s.Access, s.Precondition, s.AsCaller
+	out.Access, out.AsCaller = s.Access, s.AsCaller
+	if s.Precondition != nil { // the step may run later, when its caller has reused the message
+		out.Precondition = proto.CloneOf(s.Precondition)
+	}
 	if s.Within > 0 {
 		out.ExternalMs = max(s.Within.Milliseconds(), 1)
 	}
@@ -151,10 +153,6 @@ func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.
 	if err == nil && report.Unknown() && !keepUnknown {
 		m = txnlimit.ForPayload(m)
 		raw, report, err = a.Encode(m)
-	}
-	if err == nil && a != nil && report.EmptyMessage() { // it may be nil in m, and would stay so in a clone
-		m = m.ProtoReflect().New().Interface()
-		err = codec.Unmarshal(raw, m)
 	}
 	if err != nil {
 		return nil, nil, err

@@ -81,7 +81,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 		if result = run.Result; run.Err != nil {
 			out.Error = protocol.ErrorToProto(run.Err)
 		}
-	} else if err := o.Call(call, nil); err != nil {
+	} else if err := o.Call(call); err != nil {
 		out.Error = protocol.ErrorToProto(txn.AsError(err))
 	} else {
 		result = call.GetResult()
@@ -100,7 +100,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 }
 
 // Call implements function.Host. The caller holds o.mu.
-func (o *owner) Call(s *rkcyv1.Step, _ proto.Message) (err error) {
+func (o *owner) Call(s *rkcyv1.Step) (err error) {
 	if e := protocol.CheckPrecondition(s, o.versions[s.GetKey()]); e != nil {
 		return e
 	}

@@ -78,9 +78,6 @@ type Saga interface {
 type RawFuture interface {
 	// Get implements Future.Get. The caller must neither modify the result, nor keep it after the function has returned.
 	Get() ([]byte, error)
-	// Take returns the result as a message that the caller then owns, or nil if the caller must decode it. It may be
-	// called only after Get has succeeded.
-	Take() proto.Message
 }
 
 // Future is the result of a call. A function may ignore it. If a call fails and the function never calls Get, the
@@ -98,17 +95,12 @@ func Call[R proto.Message](tx Tx, s TypedStep[R]) Future[R] {
 }
 
 // Get returns the result of the call, or its error. A failed call has no effect, and the function may handle
-// the error and continue.
+// the error and continue. Each call of Get returns a new message, which the function may modify.
 //
 // If the result is not available in this process, Get returns an error, and the function runs again when the
 // result is available. Whatever the function does after that error is ignored, so it should simply return it.
 func (f Future[R]) Get() (R, error) {
 	raw, err := f.raw.Get()
-	if err == nil {
-		if out, ok := f.raw.Take().(R); ok {
-			return out, nil
-		}
-	}
 	return decode(raw, err, f.newResult)
 }
 

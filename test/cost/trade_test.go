@@ -40,7 +40,7 @@ import (
 
 // The limits for one trade. They include the storage worker and the history.
 const (
-	maxAllocations = 80
+	maxAllocations = 100
 	maxHeapBytes   = 10 << 10
 	maxKafkaBytes  = 650
 )

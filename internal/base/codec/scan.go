@@ -25,14 +25,10 @@ const (
 	unordered
 	hasUnknown
 	hasAny
-	hasEmpty
 )
 
 // Unknown reports whether the message may have unknown fields. Reserved fields, groups and extensions count as unknown.
 func (r Report) Unknown() bool { return r.flags&hasUnknown != 0 }
-
-// EmptyMessage reports whether a nested message is empty. A nil message in a list, a map or a oneof is encoded as one.
-func (r Report) EmptyMessage() bool { return r.flags&hasEmpty != 0 }
 
 // CheckText returns an error if a string contains a NUL character, which PostgreSQL cannot store in text or jsonb.
 func (r Report) CheckText() error {
@@ -110,9 +106,6 @@ func (r *Report) message(t *table, b []byte, depth int) {
 		case kindString:
 			r.text(f, value)
 		case kindMessage:
-			if v == 0 {
-				r.flags |= hasEmpty
-			}
 			r.message(f.nested, value, depth-1)
 		case kindPacked:
 			r.packed(f.element, value)

@@ -46,8 +46,6 @@ type Call struct {
 	// Visit carries the transaction, and Step names the command and holds its payload. Both are read-only.
 	Visit *rkcyv1.Visit
 	Step  *rkcyv1.Step
-	// Payload, if not nil, is the message that Step.Payload encodes. It belongs to the function, so it is read-only too.
-	Payload proto.Message
 	// Instance is the instance that Step names.
 	Instance *Copy
 	Pages    Pages
@@ -124,7 +122,7 @@ type Copy struct {
 
 	// The model uses the remaining fields to avoid repeating work. Both are empty before the first call of a run.
 
-	// Decoded is Current as a message, or nil. The engine may reset it between two calls.
+	// Decoded is Current as a message, or nil. Between two calls, it is never one that a handler has seen.
 	Decoded proto.Message
 	// Notes may hold anything that follows from Committed.
 	Notes []string
@@ -137,8 +135,6 @@ type Effect struct {
 	Version uint64
 	// Err is set if the command has failed. It then has no effect, so the fields below are empty.
 	Err *txn.Error
-	// Returned is set if Copy.Decoded is equal to Result, so that the engine may pass it to the function instead.
-	Returned bool
 
 	// Change is set if the command has written. It replaces Copy.Change, so it includes the transaction's earlier
 	// events. The model sets After, Before, Events and Origin, and the engine sets the other fields.

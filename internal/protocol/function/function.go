@@ -18,7 +18,6 @@ import (
 	"strings"
 
 	"github.com/petermattis/goid"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -67,17 +66,13 @@ type Host interface {
 	// Call records a call, and sets its Result if it can run at once. If Call returns ErrSuspended, the call
 	// is not recorded and the run is suspended. Any other error fails the transaction. A panic in
 	// Call is passed on to the caller of Run.
-	//
-	// payload is the message that s.Payload encodes, or nil. The function may modify it once Call has returned.
-	Call(s *rkcyv1.Step, payload proto.Message) error
+	Call(s *rkcyv1.Step) error
 }
 
-// resultHost is a Host that can save a function the cost of allocating its calls, and of decoding their results.
-type resultHost interface {
+// arenaHost is a Host that can save a function the cost of allocating its calls.
+type arenaHost interface {
 	// Arena returns the memory for the calls and the result of the run.
 	Arena() *protocol.Arena
-	// Take returns the result of a call as a message that the host no longer uses, or nil.
-	Take(*rkcyv1.Step) proto.Message
 }
 
 // ErrSuspended is the error of every operation of a run that cannot continue here.
@@ -130,8 +125,8 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 			t.scope++
 		}
 	}
-	if results, ok := host.(resultHost); ok {
-		t.arena = results.Arena()
+	if lender, ok := host.(arenaHost); ok {
+		t.arena = lender.Arena()
 	}
 	replay := len(v.GetSteps()) > 0
 	t.remember(v.GetSteps())

@@ -287,7 +287,7 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 	case t.host == nil:
 		t.collected = append(slices.Grow(t.collected, len(t.first.calls)), s)
 	default:
-		t.callHost(s, payload)
+		t.callHost(s)
 	}
 	if t.stopped == nil {
 		c.step, t.calls = s, append(t.calls, c)
@@ -298,7 +298,7 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 }
 
 // callHost passes a new call to the host, and stops the run if the host does not accept it.
-func (t *tx) callHost(s *rkcyv1.Step, payload proto.Message) {
+func (t *tx) callHost(s *rkcyv1.Step) {
 	t.owner.refusal = errNested
 	defer func() {
 		t.owner.refusal, t.hostPanic = nil, recover()
@@ -306,7 +306,7 @@ func (t *tx) callHost(s *rkcyv1.Step, payload proto.Message) {
 			t.stop(Invalid, errEnded)
 		}
 	}()
-	if err := t.host.Call(s, payload); errors.Is(err, ErrSuspended) {
+	if err := t.host.Call(s); errors.Is(err, ErrSuspended) {
 		t.stop(Suspended, err)
 	} else if err != nil {
 		t.stop(Invalid, err)
@@ -444,14 +444,6 @@ func (c *call) Get() ([]byte, error) {
 		return nil, err
 	}
 	return result.GetValue(), nil
-}
-
-// Take implements txn.RawFuture.
-func (c *call) Take() proto.Message {
-	if results, ok := c.tx.host.(resultHost); ok && c.tx.owner.admits() {
-		return results.Take(c.step)
-	}
-	return nil
 }
 
 // ignoredError returns the error of a call that has failed, unless the function has seen it.

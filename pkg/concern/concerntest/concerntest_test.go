@@ -206,6 +206,21 @@ func TestAssertionsReportMismatches(t *testing.T) {
 	}
 }
 
+// Both runs return the same message, so it must be compared as it was after each.
+func TestHandlerThatModifiesSharedMessageIsNotPure(t *testing.T) {
+	d, shared := account.NewAccount(rules{}), alice(0)
+	for i := range d.Commands {
+		d.Commands[i].Run = func(concern.Context, proto.Message, proto.Message) (proto.Message, error) {
+			shared.Balance++
+			return shared, nil
+		}
+	}
+	given, credit := concerntest.Of(d).Given(alice(0)), account.AccountCredit("alice", amount(1))
+	if said := failure(t, func(t testing.TB) { concerntest.Run(t, given, credit) }); !strings.Contains(said, "not pure") {
+		t.Errorf("the test reported %q", said)
+	}
+}
+
 // pay moves an amount from alice to bob.
 var pay = txn.NewFunction("bank.Pay", func(tx txn.Tx, in *account.Amount) (*account.Account, error) {
 	accounts := account.Accounts(tx)

@@ -25,9 +25,9 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 			before, again, in := proto.Clone(instance), proto.Clone(instance), proto.Clone(payload)
 			var events, eventsAgain []proto.Message
 			result, err := c.Run(ctx.WithEvents(&events), instance, payload)
+			first := texts(append([]proto.Message{instance, result}, events...)...)
 			second, errSecond := c.Run(ctx.WithEvents(&eventsAgain), again, in)
-			check(t, d.Name+" "+c.Name, before, append([]proto.Message{instance, result}, events...),
-				append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
+			check(t, d.Name+" "+c.Name, before, first, append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
 			for _, m := range events {
 				ctx.Publish(m)
 			}
@@ -41,7 +41,8 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 		return func(ctx concern.Context, in proto.Message) error {
 			before, again := proto.Clone(in), proto.Clone(in)
 			err := run(ctx, in)
-			check(t, d.Name+" "+name, before, []proto.Message{in}, []proto.Message{again}, err, run(ctx.WithEvents(nil), again))
+			first := texts(in)
+			check(t, d.Name+" "+name, before, first, []proto.Message{again}, err, run(ctx.WithEvents(nil), again))
 			return err
 		}
 	}
@@ -50,7 +51,8 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
 			again := proto.Clone(after)
 			err := validate(ctx, before, after)
-			check(t, d.Name+" ValidateUpdate", before, []proto.Message{after}, []proto.Message{again}, err,
+			first := texts(after)
+			check(t, d.Name+" ValidateUpdate", before, first, []proto.Message{again}, err,
 				validate(ctx.WithEvents(nil), before, again))
 			return err
 		}
@@ -58,11 +60,20 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 	return d
 }
 
+// texts records the outcome of a handler's first run. If the second run modified a message that both share, comparing
+// the messages themselves would show no difference.
+func texts(messages ...proto.Message) (out []string) {
+	for _, m := range messages {
+		out = append(out, Text(m))
+	}
+	return out
+}
+
 // check fails the test if the two runs of a handler had different outcomes.
-func check(t testing.TB, what string, before proto.Message, first, second []proto.Message, err, errSecond error) {
+func check(t testing.TB, what string, before proto.Message, first []string, second []proto.Message, err, errSecond error) {
 	t.Helper()
 	const text = "the handler of %s is not pure: two runs on the same input had different outcomes (does it use the clock, " +
-		"random numbers or map order?)\n"
+		"random numbers or map order, or modify a shared message?)\n"
 	if a, b := refusal(err), refusal(errSecond); a != b {
 		t.Errorf(text+"first:  %s\nsecond: %s", what, a, b)
 		return
@@ -75,7 +86,7 @@ func check(t testing.TB, what string, before proto.Message, first, second []prot
 		return
 	}
 	for i := range first {
-		if a, b := Text(first[i]), Text(second[i]); a != b {
+		if a, b := first[i], Text(second[i]); a != b {
 			t.Errorf(text+"on\n%s%s", what, indent(Text(before)), difference("first", a, "second", b))
 			return
 		}
