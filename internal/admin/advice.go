@@ -32,9 +32,9 @@ const staleLoad = 10 * time.Second
 
 // loads returns the newest load that each worker of a processor has reported.
 func (l *statusCollector) loads(m kafka.GroupMember) (loads []*adminv1.WorkerLoad) {
-	names, newest := l.service.Router.Names(), map[string]*adminv1.WorkerLoad{}
+	names, newest := l.cfg.Router.Names(), map[string]*adminv1.WorkerLoad{}
 	var latestMs int64
-	for _, c := range l.service.Router.Config().GetConcerns() {
+	for _, c := range l.cfg.Router.Config().GetConcerns() {
 		for _, tp := range topology.SlotPartitions(m.Partitions, names.ProcessTopic(c.GetName()), c.GetPartitions()) {
 			tp.Topic = names.StateTopic(c.GetName())
 			load := registry.DecodeLoad(l.positions.leases[tp].Metadata)

@@ -90,7 +90,7 @@ func TestAdviceAddsWorkerThatWouldOwnPartitions(t *testing.T) {
 func TestLoadIsFoundForEachKindOfSlot(t *testing.T) {
 	router := topology.NewRouter(platformWith(2, 4))
 	names := router.Names()
-	l := &statusCollector{service: &Service{Config: Config{Router: router}}}
+	l := &statusCollector{cfg: &Config{Router: router}}
 	l.positions.leases = map[record.TopicPartition]kafka.Position{
 		{Topic: names.StateTopic("account"), Partition: 1}: {Metadata: registry.EncodeLoad(&adminv1.WorkerLoad{Worker: "a", TimeMs: 1})},
 	}

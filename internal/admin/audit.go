@@ -14,31 +14,35 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// AuditLog records the operators' actions on the platform topic. It is safe for concurrent use.
+type AuditLog struct{ cfg *Config }
+
 // Begin records an operation in the audit log and returns the entry. If it fails, the caller must
 // not perform the operation.
-func (s *Service) Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error) {
+func (a *AuditLog) Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error) {
 	id, err := uuid.NewV7()
 	if err != nil {
 		return nil, fmt.Errorf("audit: %w", err)
 	}
 	op := &rkcyv1.Operation{
-		Id: id.String(), TimeMs: s.Now().UnixMilli(), Author: s.Author(ctx), Action: action, Subject: subject, Reason: reason, Scope: scope,
+		Id: id.String(), TimeMs: a.cfg.Now().UnixMilli(), Author: a.cfg.Author(ctx),
+		Action: action, Subject: subject, Reason: reason, Scope: scope,
 	}
-	return op, s.append(ctx, op)
+	return op, a.append(ctx, op)
 }
 
 // auditTimeout bounds End, which must work even after the operation's context is done.
 const auditTimeout = 10 * time.Second
 
 // End records the outcome of an operation in the audit log. It ignores the cancellation of ctx.
-func (s *Service) End(ctx context.Context, op *rkcyv1.Operation, outcome string) error {
+func (a *AuditLog) End(ctx context.Context, op *rkcyv1.Operation, outcome string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
-	return s.append(ctx, &rkcyv1.Operation{Id: op.GetId(), Outcome: outcome})
+	return a.append(ctx, &rkcyv1.Operation{Id: op.GetId(), Outcome: outcome})
 }
 
-func (s *Service) append(ctx context.Context, op *rkcyv1.Operation) error {
-	err := registry.Append(ctx, s.Log, s.Router.Names(),
+func (a *AuditLog) append(ctx context.Context, op *rkcyv1.Operation) error {
+	err := registry.Append(ctx, a.cfg.Log, a.cfg.Router.Names(),
 		"operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
 	if err != nil {
 		return fmt.Errorf("audit: %w", err)
@@ -47,8 +51,8 @@ func (s *Service) append(ctx context.Context, op *rkcyv1.Operation) error {
 }
 
 // ListAudit implements adminv1.PlatformServiceServer.
-func (s *Service) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) (*adminv1.ListAuditResponse, error) {
-	state, err := registry.Read(ctx, s.Log, s.Router.Names())
+func (a *AuditLog) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) (*adminv1.ListAuditResponse, error) {
+	state, err := registry.Read(ctx, a.cfg.Log, a.cfg.Router.Names())
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 const itemWait = 5 * time.Second
 
 // CancelTransactions implements adminv1.PlatformServiceServer.
-func (s *Service) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
+func (s *transactionAPI) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
 	eligible := func(w *adminv1.WaitingTransaction) bool {
 		return w.GetState() != txnlog.StateStuck && w.GetReason() == ""
 	}
@@ -23,12 +23,12 @@ func (s *Service) CancelTransactions(ctx context.Context, in *adminv1.BulkReques
 }
 
 // RetryTransactions implements adminv1.PlatformServiceServer.
-func (s *Service) RetryTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
+func (s *transactionAPI) RetryTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
 	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateStuck },
 		(*platformLog).retry)
 }
 
-func (s *Service) bulk(
+func (s *transactionAPI) bulk(
 	ctx context.Context, in *adminv1.BulkRequest, action string, eligible func(*adminv1.WaitingTransaction) bool,
 	do transactionFunc,
 ) (*adminv1.BulkResponse, error) {
@@ -65,7 +65,7 @@ func (s *Service) bulk(
 	}
 	defer log.close()
 	log.maxWait = itemWait
-	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d transactions: %s",
+	op, err := s.audit.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d transactions: %s",
 		len(out.GetItems()), filterText(in.GetFilter())), nil)
 	if err != nil {
 		return nil, err
@@ -83,7 +83,7 @@ func (s *Service) bulk(
 			item.Error = protocol.ErrorToProto(txn.AsError(err))
 		}
 	}
-	return out, s.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))
+	return out, s.audit.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))
 }
 
 // bulkItem calls the function do for one transaction of a bulk request. If the transaction does not

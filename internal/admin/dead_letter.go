@@ -26,8 +26,15 @@ const (
 	stateRedriving = "redriving"
 )
 
+// deadLetterAPI lists, redrives and discards the records of the dead-letter topics.
+type deadLetterAPI struct {
+	*Config
+	catalog catalog
+	audit   *AuditLog
+}
+
 // ListDeadLetters implements adminv1.PlatformServiceServer.
-func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLettersRequest) (*adminv1.ListDeadLettersResponse, error) {
+func (s *deadLetterAPI) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLettersRequest) (*adminv1.ListDeadLettersResponse, error) {
 	if err := s.catalog.checkConcern(in.GetConcern()); err != nil {
 		return nil, err
 	}
@@ -138,7 +145,7 @@ func newestDeadLetters(
 }
 
 // GetDeadLetter implements adminv1.PlatformServiceServer.
-func (s *Service) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRequest) (*adminv1.DeadLetter, error) {
+func (s *deadLetterAPI) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRequest) (*adminv1.DeadLetter, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}

@@ -22,7 +22,7 @@ const (
 //
 // Transactions do not reach the history in the order in which they end, so there is no position from which to
 // continue. Each round therefore searches for the newest ones, and sends those that the previous round did not find.
-func (s *Service) FollowTransactions(in *adminv1.FollowTransactionsRequest, out grpc.ServerStreamingServer[adminv1.Activity]) error {
+func (s *transactionAPI) FollowTransactions(in *adminv1.FollowTransactionsRequest, out grpc.ServerStreamingServer[adminv1.Activity]) error {
 	if err := Check(in); err != nil {
 		return err
 	}

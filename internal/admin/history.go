@@ -20,7 +20,7 @@ type change struct {
 
 // InstanceHistory implements adminv1.PlatformServiceServer. It includes retired generations of the
 // Concern whose topics still exist.
-func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHistoryRequest) (*adminv1.InstanceHistoryResponse, error) {
+func (s *instanceAPI) InstanceHistory(ctx context.Context, in *adminv1.InstanceHistoryRequest) (*adminv1.InstanceHistoryResponse, error) {
 	if err := s.catalog.checkInstance(in.GetConcern(), in.GetKey()); err != nil {
 		return nil, err
 	}

@@ -19,8 +19,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// instanceAPI shows instances as the databases and the change feed have them. It changes nothing.
+type instanceAPI struct {
+	*Config
+	catalog catalog
+	feed    changeFeed
+	// transactions provides the locks and waiters of an instance.
+	transactions *transactionAPI
+}
+
 // ListInstances implements adminv1.PlatformServiceServer.
-func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRequest) (*adminv1.ListInstancesResponse, error) {
+func (s *instanceAPI) ListInstances(ctx context.Context, in *adminv1.ListInstancesRequest) (*adminv1.ListInstancesResponse, error) {
 	if _, err := s.catalog.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
@@ -78,7 +87,7 @@ func (t Types) searchable(concern, text string) error {
 }
 
 // ShowInstance implements adminv1.PlatformServiceServer.
-func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequest) (*adminv1.InstanceView, error) {
+func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequest) (*adminv1.InstanceView, error) {
 	concern, key := in.GetConcern(), in.GetKey()
 	if err := s.catalog.checkInstance(concern, key); err != nil {
 		return nil, err
@@ -134,7 +143,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 			d.Differs = differences(value, s.Types.Value(concern, rows[i]))
 		}
 	}
-	waiting, err := s.listWaits(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key})
+	waiting, err := s.transactions.listWaits(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key})
 	if err != nil {
 		return nil, err
 	}

@@ -22,8 +22,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// controlAPI pauses and resumes work, skips changes and starts schedules. The audit record of such an action is also the
+// instruction that the running processes follow.
+type controlAPI struct {
+	*Config
+	catalog catalog
+	audit   *AuditLog
+}
+
 // Pause implements adminv1.PlatformServiceServer. Pausing a paused scope is not an error.
-func (s *Service) Pause(ctx context.Context, in *adminv1.PauseRequest) (*adminv1.PauseResponse, error) {
+func (s *controlAPI) Pause(ctx context.Context, in *adminv1.PauseRequest) (*adminv1.PauseResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -42,7 +50,7 @@ const releaseTimeout = 3 * time.Second
 
 // pausePartitions pauses a Concern or one of its partitions, and warns if that holds back the databases. It does
 // if a partition is released with locks, because a marker for a committed transaction may be waiting in its log.
-func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
+func (s *controlAPI) pausePartitions(ctx context.Context, reason string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
 	reader, err := kafka.NewReader(s.Log)
 	if err != nil {
 		return nil, err
@@ -102,7 +110,7 @@ func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkc
 
 // Resume implements adminv1.PlatformServiceServer. It also accepts a paused scope that has since
 // been removed from the platform.
-func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv1.PauseResponse, error) {
+func (s *controlAPI) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv1.PauseResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -147,8 +155,8 @@ func checkRewind(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformC
 	return nil
 }
 
-func (s *Service) pause(ctx context.Context, reason, action string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
-	if _, err := s.Begin(ctx, reason, action, registry.ScopeText(scope), scope); err != nil {
+func (s *controlAPI) pause(ctx context.Context, reason, action string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
+	if _, err := s.audit.Begin(ctx, reason, action, registry.ScopeText(scope), scope); err != nil {
 		return nil, err
 	}
 	state, err := s.state(ctx)
@@ -183,7 +191,7 @@ func pauses(list []*rkcyv1.Operation) (out []*adminv1.PauseState) {
 }
 
 // Skip implements adminv1.PlatformServiceServer.
-func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.SkipResponse, error) {
+func (s *controlAPI) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.SkipResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -197,7 +205,8 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 			"change handler %q is not failing on change %q; the status lists the changes that can be skipped",
 			in.GetChangeHandler(), in.GetId())
 	}
-	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionSkip, registry.SkipText(in.GetChangeHandler(), in.GetId()), nil); err != nil {
+	if _, err := s.audit.Begin(ctx, in.GetReason(), registry.ActionSkip,
+		registry.SkipText(in.GetChangeHandler(), in.GetId()), nil); err != nil {
 		return nil, err
 	}
 	return &adminv1.SkipResponse{Failing: slices.Delete(failing, at, at+1)}, nil
@@ -205,7 +214,7 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 
 // failingChanges returns, for each partition in which a change handler is failing, the first change
 // that fails.
-func (s *Service) failingChanges(ctx context.Context, name string) (out []*adminv1.SkippableChange, err error) {
+func (s *controlAPI) failingChanges(ctx context.Context, name string) (out []*adminv1.SkippableChange, err error) {
 	brokers, err := kafka.NewAdmin(s.Log)
 	if err != nil {
 		return nil, err

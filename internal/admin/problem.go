@@ -75,7 +75,7 @@ func (l *statusCollector) stallProblems() (problems []string) {
 // error in its offset metadata. The status already shows that error, so the stall would be
 // redundant.
 func (l *statusCollector) hasHandlerError(s *rkcyv1.Stall) bool {
-	return s.GetTarget() != "" && len(l.positions.handlerErrors[l.service.Router.Names().HandlerGroup(s.GetConcern(), s.GetTarget())]) > 0
+	return s.GetTarget() != "" && len(l.positions.handlerErrors[l.cfg.Router.Names().HandlerGroup(s.GetConcern(), s.GetTarget())]) > 0
 }
 
 func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
@@ -95,7 +95,7 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 		subject += fmt.Sprint(partitions)
 	}
 	switch target := s.GetTarget(); {
-	case slices.Contains(l.service.Router.Config().GetStorageTargets(), target):
+	case slices.Contains(l.cfg.Router.Config().GetStorageTargets(), target):
 		subject = "storage target " + target + " of " + subject
 	case target != "":
 		subject = "change handler " + target + " of " + subject
@@ -112,7 +112,7 @@ const maxMismatchKeys = 3
 // configuration.
 func (l *statusCollector) mismatchProblems() (problems []string) {
 	for _, m := range l.state.Mismatches {
-		if !slices.Contains(l.service.Router.Config().GetStorageTargets(), m.GetTarget()) {
+		if !slices.Contains(l.cfg.Router.Config().GetStorageTargets(), m.GetTarget()) {
 			continue
 		}
 		cause := fmt.Sprintf("storage target %s: instances of %s that differ from the log: %d", m.GetTarget(), m.GetConcern(), m.GetCount())
@@ -120,7 +120,7 @@ func (l *statusCollector) mismatchProblems() (problems []string) {
 			cause += fmt.Sprintf(", including %q", keys[:min(len(keys), maxMismatchKeys)])
 		}
 		problems = append(problems, Problem(cause, fmt.Sprintf("list them with %s, run %s for each, and verify again",
-			l.service.command("db verify "+m.GetConcern()), l.service.command("instance repair "+m.GetConcern()+" KEY --from SOURCE"))))
+			l.cfg.command("db verify "+m.GetConcern()), l.cfg.command("instance repair "+m.GetConcern()+" KEY --from SOURCE"))))
 	}
 	return problems
 }
@@ -128,7 +128,7 @@ func (l *statusCollector) mismatchProblems() (problems []string) {
 // obligationProblems returns a problem for each obligation that has not been settled.
 func (l *statusCollector) obligationProblems() (problems []string) {
 	for _, o := range l.state.Obligations {
-		settle := l.service.command("log recover --settle " + o.GetId() + " --reason TEXT")
+		settle := l.cfg.command("log recover --settle " + o.GetId() + " --reason TEXT")
 		problems = append(problems, Problem(o.GetCause(), o.GetRemedy()+"; then run "+settle))
 	}
 	return problems

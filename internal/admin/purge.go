@@ -68,7 +68,7 @@ func (c catalog) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
 }
 
 // Purge implements adminv1.PlatformServiceServer.
-func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
+func (s *topicAPI) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	if in.GetConcern() != "" {
 		subject = "Concern " + in.GetConcern()
 	}
-	op, err := s.Begin(ctx, in.GetReason(), "purge", fmt.Sprintf("%d partitions of %s", len(before), subject), nil)
+	op, err := s.audit.Begin(ctx, in.GetReason(), "purge", fmt.Sprintf("%d partitions of %s", len(before), subject), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -114,9 +114,9 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 		if !errors.Is(err, kafka.ErrDeleteDenied) {
 			err = kafkalog.Unavailable(err)
 		}
-		return nil, errors.Join(err, s.End(ctx, op, outcome))
+		return nil, errors.Join(err, s.audit.End(ctx, op, outcome))
 	}
-	return out, s.End(ctx, op, "done")
+	return out, s.audit.End(ctx, op, "done")
 }
 
 // ranges returns the offsets that can be deleted from each partition.

@@ -77,12 +77,12 @@ func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLe
 
 // Redrive implements adminv1.PlatformServiceServer. If ctx ends early, it returns the items done so
 // far.
-func (s *Service) Redrive(ctx context.Context, in *adminv1.RedriveRequest) (*adminv1.RedriveResponse, error) {
+func (s *deadLetterAPI) Redrive(ctx context.Context, in *adminv1.RedriveRequest) (*adminv1.RedriveResponse, error) {
 	return s.redrive(ctx, in, false)
 }
 
 // Discard implements adminv1.PlatformServiceServer.
-func (s *Service) Discard(ctx context.Context, in *adminv1.RedriveRequest) (*adminv1.RedriveResponse, error) {
+func (s *deadLetterAPI) Discard(ctx context.Context, in *adminv1.RedriveRequest) (*adminv1.RedriveResponse, error) {
 	return s.redrive(ctx, in, true)
 }
 
@@ -92,7 +92,7 @@ const responseReserve = time.Second
 // sendTimeout bounds the writes for one dead letter.
 const sendTimeout = 10 * time.Second
 
-func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
+func (s *deadLetterAPI) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
@@ -102,7 +102,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 		defer cancel()
 	}
 	in = redriveDefaults(in)
-	d := &redriver{cfg: &s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newDeadLetterLog(s.Router.Config())}
+	d := &redriver{cfg: s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newDeadLetterLog(s.Router.Config())}
 	var err error
 	d.reader, err = kafka.NewReader(s.Log)
 	if err != nil {
@@ -133,7 +133,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	if discard {
 		action = "discard"
 	}
-	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d dead letters: %s", len(selected), filterText(in)), nil)
+	op, err := s.audit.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d dead letters: %s", len(selected), filterText(in)), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 		failure = fmt.Errorf("%s, then failed: %w", outcome, failure)
 		outcome = failure.Error()
 	}
-	if err := errors.Join(failure, s.End(ctx, op, outcome)); err != nil {
+	if err := errors.Join(failure, s.audit.End(ctx, op, outcome)); err != nil {
 		return nil, err
 	}
 	return d.out, nil

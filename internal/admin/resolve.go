@@ -34,7 +34,7 @@ const (
 
 // resolution is the state of one transaction that is being resolved.
 type resolution struct {
-	service *Service
+	service *transactionAPI
 	log     *platformLog
 	id      txn.ID
 	// waits lists everything that the transaction still has in the state topics: its locks, its waiting visits,
@@ -70,7 +70,7 @@ type storedEvidence struct {
 }
 
 // ResolveTransaction implements adminv1.PlatformServiceServer.
-func (s *Service) ResolveTransaction(
+func (s *transactionAPI) ResolveTransaction(
 	ctx context.Context, in *adminv1.ResolveTransactionRequest,
 ) (*adminv1.ResolveTransactionResponse, error) {
 	if err := Check(in); err != nil {
@@ -86,16 +86,16 @@ func (s *Service) ResolveTransaction(
 	if in.GetDryRun() {
 		return r.run(ctx, in)
 	}
-	op, err := s.Begin(ctx, in.GetReason(), actionResolve, "transaction "+r.id.String(), nil)
+	op, err := s.audit.Begin(ctx, in.GetReason(), actionResolve, "transaction "+r.id.String(), nil)
 	if err != nil {
 		return nil, err
 	}
 	out, err := r.run(ctx, in)
 	if err != nil {
-		_ = s.End(ctx, op, err.Error()) // return the original error, even if End fails too
+		_ = s.audit.End(ctx, op, err.Error()) // return the original error, even if End fails too
 		return nil, err
 	}
-	return out, s.End(ctx, op, out.GetResult())
+	return out, s.audit.End(ctx, op, out.GetResult())
 }
 
 func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequest) (*adminv1.ResolveTransactionResponse, error) {
@@ -424,9 +424,9 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		choice = fmt.Sprintf(commitFormat, attempt)
 	}
 	if !in.GetDryRun() {
-		op, err := r.service.Begin(ctx, in.GetReason(), actionDecide, prefix+choice, nil)
+		op, err := r.service.audit.Begin(ctx, in.GetReason(), actionDecide, prefix+choice, nil)
 		if err == nil {
-			err = r.service.End(ctx, op, "recorded")
+			err = r.service.audit.End(ctx, op, "recorded")
 		}
 		if err != nil {
 			return err
@@ -538,7 +538,7 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 
 // ResolveLocks resolves the transactions that hold locks in the given process partitions and whose
 // outcome is recorded. It is safe to call at any time, even from several processes at once.
-func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition) error {
+func (s *transactionAPI) ResolveLocks(ctx context.Context, tps []record.TopicPartition) error {
 	log, err := s.openLog()
 	if err != nil {
 		return err
@@ -587,12 +587,12 @@ func (r *resolution) runUnattended(ctx context.Context) (err error) {
 	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 || !r.recorded() {
 		return err
 	}
-	op, err := r.service.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
+	op, err := r.service.audit.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
 	if err != nil {
 		return err
 	}
 	if _, err := r.send(ctx); err != nil {
 		return err
 	}
-	return r.service.End(ctx, op, r.result())
+	return r.service.audit.End(ctx, op, r.result())
 }

@@ -58,7 +58,9 @@ func TestReplayedPendingRecordDoesNotProveRetention(t *testing.T) {
 			Offset: 2, Time: id.Time().Add(4 * day),
 			Value: marshal(t, &rkcyv1.Change{Pending: &rkcyv1.Pending{TxnId: id[:], Next: &rkcyv1.SuspendedVisit{Visit: v}}}),
 		}}
-		r := &resolution{service: &Service{}, log: &platformLog{reader: txnlog.Reader{Log: log}}, id: id, saga: true}
+		r := &resolution{
+			service: New(Config{}).transactionAPI, log: &platformLog{reader: txnlog.Reader{Log: log}}, id: id, saga: true,
+		}
 		if err := r.readStored(t.Context(), nil); err != nil || r.stored.pending != 1 || r.stored.retained != want {
 			t.Errorf("last progress after %v: the evidence is %+v (%v), want retained = %v", progress, r.stored, err, want)
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 func TestStatusReportsRefundThatKeepsFailing(t *testing.T) {
-	s, now := &Service{}, time.Now()
+	s, now := New(Config{}), time.Now()
 	s.Router = topology.NewRouter(&rkcyv1.PlatformConfig{Name: "shop"})
 	calling := func(age time.Duration, reason string) *adminv1.WaitingTransaction {
 		return &adminv1.WaitingTransaction{State: txnlog.StateCalling, CallingSinceMs: now.Add(-age).UnixMilli(), Reason: reason}

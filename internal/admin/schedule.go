@@ -14,16 +14,16 @@ import (
 )
 
 // ListSchedules implements adminv1.PlatformServiceServer.
-func (s *Service) ListSchedules(ctx context.Context, _ *adminv1.ListSchedulesRequest) (*adminv1.ListSchedulesResponse, error) {
+func (s *controlAPI) ListSchedules(ctx context.Context, _ *adminv1.ListSchedulesRequest) (*adminv1.ListSchedulesResponse, error) {
 	state, err := s.state(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &adminv1.ListSchedulesResponse{Schedules: s.schedules(state)}, nil
+	return &adminv1.ListSchedulesResponse{Schedules: schedules(state, s.Now())}, nil
 }
 
 // RunSchedule implements adminv1.PlatformServiceServer.
-func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleRequest) (*adminv1.ListSchedulesResponse, error) {
+func (s *controlAPI) RunSchedule(ctx context.Context, in *adminv1.RunScheduleRequest) (*adminv1.ListSchedulesResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -40,20 +40,20 @@ func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReques
 			in.GetSchedule(), time.UnixMilli(max(open.GetBegunMs(), open.GetPlannedMs())).UTC().Format(time.RFC3339))
 	}
 	scope := &rkcyv1.PauseScope{Schedule: in.GetSchedule(), Partition: -1}
-	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionRun, registry.ScopeText(scope), scope); err != nil {
+	if _, err := s.audit.Begin(ctx, in.GetReason(), registry.ActionRun, registry.ScopeText(scope), scope); err != nil {
 		return nil, err
 	}
 	if state, err = s.state(ctx); err != nil {
 		return nil, err
 	}
 	return &adminv1.ListSchedulesResponse{
-		Schedules: slices.DeleteFunc(s.schedules(state), func(x *adminv1.ScheduleStatus) bool { return x.GetName() != in.GetSchedule() }),
+		Schedules: slices.DeleteFunc(schedules(state, s.Now()),
+			func(x *adminv1.ScheduleStatus) bool { return x.GetName() != in.GetSchedule() }),
 	}, nil
 }
 
 // schedules returns the status of every schedule.
-func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatus) {
-	now := s.Now()
+func schedules(state *registry.State, now time.Time) (out []*adminv1.ScheduleStatus) {
 	for _, c := range state.Current.GetConfig().GetSchedules() {
 		x := &adminv1.ScheduleStatus{
 			Name: c.GetName(), State: "waiting", Cron: c.GetCron(), TimeZone: c.GetTimeZone(), Method: c.GetMethod(),
@@ -84,8 +84,8 @@ func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatu
 }
 
 // scheduleProblems returns a problem for each schedule that is late or whose last run failed.
-func (s *Service) scheduleProblems(state *registry.State) (problems []string) {
-	for _, x := range s.schedules(state) {
+func (s *checker) scheduleProblems(state *registry.State) (problems []string) {
+	for _, x := range schedules(state, s.Now()) {
 		switch x.GetState() {
 		case "late":
 			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has started its run", x.GetName()),

@@ -26,7 +26,7 @@ const maxSteps = 64
 var endedStates = []string{txnlog.StateCommitted, txnlog.StateAborted, txnlog.StateStuck}
 
 // SearchTransactions implements adminv1.PlatformServiceServer.
-func (s *Service) SearchTransactions(
+func (s *transactionAPI) SearchTransactions(
 	ctx context.Context, in *adminv1.SearchTransactionsRequest,
 ) (*adminv1.SearchTransactionsResponse, error) {
 	size, err := PageSize(in.GetPageSize())
@@ -139,7 +139,7 @@ func parsePageToken(token string) (p history.Place, err error) {
 // commands returns the commands that match a Concern and a case-insensitive command name, either of
 // which may be empty. keyed indicates that the search already filters by key. It returns nil if the
 // search needs no filter on commands.
-func (s *Service) commands(concern, command string, keyed bool) (out []history.Command, err error) {
+func (s *transactionAPI) commands(concern, command string, keyed bool) (out []history.Command, err error) {
 	if command == "" && (concern == "" || keyed) {
 		return nil, nil
 	}

@@ -85,13 +85,24 @@ type Database struct {
 
 // Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. It holds
 // connections only while it serves a call.
+//
+// Each embedded type serves the methods for one part of the platform's state, and reaches another part only through
+// its own fields.
 type Service struct {
-	adminv1.UnimplementedPlatformServiceServer
+	// Unlike the Unimplemented server, this interface has no methods that would clash with those of the parts.
+	adminv1.UnsafePlatformServiceServer
 	Config
-	catalog catalog
-	feed    changeFeed
-	shared  sharedLog
+	*AuditLog
+	*versionAPI
+	*transactionAPI
+	*instanceAPI
+	*deadLetterAPI
+	*controlAPI
+	*topicAPI
+	*checker
 }
+
+var _ adminv1.PlatformServiceServer = (*Service)(nil)
 
 // New returns a Service. It does not connect to anything.
 func New(cfg Config) *Service {
@@ -104,14 +115,22 @@ func New(cfg Config) *Service {
 	if cfg.Matches == nil {
 		cfg.Matches = func(_, _ string, committed, row *rkcyv1.Instance) bool { return proto.Equal(committed, row) }
 	}
-	s := &Service{Config: cfg, catalog: catalog{cfg.Router}}
-	s.feed = changeFeed{&s.Config, s.catalog}
+	s := &Service{Config: cfg}
+	c, names := &s.Config, catalog{cfg.Router}
+	s.AuditLog = &AuditLog{c}
+	s.versionAPI = &versionAPI{c}
+	s.transactionAPI = &transactionAPI{Config: c, catalog: names, audit: s.AuditLog}
+	s.instanceAPI = &instanceAPI{Config: c, catalog: names, feed: changeFeed{c, names}, transactions: s.transactionAPI}
+	s.deadLetterAPI = &deadLetterAPI{Config: c, catalog: names, audit: s.AuditLog}
+	s.controlAPI = &controlAPI{Config: c, catalog: names, audit: s.AuditLog}
+	s.topicAPI = &topicAPI{Config: c, catalog: names, audit: s.AuditLog}
+	s.checker = &checker{Config: c, transactions: s.transactionAPI}
 	return s
 }
 
 // state reads the platform topic. It returns an error if no version has been published.
-func (s *Service) state(ctx context.Context) (*registry.State, error) {
-	state, err := registry.Read(ctx, s.Log, s.Router.Names())
+func (c *Config) state(ctx context.Context) (*registry.State, error) {
+	state, err := registry.Read(ctx, c.Log, c.Router.Names())
 	if err == nil && state.Current == nil {
 		err = txn.Errorf(errcode.NotFound, "no platform configuration has been published")
 	}

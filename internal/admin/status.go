@@ -27,9 +27,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// checker judges the health of the platform. It changes nothing, and keeps nothing between two checks.
+type checker struct {
+	*Config
+	// transactions provides the locks and waiters.
+	transactions *transactionAPI
+}
+
 // GetStatus implements adminv1.PlatformServiceServer. Missing topics and processes are reported as
 // problems, not as errors.
-func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*adminv1.PlatformStatus, error) {
+func (s *checker) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*adminv1.PlatformStatus, error) {
 	l, err := s.newStatusCollector(ctx)
 	if err != nil {
 		return nil, err
@@ -66,7 +73,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	})
 	if complete {
 		group.Go(func() (err error) {
-			l.waiting, err = s.listWaits(groupCtx, &adminv1.ListTransactionsRequest{})
+			l.waiting, err = s.transactions.listWaits(groupCtx, &adminv1.ListTransactionsRequest{})
 			return err
 		})
 	}
@@ -123,7 +130,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 
 // sagaProblems reports the sagas that are stuck, and those whose compensation keeps calling a service that fails. The
 // latter never give up, so they would otherwise hold their effects unnoticed.
-func (s *Service) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.Time) (problems []string) {
+func (s *checker) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.Time) (problems []string) {
 	var stuck, calling int
 	var cause string // of the oldest stuck saga
 	for _, w := range waiting {
@@ -150,7 +157,7 @@ func (s *Service) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.T
 
 // workers adds the members of the processor group to s, and returns the owner of each partition.
 func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
-	names := l.service.Router.Names()
+	names := l.cfg.Router.Names()
 	owners, excluded := map[record.TopicPartition]string{}, map[string][]string{}
 	for _, m := range l.state.Members() {
 		if len(m.GetConcerns()) == 0 {
@@ -165,7 +172,7 @@ func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPar
 	group := l.positions.groups[names.ProcessGroup()]
 	for _, m := range group.Members {
 		worker := &adminv1.Worker{Client: m.ClientID, Host: m.Host, Loads: l.loads(m), Standby: len(m.Partitions) == 0 && group.Stable()}
-		for _, c := range l.service.Router.Config().GetConcerns() {
+		for _, c := range l.cfg.Router.Config().GetConcerns() {
 			if slices.Contains(excluded[m.ClientID], c.GetName()) {
 				continue
 			}
@@ -177,7 +184,7 @@ func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPar
 		s.Workers = append(s.Workers, worker)
 	}
 	if len(s.GetWorkers()) == 0 {
-		s.Problems = append(s.Problems, Problem("no processor is running", l.service.startRemedy("process")))
+		s.Problems = append(s.Problems, Problem("no processor is running", l.cfg.startRemedy("process")))
 	}
 	return owners
 }
@@ -209,7 +216,7 @@ func (l *statusCollector) countLimit(group string) int64 {
 
 // statusCollector holds the connections and the intermediate results of one GetStatus call.
 type statusCollector struct {
-	service   *Service
+	cfg       *Config
 	admin     *kafka.Admin
 	reader    *kafka.Reader
 	topics    map[string]int
@@ -245,7 +252,7 @@ type positions struct {
 // measure fills in l.positions, using as few broker requests as possible. The positions of the
 // reachable databases take precedence over their group offsets, which do not reflect a restore.
 func (l *statusCollector) measure(ctx context.Context, databases []databaseState) error {
-	config := l.service.Router.Config()
+	config := l.cfg.Router.Config()
 	// List the topics again: maintenance may have deleted a retired one during the check of the databases, which can be slow.
 	progress, err := generation.NewProgress(ctx, l.admin, config, nil)
 	if err != nil {
@@ -332,7 +339,7 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 func (l *statusCollector) unfinished(
 	ctx context.Context, progress *generation.Progress, c *rkcyv1.ConcernConfig, reader string, databases []databaseState,
 ) (tps []record.TopicPartition, err error) {
-	names := l.service.Router.Names()
+	names := l.cfg.Router.Names()
 	if position := positionOf(databases, reader); position == nil {
 		tps, err = progress.Unfinished(ctx, c, reader)
 	} else {
@@ -374,12 +381,12 @@ func (l *statusCollector) readPositions(ctx context.Context, group string, tps [
 	return nil
 }
 
-func (s *Service) newStatusCollector(ctx context.Context) (*statusCollector, error) {
+func (s *checker) newStatusCollector(ctx context.Context) (*statusCollector, error) {
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {
 		return nil, err
 	}
-	l := &statusCollector{service: s, admin: admin}
+	l := &statusCollector{cfg: s.Config, admin: admin}
 	l.topics, err = admin.Topics(ctx)
 	if err != nil {
 		admin.Close()
@@ -423,8 +430,8 @@ func (l *statusCollector) count(ctx context.Context) error {
 	l.positions.backlog = map[string]map[record.TopicPartition]int64{}
 	readers := map[record.TopicPartition][]string{}
 	sources := map[string]bool{}
-	for _, c := range l.service.Router.Config().GetSources() {
-		sources[l.service.Router.Names().SourceGroup(c.GetName())] = true
+	for _, c := range l.cfg.Router.Config().GetSources() {
+		sources[l.cfg.Router.Names().SourceGroup(c.GetName())] = true
 	}
 	for group, tps := range l.positions.committed {
 		l.positions.backlog[group] = map[record.TopicPartition]int64{}
@@ -470,7 +477,7 @@ func (l *statusCollector) count(ctx context.Context) error {
 }
 
 func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners map[record.TopicPartition]string) {
-	router := l.service.Router
+	router := l.cfg.Router
 	names := router.Names()
 	topic, n := names.ProcessTopic(name), router.Partitions(name)
 	out := &adminv1.ConcernStatus{Name: name, Generation: names.Generation(name)}
@@ -499,13 +506,13 @@ func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners
 	}
 	if len(orphans) > 0 {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no processor owns partitions %v of %s", orphans, name),
-			"unless the group is rebalancing, start "+l.service.command("run --role process")+
+			"unless the group is rebalancing, start "+l.cfg.command("run --role process")+
 				" for this Concern, and stop the processors whose program is too old to have it"))
 	}
 }
 
 func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernConfig, target string) {
-	router, concern := l.service.Router, c.GetName()
+	router, concern := l.cfg.Router, c.GetName()
 	names := router.Names()
 	out := &adminv1.StorageStatus{Concern: concern, Target: target, Exact: true, Paused: l.state.TargetPaused(target) != nil}
 	s.Storage = append(s.Storage, out)
@@ -521,12 +528,12 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 			s.Warnings = append(s.Warnings, Problem(fmt.Sprintf(format, concern, target),
 				"the changes wait for a release that defines the Concern"))
 		} else {
-			s.Problems = append(s.Problems, Problem(fmt.Sprintf(format, concern, target), l.service.startRemedy("storage")))
+			s.Problems = append(s.Problems, Problem(fmt.Sprintf(format, concern, target), l.cfg.startRemedy("storage")))
 		}
 	}
 	for _, fault := range l.positions.handlerErrors[group] {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
-			"fix the error; "+l.service.command("platform skip "+target+" ID")+" skips a change that can never succeed"))
+			"fix the error; "+l.cfg.command("platform skip "+target+" ID")+" skips a change that can never succeed"))
 	}
 	if topic := l.positions.unavailable[[2]string{concern, target}]; topic != "" {
 		out.Exact = false
@@ -564,14 +571,14 @@ func (l *statusCollector) members(group string) []string {
 }
 
 func (l *statusCollector) source(ctx context.Context, s *adminv1.PlatformStatus, c *platformv1.Source) {
-	group := l.service.Router.Names().SourceGroup(c.GetName())
+	group := l.cfg.Router.Names().SourceGroup(c.GetName())
 	out := &adminv1.SourceStatus{
 		Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true,
 		Paused: l.state.SourcePaused(c.GetName()) != nil,
 	}
 	s.Sources = append(s.Sources, out)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge is consuming source %s", c.GetName()), l.service.startRemedy("edge")))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge is consuming source %s", c.GetName()), l.cfg.startRemedy("edge")))
 	}
 	if l.topics[c.GetTopic()] == 0 {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader",

@@ -19,7 +19,7 @@ type databaseState struct {
 }
 
 // checkDatabases checks all storage targets concurrently.
-func (s *Service) checkDatabases(ctx context.Context) []databaseState {
+func (s *checker) checkDatabases(ctx context.Context) []databaseState {
 	states := make([]databaseState, len(s.Databases))
 	var group sync.WaitGroup
 	for i, d := range s.Databases {
@@ -71,7 +71,7 @@ func (l *statusCollector) useDatabases(databases []databaseState) {
 		if d.position == nil {
 			continue
 		}
-		group := l.service.Router.Names().TargetGroup(d.status.GetTarget())
+		group := l.cfg.Router.Names().TargetGroup(d.status.GetTarget())
 		for tp := range l.positions.committed[group] {
 			_, _, concern, _, generation, _ := topology.ParseTopic(tp.Topic)
 			at := d.position.Applied[sink.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]

@@ -20,8 +20,8 @@ import (
 // checkPartitions returns a problem for each published topic that is missing, lacks a leader, or has
 // too few partitions, and a warning for each that has too many.
 func (l *statusCollector) checkPartitions() (problems, warnings []string) {
-	update, recovery := l.service.command("platform update"), "stop all processes and run "+l.service.command("log recover")
-	specs := topology.Topics(l.service.Router.Config())
+	update, recovery := l.cfg.command("platform update"), "stop all processes and run "+l.cfg.command("log recover")
+	specs := topology.Topics(l.cfg.Router.Config())
 	lost := slices.ContainsFunc(specs, func(spec kafka.TopicSpec) bool { // a recovery creates the other topics too
 		_, exists := l.topics[spec.Name]
 		return !exists && topology.IsIrreplaceable(spec.Name)
@@ -33,9 +33,9 @@ func (l *statusCollector) checkPartitions() (problems, warnings []string) {
 		switch {
 		case !exists && lost:
 			problems = append(problems, Problem(missing, recovery))
-		case !exists && spec.Name == l.service.Router.Names().ConfigTopic():
+		case !exists && spec.Name == l.cfg.Router.Names().ConfigTopic():
 			problems = append(problems, Problem(missing, "stop all processes, run "+update+
-				", and publish the instances of config Concerns again with "+l.service.command("config replace")))
+				", and publish the instances of config Concerns again with "+l.cfg.command("config replace")))
 		case !exists:
 			problems = append(problems, Problem(missing, update+" creates it"))
 		case n == 0:
@@ -45,7 +45,7 @@ func (l *statusCollector) checkPartitions() (problems, warnings []string) {
 			problems = append(problems, Problem(count, recovery))
 		case n < spec.Partitions:
 			problems = append(problems, Problem(count, "add the missing partitions with kafka-topics --alter"))
-		case n > spec.Partitions && spec.Name != l.service.Router.Names().JournalTopic(): // see topology.JournalCount
+		case n > spec.Partitions && spec.Name != l.cfg.Router.Names().JournalTopic(): // see topology.JournalCount
 			warnings = append(warnings, addedPartitions(spec.Name, count, update))
 		}
 	}
@@ -89,7 +89,7 @@ func unchecked(what string, err error) []string {
 func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	drift, err := rollout.Drift(ctx, l.admin, l.service.Router.Config())
+	drift, err := rollout.Drift(ctx, l.admin, l.cfg.Router.Config())
 	var low []string
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
 		if drift[topic][kafka.SettingMessageBytes] != "" {
@@ -102,7 +102,7 @@ func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings
 		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")
 		problems = append(problems, Problem(fmt.Sprintf("topic %s does not have the published %s, "+
 			"so the brokers may delete needed records or keep obsolete ones", topic, settings),
-			l.service.command("platform update")+" restores the settings"))
+			l.cfg.command("platform update")+" restores the settings"))
 	}
 	if len(low) > 0 {
 		which := "topic " + low[0]
@@ -112,7 +112,7 @@ func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings
 		problems = append(problems,
 			Problem(fmt.Sprintf("the %s of %s is below the published limit, so the brokers may reject records",
 				kafka.SettingMessageBytes, which),
-				l.service.command("platform update")+
+				l.cfg.command("platform update")+
 					" raises it, or set kafka.max_message_bytes to the brokers' limit if they do not allow that"))
 	}
 	return problems, unchecked("the topic settings", err)

@@ -25,12 +25,12 @@ import (
 
 // TraceTransaction implements adminv1.PlatformServiceServer. The state and the outcome are those that GetTransaction
 // reports. The log's other records only add detail.
-func (s *Service) TraceTransaction(ctx context.Context, in *adminv1.TraceTransactionRequest) (*adminv1.TransactionTrace, error) {
+func (s *transactionAPI) TraceTransaction(ctx context.Context, in *adminv1.TraceTransactionRequest) (*adminv1.TransactionTrace, error) {
 	id, err := txn.ParseID(in.GetId())
 	if err != nil {
 		return nil, err
 	}
-	log, release, err := s.shared.acquire(&s.Config)
+	log, release, err := s.shared.acquire(s.Config)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (s *Service) TraceTransaction(ctx context.Context, in *adminv1.TraceTransac
 		return nil, err
 	}
 	t := &tracer{
-		cfg: &s.Config, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{},
+		cfg: s.Config, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{},
 		changes: map[instance][]*tracedChange{},
 	}
 	_ = proto.Unmarshal(t.outcome.Response.GetTxn(), t.txn) // the trace is useful without it

@@ -16,6 +16,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// transactionAPI finds, traces, cancels, retries and resolves transactions. It owns the connection and the read permits
+// that the lookups of single transactions share.
+type transactionAPI struct {
+	*Config
+	catalog catalog
+	audit   *AuditLog
+	shared  sharedLog
+}
+
 // TransactionService implements adminv1.TransactionServiceServer. It is safe for concurrent use.
 type TransactionService struct {
 	adminv1.UnimplementedTransactionServiceServer
@@ -130,8 +139,8 @@ func originalOf(r *rkcyv1.Response) string {
 type transactionFunc func(*platformLog, context.Context, txn.ID) (*txnlog.Transaction, error)
 
 // withLog calls fn with the shared log.
-func (s *Service) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {
-	log, release, err := s.shared.acquire(&s.Config)
+func (s *transactionAPI) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {
+	log, release, err := s.shared.acquire(s.Config)
 	if err != nil {
 		return nil, err
 	}

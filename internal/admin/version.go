@@ -15,8 +15,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// versionAPI shows and publishes the versions of the platform's configuration. A version is its own audit record.
+type versionAPI struct{ *Config }
+
 // GetPlatform implements adminv1.PlatformServiceServer.
-func (s *Service) GetPlatform(ctx context.Context, in *adminv1.GetPlatformRequest) (*rkcyv1.PlatformVersion, error) {
+func (s *versionAPI) GetPlatform(ctx context.Context, in *adminv1.GetPlatformRequest) (*rkcyv1.PlatformVersion, error) {
 	state, err := s.state(ctx)
 	if err != nil || in.GetVersion() == 0 {
 		return state.Current, err
@@ -48,7 +51,7 @@ func versionEntries(s *registry.State) (out []*adminv1.VersionEntry) {
 }
 
 // ListVersions implements adminv1.PlatformServiceServer.
-func (s *Service) ListVersions(ctx context.Context, in *adminv1.ListVersionsRequest) (*adminv1.ListVersionsResponse, error) {
+func (s *versionAPI) ListVersions(ctx context.Context, in *adminv1.ListVersionsRequest) (*adminv1.ListVersionsResponse, error) {
 	state, err := s.state(ctx)
 	if err != nil {
 		return nil, err
@@ -61,7 +64,7 @@ func (s *Service) ListVersions(ctx context.Context, in *adminv1.ListVersionsRequ
 }
 
 // DiffVersions implements adminv1.PlatformServiceServer.
-func (s *Service) DiffVersions(ctx context.Context, in *adminv1.DiffVersionsRequest) (*adminv1.DiffVersionsResponse, error) {
+func (s *versionAPI) DiffVersions(ctx context.Context, in *adminv1.DiffVersionsRequest) (*adminv1.DiffVersionsResponse, error) {
 	state, err := s.state(ctx)
 	if err != nil {
 		return nil, err
@@ -91,7 +94,7 @@ func (s *Service) DiffVersions(ctx context.Context, in *adminv1.DiffVersionsRequ
 }
 
 // diffFile compares a platform file, as it would be published, with a version.
-func (s *Service) diffFile(
+func (s *versionAPI) diffFile(
 	ctx context.Context, state *registry.State, in *adminv1.DiffVersionsRequest,
 ) (*adminv1.DiffVersionsResponse, error) {
 	from := state.Current
@@ -113,7 +116,7 @@ func (s *Service) diffFile(
 }
 
 // UpdatePlatform implements adminv1.PlatformServiceServer.
-func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
+func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
 	cfg, err := s.Read(in.GetFile())
 	if err != nil {
 		return nil, err
@@ -140,7 +143,7 @@ func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatform
 }
 
 // RollbackPlatform implements adminv1.PlatformServiceServer.
-func (s *Service) RollbackPlatform(ctx context.Context, in *adminv1.RollbackPlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
+func (s *versionAPI) RollbackPlatform(ctx context.Context, in *adminv1.RollbackPlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
 	u, err := rollout.PrepareRollback(ctx, s.Log, s.Router.Names(), in.GetVersion())
 	if err != nil {
 		return nil, err
@@ -153,7 +156,7 @@ const ackTimeout = 10 * time.Second
 
 // publish applies a prepared update and waits for the processes to acknowledge it. If expected is
 // not nil, it must equal the current version. If ackMs is not nil, it overrides ackTimeout.
-func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
+func (s *versionAPI) publish(ctx context.Context, u *rollout.Update, in interface {
 	GetDryRun() bool
 	GetReason() string
 }, expected *uint64, ackMs *int64) (*adminv1.UpdatePlatformResponse, error) {

@@ -32,7 +32,9 @@ type queuedWait struct {
 }
 
 // ListTransactions implements adminv1.PlatformServiceServer.
-func (s *Service) ListTransactions(ctx context.Context, in *adminv1.ListTransactionsRequest) (*adminv1.ListTransactionsResponse, error) {
+func (s *transactionAPI) ListTransactions(
+	ctx context.Context, in *adminv1.ListTransactionsRequest,
+) (*adminv1.ListTransactionsResponse, error) {
 	found, err := s.listWaits(ctx, in)
 	if err != nil {
 		return nil, err
@@ -48,7 +50,7 @@ func (s *Service) ListTransactions(ctx context.Context, in *adminv1.ListTransact
 // listWaits returns the locks and suspended visits that match a filter, oldest transaction first.
 // The waiters for one instance are in queue order. A visit that is in transit between partitions
 // has no state record and is not listed.
-func (s *Service) listWaits(ctx context.Context, in *adminv1.ListTransactionsRequest) ([]*adminv1.WaitingTransaction, error) {
+func (s *transactionAPI) listWaits(ctx context.Context, in *adminv1.ListTransactionsRequest) ([]*adminv1.WaitingTransaction, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}

@@ -25,8 +25,15 @@ import (
 // errEnough stops a read early, once enough records have been found.
 var errEnough = errors.New("enough records have been read")
 
+// topicAPI reads, follows and purges the records of the platform's topics.
+type topicAPI struct {
+	*Config
+	catalog catalog
+	audit   *AuditLog
+}
+
 // ReadRecords implements adminv1.PlatformServiceServer.
-func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsRequest) (*adminv1.ReadRecordsResponse, error) {
+func (s *topicAPI) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsRequest) (*adminv1.ReadRecordsResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -78,8 +85,8 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 }
 
 // bounds returns the low and high watermarks of a partition.
-func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, end int64, err error) {
-	admin, err := kafka.NewAdmin(s.Log)
+func (c *Config) bounds(ctx context.Context, tp record.TopicPartition) (low, end int64, err error) {
+	admin, err := kafka.NewAdmin(c.Log)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -141,7 +148,7 @@ func (f *recordFilter) wants(e *Record) bool {
 // the watch is guaranteed to see all later records. Records are in order within each partition, and
 // roughly in time order overall. If the request sets the once option, they are sorted by time. When
 // a new version is published, the watch continues with that version's topics.
-func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerStreamingServer[adminv1.WatchedRecord]) error {
+func (s *topicAPI) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerStreamingServer[adminv1.WatchedRecord]) error {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return err
 	}

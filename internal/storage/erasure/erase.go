@@ -40,7 +40,7 @@ type Config struct {
 	Now     func() time.Time
 }
 
-// Auditor writes the audit log; see admin.Service.
+// Auditor writes the audit log; see admin.AuditLog.
 type Auditor interface {
 	// Begin records the start of an operation.
 	Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error)
