@@ -39,6 +39,7 @@ func (s *transactionAPI) ListTransactions(
 	if err != nil {
 		return nil, err
 	}
+	// The waits at one instance are shown as a queue, from its head. Any other list begins with the newest.
 	if in.GetKey() == "" {
 		slices.Reverse(found)
 	}
@@ -54,24 +55,22 @@ func (s *transactionAPI) listWaits(ctx context.Context, in *adminv1.ListTransact
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
-	before, reason := time.Now().UnixMilli()-in.GetOlderThanMs(), strings.ToLower(in.GetError())
+	nowMs := time.Now().UnixMilli()
 	log, err := s.openLog()
 	if err != nil {
 		return nil, err
 	}
 	defer log.close()
 	states := in.GetStates()
-	if len(states) == 0 {
+	if len(states) == 0 { // not all states: those of idempotency keys would list a transaction once more
 		states = waitingStates()
 	}
 	found, err := txnlog.Waits(ctx, log.reader, in.GetConcern(), in.GetKey(), func(wait *txnlog.Wait) *queuedWait {
-		if !slices.Contains(states, wait.State) {
+		if !slices.Contains(states, wait.State) { // checked first, because describeWait decodes write intents
 			return nil
 		}
 		w := s.Types.describeWait(wait)
-		if in.GetKey() != "" && in.GetKey() != w.GetKey() || in.GetFunction() != "" && !isFunction(w.GetFunction(), in.GetFunction()) ||
-			in.GetOlderThanMs() > 0 && w.GetSubmittedMs() >= before ||
-			!strings.Contains(strings.ToLower(w.GetReason()+"\n"+w.GetCause()), reason) {
+		if !matchesWait(in, w, nowMs) {
 			return nil
 		}
 		return &queuedWait{w, wait.Record.GetSuspendedVisit().GetSequence()}
@@ -79,20 +78,46 @@ func (s *transactionAPI) listWaits(ctx context.Context, in *adminv1.ListTransact
 	if err != nil {
 		return nil, err
 	}
-	slices.SortFunc(found, func(a, b *queuedWait) int {
-		if a.GetConcern() == b.GetConcern() && a.GetKey() == b.GetKey() && a.GetState() == txnlog.StateWaiting &&
-			b.GetState() == txnlog.StateWaiting {
-			return cmp.Compare(a.sequence, b.sequence)
-		}
+	return sortWaits(found), nil
+}
+
+// matchesWait reports whether w passes a filter, apart from its states and its Concern.
+func matchesWait(filter *adminv1.ListTransactionsRequest, w *adminv1.WaitingTransaction, nowMs int64) bool {
+	// txnlog.Waits uses the key only to choose partitions, which hold other instances too.
+	hasKey := filter.GetKey() == "" || filter.GetKey() == w.GetKey()
+	hasFunction := filter.GetFunction() == "" || isFunction(w.GetFunction(), filter.GetFunction())
+	// Without a minimum age, a transaction matches even if its edge's clock is ahead of ours.
+	oldEnough := filter.GetOlderThanMs() == 0 || w.GetSubmittedMs() < nowMs-filter.GetOlderThanMs()
+	failures := strings.ToLower(w.GetReason() + "\n" + w.GetCause())
+	hasError := strings.Contains(failures, strings.ToLower(filter.GetError()))
+	return hasKey && hasFunction && oldEnough && hasError
+}
+
+// sortWaits returns waits in the order that listWaits describes.
+func sortWaits(waits []*queuedWait) []*adminv1.WaitingTransaction {
+	// The ties are broken so that the pages of a list fit together.
+	slices.SortFunc(waits, func(a, b *queuedWait) int {
 		return cmp.Or(cmp.Compare(a.GetSubmittedMs(), b.GetSubmittedMs()), cmp.Compare(a.GetTxnId(), b.GetTxnId()),
-			cmp.Compare(a.GetConcern(), b.GetConcern()),
-			cmp.Compare(a.GetKey(), b.GetKey()), cmp.Compare(a.GetState(), b.GetState()))
+			cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(a.GetKey(), b.GetKey()), cmp.Compare(a.GetState(), b.GetState()))
 	})
-	out := make([]*adminv1.WaitingTransaction, len(found))
-	for i, w := range found {
+	// The order of a queue can contradict the ages, so one comparison for both would not be transitive. Instead, the
+	// waiters for each instance are rearranged among the positions that their ages have given them.
+	out := make([]*adminv1.WaitingTransaction, len(waits))
+	queues := map[instance][]int{}
+	for i, w := range waits {
 		out[i] = w.WaitingTransaction
+		if w.GetState() == txnlog.StateWaiting {
+			at := instance{w.GetConcern(), w.GetKey()}
+			queues[at] = append(queues[at], i)
+		}
 	}
-	return out, nil
+	byArrival := func(i, j int) int { return cmp.Compare(waits[i].sequence, waits[j].sequence) }
+	for _, positions := range queues {
+		for n, from := range slices.SortedFunc(slices.Values(positions), byArrival) {
+			out[positions[n]] = waits[from].WaitingTransaction
+		}
+	}
+	return out
 }
 
 // describeWait converts a lock or suspended visit to its API representation.
@@ -100,43 +125,73 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 	out := &adminv1.WaitingTransaction{TxnId: w.ID.String(), State: w.State, Concern: w.Concern, Partition: w.Key.Partition}
 	switch k := w.Record.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
-		out.Key, out.Access, out.SubmittedMs, out.Attempt = k.Lock.GetKey(), accessText(k.Lock.GetAccess()),
-			k.Lock.GetSubmitTimeMs(), k.Lock.GetAttempt()
-		if k.Lock.GetSaga() {
-			out.Attempt, out.SagaAttempt = 1, k.Lock.GetAttempt()
-		}
-		if intent := k.Lock.GetIntent(); intent != nil {
-			out.Intent = Tree(t.Value(w.Concern, intent))
-		}
+		t.describeLock(out, k.Lock)
 	case *rkcyv1.StateRecord_SuspendedVisit:
-		suspended, v := k.SuspendedVisit, k.SuspendedVisit.GetVisit()
-		out.Key, out.Access, out.SubmittedMs, out.Attempt = suspended.GetKey(), accessText(suspended.GetAccess()),
-			v.GetTxn().GetSubmitTimeMs(), v.GetAttempt()
-		out.DueMs, out.Reason, out.Calls = suspended.GetDueMs(), v.GetSaga().GetUndo().GetMessage(), CallsText(suspended)
-		out.CallingSinceMs = suspended.GetCall().GetSinceMs()
-		if protocol.IsSaga(v.GetTxn()) { // its attempt number counts steps too
-			out.Attempt = 1
-		}
-		if v.GetSaga().GetUndo() == nil {
-			out.DeadlineMs = v.GetTxn().GetDeadlineMs()
-		}
-		call := v.GetTxn().GetCall()
-		out.Function, out.Cause = cmp.Or(call.GetFunction(), call.GetConcern()+"."+call.GetCommand()), v.GetSaga().GetCause()
-		// Omit the key if the timer does not use its instance, which then only selects a partition.
-		if timer := suspended.GetDueMs() > 0 || suspended.GetStuck(); timer && !v.GetCheckIdempotency() &&
-			(!protocol.UsesInstance(v) || w.State == txnlog.StateSleeping) {
-			out.Key, out.Access = "", ""
-		}
-		if protocol.IsHolder(v) { // it is never due again once its call has started
-			out.DueMs = v.GetTxn().GetNotBeforeMs()
-		}
-		if w.State == txnlog.StateAwaiting { // the saga holds no lock
-			out.Access, out.DueMs = "", protocol.Unit(v).GetWait().GetUntilMs()
-		}
+		describeSuspended(out, k.SuspendedVisit)
 	case *rkcyv1.StateRecord_IdempotencyRecord:
-		out.Key, out.SubmittedMs = k.IdempotencyRecord.GetKey(), w.ID.Time().UnixMilli()
+		out.Key = k.IdempotencyRecord.GetKey()
+		out.SubmittedMs = w.ID.Time().UnixMilli()
 	}
 	return out
+}
+
+// describeLock completes the result of describeWait for a lock.
+func (t Types) describeLock(out *adminv1.WaitingTransaction, lock *rkcyv1.Lock) {
+	out.Key = lock.GetKey()
+	out.Access = accessText(lock.GetAccess())
+	out.SubmittedMs = lock.GetSubmitTimeMs()
+	out.Attempt = lock.GetAttempt()
+	// A saga's attempt number also counts its steps, which would look like restarts. Resolving the lock needs the real
+	// number, because a marker must match it.
+	if lock.GetSaga() {
+		out.Attempt = 1
+		out.SagaAttempt = lock.GetAttempt()
+	}
+	if intent := lock.GetIntent(); intent != nil {
+		out.Intent = Tree(t.Value(out.GetConcern(), intent))
+	}
+}
+
+// describeSuspended completes the result of describeWait for a suspended visit.
+func describeSuspended(out *adminv1.WaitingTransaction, suspended *rkcyv1.SuspendedVisit) {
+	v := suspended.GetVisit()
+	call := v.GetTxn().GetCall()
+	out.Function = cmp.Or(call.GetFunction(), call.GetConcern()+"."+call.GetCommand())
+	out.SubmittedMs = v.GetTxn().GetSubmitTimeMs()
+	out.Reason = v.GetSaga().GetUndo().GetMessage()
+	out.Cause = v.GetSaga().GetCause()
+	out.Calls = CallsText(suspended)
+	out.CallingSinceMs = suspended.GetCall().GetSinceMs()
+	out.Attempt = v.GetAttempt()
+	if protocol.IsSaga(v.GetTxn()) { // as in describeLock
+		out.Attempt = 1
+	}
+	if v.GetSaga().GetUndo() == nil { // compensations ignore the deadline
+		out.DeadlineMs = v.GetTxn().GetDeadlineMs()
+	}
+
+	// Every timer is stored under a key, which may serve only to select a partition. Showing such a key would suggest
+	// that the transaction waits for that instance.
+	isTimer := suspended.GetDueMs() > 0 || suspended.GetStuck()
+	atInstance := protocol.UsesInstance(v) && out.GetState() != txnlog.StateSleeping
+	atIdempotencyKey := v.GetCheckIdempotency()
+	if !isTimer || atInstance || atIdempotencyKey {
+		out.Key = suspended.GetKey()
+		out.Access = accessText(suspended.GetAccess())
+	}
+
+	switch {
+	case out.GetState() == txnlog.StateAwaiting:
+		// The saga neither holds a lock nor waits for one. Its timer can be due before the timeout, to read the
+		// instance again.
+		out.Access = ""
+		out.DueMs = protocol.Unit(v).GetWait().GetUntilMs()
+	case protocol.IsHolder(v):
+		// The timer is never due again once its scheduled call has started, so show the time of the call.
+		out.DueMs = v.GetTxn().GetNotBeforeMs()
+	default:
+		out.DueMs = suspended.GetDueMs()
+	}
 }
 
 // describeWaits converts the waits of one transaction, and sorts them by Concern, partition and key.
@@ -159,7 +214,9 @@ func CallsText(p *rkcyv1.SuspendedVisit) string {
 	}
 	v := p.GetVisit()
 	text := "since " + time.UnixMilli(c.GetSinceMs()).UTC().Format(time.RFC3339)
-	if protocol.CheckVisit(v) == nil && protocol.IsCommand(v) {
+	// The record comes from the log unchecked, and only a valid visit is certain to have a current step.
+	valid := protocol.CheckVisit(v) == nil
+	if valid && protocol.IsCommand(v) {
 		text = protocol.Unit(v).GetCommand() + " " + text
 	}
 	if c.GetFailed() > 0 {
