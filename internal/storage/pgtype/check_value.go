@@ -10,6 +10,9 @@ import (
 	"strings"
 )
 
+// This file evaluates the casts and operators of CHECK constraints. A result must be exactly PostgreSQL's: a row that
+// passes here and fails there is committed, but cannot be stored. Whatever might differ is therefore not supported.
+
 // number is an exact numeric value. A finite value is stored in rat. For NaN and the infinities,
 // rat is nil and the value is stored in float.
 type number struct {
@@ -17,6 +20,7 @@ type number struct {
 	float float64
 }
 
+// numberOf parses a number in PostgreSQL's output format.
 func numberOf(text string) number {
 	if r, ok := new(big.Rat).SetString(text); ok {
 		return number{rat: r}
@@ -65,13 +69,13 @@ func numberIn(v any) number {
 	case float64:
 		return numberOfFloat(n)
 	}
-	return numberOf(fmt.Sprint(v))
+	return numberOf(fmt.Sprint(v)) // an integer or a decimal, whose text is exact, unlike that of a float
 }
 
 // baseType strips the modifier from a type name: numeric(10,2) becomes numeric.
 func baseType(typ string) string {
 	if p := typeParts.FindStringSubmatch(typ); p != nil {
-		return p[1] + p[4] + p[5]
+		return p[1] + p[4] + p[5] // the name, a time zone clause, and the brackets of an array
 	}
 	return typ
 }
@@ -93,41 +97,58 @@ func kindOf(typ string) string {
 // bits holds the width of each integer type.
 var bits = map[string]int{Smallint: 16, Integer: 32, Bigint: 64}
 
+func isInteger(typ string) bool { return bits[typ] > 0 }
+
+func isFloat(typ string) bool { return typ == Real || typ == Double }
+
 // The method as casts c to the given type.
 func (c check) as(to string) (check, error) {
 	if to == "bpchar" { // character without a limit
 		to = "character"
 	}
-	base := baseType(to)
-	switch from := c.typ; {
+	from, base := c.typ, baseType(to)
+	// A double can overflow a real, which is an error in PostgreSQL.
+	roundsToFloat := isFloat(to) && kindOf(from) == "numeric" && from != Double
+	switch {
 	case from == unknown:
 		return c.read(to, base)
-	case base == from && base == to, kindOf(from) == Text && kindOf(base) == Text && base == to && base != "character":
-		c.typ = base
+	case base != to: // a modifier, as in numeric(10,2), rounds or truncates the value
+	case keepsValue(from, to):
+		c.typ = to
 		return c, nil
-	case base == Text && (from == "uuid" || from == "public.citext" || isEnum(from)):
-		c.typ = base
-		return c, nil
-	case kindOf(from) != "numeric" || kindOf(base) != "numeric" || base != to || from == Real && base == "numeric" ||
-		from == Double && base != Double:
-	case base == Double || base == Real:
-		return c.then(base, func(v any, _ *evalContext) any {
-			n := v.(number) //nolint:forcetypeassert // guaranteed by the operand type
-			if n.rat == nil {
-				return n
-			}
-			if base == Real {
-				f, _ := n.rat.Float32()
-				return numberOfFloat(float64(f))
-			}
-			f, _ := n.rat.Float64()
-			return numberOfFloat(f)
-		}), nil
-	case base == "numeric", bits[from] > 0 && bits[from] <= bits[base]:
-		c.typ = base
-		return c, nil
+	case roundsToFloat:
+		//nolint:forcetypeassert // guaranteed by the operand type
+		return c.then(to, func(v any, _ *evalContext) any { return v.(number).roundTo(to) }), nil
 	}
-	return check{}, fmt.Errorf("a cast from %s to %s is not supported", c.typ, to)
+	return check{}, fmt.Errorf("a cast from %s to %s is not supported", from, to)
+}
+
+// keepsValue reports whether a cast between two types without modifiers changes only the type.
+func keepsValue(from, to string) bool {
+	switch {
+	case from == to:
+		return true
+	case kindOf(from) == Text: // as a character, the value would lose the meaning of its trailing spaces
+		return kindOf(to) == Text && to != "character"
+	case to == Text: // these are held as their text. That of a time, for example, depends on the session's settings
+		return from == "uuid" || from == "public.citext" || isEnum(from)
+	case isInteger(from): // a narrower integer can overflow
+		return to == "numeric" || bits[from] <= bits[to]
+	}
+	return false // PostgreSQL rounds a float or a numeric on its way to an exact type
+}
+
+// roundTo returns the value of a floating-point type that is nearest to n.
+func (n number) roundTo(typ string) number {
+	if n.rat == nil { // both types have NaN and the infinities
+		return n
+	}
+	if typ == Real {
+		f, _ := n.rat.Float32()
+		return numberOfFloat(float64(f))
+	}
+	f, _ := n.rat.Float64()
+	return numberOfFloat(f)
 }
 
 // read converts an untyped literal to typ, whose base type is base.
@@ -136,16 +157,21 @@ func (c check) read(typ, base string) (check, error) {
 	if !ok { // NULL
 		return literal(base, nil), nil
 	}
-	if isEnum(typ) {
+	if isEnum(typ) { // PostgreSQL has checked the label when it created the constraint
 		return literal(typ, text), nil
 	}
-	if base == "character" {
+	if base == "character" { // its comparisons ignore trailing spaces
 		return literal(base, strings.TrimRight(text, " ")), nil
 	}
-	if base == Double || base == Real {
-		f, err := strconv.ParseFloat(text, 64)
+	if isFloat(base) {
+		size := 64
+		if base == Real { // '0.1'::real equals the 0.1 of a real column, which is not that of a double
+			size = 32
+		}
+		f, err := strconv.ParseFloat(text, size)
 		return literal(base, numberOfFloat(f)), err
 	}
+	// Most values are compared as text, so the literal needs the spelling that a column would have.
 	form, err := FormOf(typ, nil)
 	if err != nil {
 		return check{}, err
@@ -165,7 +191,7 @@ func (c check) read(typ, base string) (check, error) {
 // isEnum reports whether typ is presumed to be an enum, that is, it is neither an array nor a
 // built-in type that this package supports.
 func isEnum(typ string) bool {
-	if typ == Real || typ == Double || typ == Bytea || typ == unknown {
+	if isFloat(typ) || typ == Bytea || typ == unknown { // built in, although FormOf does not know them
 		return false
 	}
 	_, err := FormOf(typ, nil)
@@ -174,6 +200,7 @@ func isEnum(typ string) bool {
 
 // combine returns a check that applies a binary operator to a and b.
 func combine(operator string, a, b check) (check, error) {
+	// An untyped literal takes the type of the other operand.
 	var err error
 	if a.typ == unknown {
 		a, err = a.as(b.typ)
@@ -183,101 +210,141 @@ func combine(operator string, a, b check) (check, error) {
 	if err != nil {
 		return check{}, err
 	}
-	both := func(typ string, f func(x, y any, at *evalContext) any) check {
-		return check{typ, a.constant && b.constant, func(at *evalContext) any {
-			x, y := a.eval(at), b.eval(at)
-			if x == nil || y == nil {
-				return nil
-			}
-			return f(x, y, at)
-		}}
-	}
 	kind := kindOf(a.typ)
 	if kindOf(b.typ) != kind {
 		return check{}, fmt.Errorf("operator %s between %s and %s is not supported", operator, a.typ, b.typ)
 	}
 	switch operator {
 	case "AND", "OR":
-		if kind != Boolean {
-			break
+		if kind == Boolean {
+			return logical(operator, a, b), nil
 		}
-		decides := operator == "OR"
-		return check{Boolean, a.constant && b.constant, func(at *evalContext) any {
-			x := a.eval(at)
-			if x == decides { // like PostgreSQL, skip the other operand, which may overflow
-				return decides
-			}
-			switch y := b.eval(at); {
-			case y == decides:
-				return decides
-			case x == nil || y == nil:
-				return nil
-			}
-			return !decides
-		}}, nil
 	case "+", "-", "*":
-		if kind == "numeric" && a.typ != Real && a.typ != Double && b.typ != Real && b.typ != Double {
-			return both(calculate(operator, a.typ, b.typ)), nil
+		// calculate is exact, whereas PostgreSQL rounds after each operation on floats.
+		exact := kind == "numeric" && !isFloat(a.typ) && !isFloat(b.typ)
+		if exact {
+			typ, f := calculate(operator, a.typ, b.typ)
+			return strict(typ, a, b, f), nil
 		}
 	case "~", "!~":
-		pattern, ok := "", b.constant && kind == Text
-		if ok {
-			pattern, ok = b.eval(nil).(string)
-		}
-		if !ok || !samePattern.MatchString(pattern) || strings.Contains(pattern, "(?") || strings.HasPrefix(pattern, "***") {
-			return check{}, errors.New("this regular expression is not supported, because Go and PostgreSQL may interpret it differently")
-		}
-		compiled, err := regexp.Compile("(?s)" + pattern)
-		//nolint:forcetypeassert // the operand is text
-		return a.then(Boolean, func(v any, _ *evalContext) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err
+		return matching(operator, a, b)
 	case "=", "<>", "!=":
-		if strings.HasSuffix(kind, "]") || kind == "json" || kind == JSONB || kind == Bytea || kind == "public.citext" {
-			break
+		if hasEquality(kind) {
+			return strict(Boolean, a, b, func(x, y any, _ *evalContext) any { return sameValue(x, y) == (operator == "=") }), nil
 		}
-		return both(Boolean, func(x, y any, _ *evalContext) any {
-			same := x == y
-			if n, ok := x.(number); ok {
-				same = n.compare(y.(number)) == 0 //nolint:forcetypeassert // both operands have the same kind
-			}
-			return same == (operator == "=")
-		}), nil
 	default:
-		var compare func(x, y any) int
-		switch kind {
-		case "numeric":
-			//nolint:forcetypeassert // guaranteed by the operand type
-			compare = func(x, y any) int { return x.(number).compare(y.(number)) }
-		case "date", Timestamp, TimestampTZ, "uuid":
-			compare = func(x, y any) int { return strings.Compare(sortable(x), sortable(y)) }
-		default:
-			return check{}, fmt.Errorf("the sort order of type %s depends on the database, so operator %s is not supported",
-				a.typ, operator)
-		}
-		return both(Boolean, func(x, y any, _ *evalContext) any {
-			n := compare(x, y)
-			return n == 0 && strings.HasSuffix(operator, "=") || n < 0 && operator[0] == '<' || n > 0 && operator[0] == '>'
-		}), nil
+		return ordering(operator, a, b)
 	}
 	return check{}, fmt.Errorf("operator %s on type %s is not supported", operator, a.typ)
+}
+
+// strict returns a check of the given type that applies f to a and b, or is NULL if either is.
+func strict(typ string, a, b check, f func(x, y any, at *evalContext) any) check {
+	return check{typ, a.constant && b.constant, func(at *evalContext) any {
+		x, y := a.eval(at), b.eval(at)
+		if x == nil || y == nil {
+			return nil
+		}
+		return f(x, y, at)
+	}}
+}
+
+// logical implements AND and OR in SQL's three-valued logic.
+func logical(operator string, a, b check) check {
+	// One true operand decides an OR, and one false operand an AND, even if the other is NULL.
+	decides := operator == "OR"
+	return check{Boolean, a.constant && b.constant, func(at *evalContext) any {
+		x := a.eval(at)
+		if x == decides { // like PostgreSQL, skip the other operand, which may overflow
+			return decides
+		}
+		y := b.eval(at)
+		switch {
+		case y == decides:
+			return decides
+		case x == nil || y == nil:
+			return nil
+		}
+		return !decides
+	}}
+}
+
+// matching implements ~ and !~.
+func matching(operator string, a, b check) (check, error) {
+	pattern, known := "", false
+	if b.constant && kindOf(b.typ) == Text { // a pattern from a column could not be examined in advance
+		pattern, known = b.eval(nil).(string)
+	}
+	// These introduce options and lookarounds, or select another dialect.
+	hasExtensions := strings.Contains(pattern, "(?") || strings.HasPrefix(pattern, "***")
+	portable := known && samePattern.MatchString(pattern) && !hasExtensions
+	if !portable {
+		return check{}, errors.New("this regular expression is not supported, because Go and PostgreSQL may interpret it differently")
+	}
+	compiled, err := regexp.Compile("(?s)" + pattern) // in PostgreSQL, a dot matches a newline
+	//nolint:forcetypeassert // the operand is text
+	return a.then(Boolean, func(v any, _ *evalContext) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err
+}
+
+// hasEquality reports whether sameValue agrees with PostgreSQL for a kind of types. Equal arrays, documents and
+// case-insensitive texts can be spelled differently, and == cannot compare byte slices.
+func hasEquality(kind string) bool {
+	isArray := strings.HasSuffix(kind, "]")
+	isDocument := kind == "json" || kind == JSONB
+	return !isArray && !isDocument && kind != "public.citext" && kind != Bytea
+}
+
+// sameValue compares two values of the same kind.
+func sameValue(x, y any) bool {
+	if n, ok := x.(number); ok { // == would compare pointers, and find NaN different from itself
+		return n.compare(y.(number)) == 0 //nolint:forcetypeassert // both operands have the same kind
+	}
+	return x == y
+}
+
+// ordering implements <, <=, > and >=.
+func ordering(operator string, a, b check) (check, error) {
+	var compare func(x, y any) int
+	switch kindOf(a.typ) {
+	case "numeric":
+		//nolint:forcetypeassert // guaranteed by the operand type
+		compare = func(x, y any) int { return x.(number).compare(y.(number)) }
+	case "date", Timestamp, TimestampTZ, "uuid":
+		compare = func(x, y any) int { return strings.Compare(sortable(x), sortable(y)) }
+	default: // text sorts by its collation, and an enum by its declaration
+		return check{}, fmt.Errorf("the sort order of type %s depends on the database, so operator %s is not supported",
+			a.typ, operator)
+	}
+	return strict(Boolean, a, b, func(x, y any, _ *evalContext) any {
+		switch n := compare(x, y); {
+		case n < 0:
+			return operator[0] == '<'
+		case n > 0:
+			return operator[0] == '>'
+		}
+		return strings.HasSuffix(operator, "=")
+	}), nil
 }
 
 // sortable returns a string for a time or UUID that sorts in the same order as the value.
 func sortable(v any) string {
 	switch s, _ := v.(string); s {
 	case "infinity":
-		return "~"
+		return "~" // sorts after every digit
 	case "-infinity":
 		return ""
 	default:
-		return strings.TrimSuffix(s, "Z")
+		return strings.TrimSuffix(s, "Z") // or "00Z" would sort after "00.5Z"
 	}
 }
 
 // calculate returns the result type and implementation of an arithmetic operator whose operands
 // have types a and b.
 func calculate(operator, a, b string) (string, func(x, y any, at *evalContext) any) {
+	// The result has the wider type, which decides when it overflows. The type numeric is wider than any integer.
 	typ := a
-	if bits[b] == 0 || bits[a] > 0 && bits[b] > bits[a] {
+	widerInteger := isInteger(a) && bits[b] > bits[a]
+	if widerInteger || !isInteger(b) {
 		typ = b
 	}
 	return typ, func(x, y any, at *evalContext) any {
@@ -294,12 +361,17 @@ func calculate(operator, a, b string) (string, func(x, y any, at *evalContext) a
 		default:
 			out.Mul(m.rat, n.rat)
 		}
-		if size := bits[typ]; size > 0 && !out.Num().IsInt64() ||
-			size > 0 && size < 64 && out.Num().Int64()>>(size-1) != out.Num().Int64()>>63 {
-			at.evalErr = fmt.Errorf("a result does not fit into %d bits", size)
+		if isInteger(typ) && !fitsBits(out.Num(), bits[typ]) { // PostgreSQL raises an error, and so refuses the row
+			at.evalErr = fmt.Errorf("a result does not fit into %d bits", bits[typ])
 		}
 		return number{rat: out}
 	}
+}
+
+// fitsBits reports whether n is in the range of a signed integer of the given width, which is at most 64.
+func fitsBits(n *big.Int, width int) bool {
+	largest := int64(math.MaxInt64) >> (64 - width)
+	return n.IsInt64() && -largest-1 <= n.Int64() && n.Int64() <= largest
 }
 
 // approximate applies an arithmetic operator when at least one operand is not finite. Only the sign
