@@ -43,7 +43,7 @@ func EndUserValue(rules *access.Rules, c txn.Caller, r *rkcyv1.Response, value *
 // none. The text of an error that is the platform's fault is written for operators, so it is withheld too.
 func EndUserError(r *rkcyv1.Response) *rkcyv1.Error {
 	e := r.GetError()
-	if e == nil || ForSubmitter(CallOf(r)) && !access.WithholdsMessage(e.GetCode()) {
+	if e == nil || ForSubmitter(CallOf(r)) && !access.WithholdsMessage(e.GetCode(), e.GetDetails()) {
 		return e
 	}
 	details := maps.Clone(e.GetDetails())

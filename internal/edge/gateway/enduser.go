@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -68,7 +69,7 @@ var retryDetails = []string{errdetail.TxnID, errdetail.ErrorID, errdetail.RetryA
 // endUserStatus returns an error status as an end user may see it. The visibility rules apply to its details. If
 // the server is at fault, the message is replaced.
 func (f errorMapper) endUserStatus(ctx context.Context, st *status.Status) *status.Status {
-	if !access.WithholdsMessage(TxnCode(st.Code())) {
+	if !access.WithholdsMessage(TxnCode(st.Code()), outcome.Info(st).GetMetadata()) {
 		//nolint:forcetypeassert // Filter keeps the type
 		return status.FromProto(f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status))
 	}
