@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -75,5 +76,32 @@ func TestBulkItemOutlastsSlowRead(t *testing.T) {
 	ends, err := log.topics.End(ctx, log.topics.Layout().Partitions(txnlog.KindProcess))
 	if end := ends[record.TopicPartition{Topic: l.names.Of("thing", topology.KindProcess, 1)}]; err != nil || end != 2 {
 		t.Errorf("the process partition has %d records, want the retry and the cancel (%v)", end, err)
+	}
+}
+
+func TestCancelAllSparesScheduledCallsUnlessNamed(t *testing.T) {
+	l, scheduled, ordinary := newFixture(t), txn.NewID(), txn.NewID()
+	lock := func(id txn.ID) *rkcyv1.StateRecord {
+		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "account"}}}
+	}
+	holder := &rkcyv1.SuspendedVisit{Key: "order", DueMs: 1, Visit: &rkcyv1.Visit{
+		Visit: protocol.HolderVisit, Txn: &rkcyv1.Transaction{Id: scheduled[:], Scheduled: &rkcyv1.Scheduled{Name: "expiry"}},
+	}}
+	state := []*rkcyv1.StateRecord{lock(scheduled), lock(ordinary), {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: holder}}}
+	l.write(l.names.Of("thing", topology.KindState, 1), len(state), func(i int) (string, proto.Message) { return "abc"[i:], state[i] })
+	for _, c := range []struct {
+		filter  *adminv1.ListTransactionsRequest
+		want    txn.ID
+		skipped int32
+	}{
+		{&adminv1.ListTransactionsRequest{OlderThanMs: 1000}, ordinary, 1},
+		{&adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}, ordinary, 1},
+		{&adminv1.ListTransactionsRequest{ScheduledCall: "expiry"}, scheduled, 0},
+	} {
+		out, err := l.CancelTransactions(t.Context(), &adminv1.BulkRequest{Filter: c.filter, DryRun: true})
+		items := out.GetItems()
+		if err != nil || len(items) != 1 || items[0].GetTxnId() != c.want.String() || out.GetScheduledCallsSkipped() != c.skipped {
+			t.Errorf("%v: got %v, %v; want only %v, and %d skipped", c.filter, out, err, c.want, c.skipped)
+		}
 	}
 }

@@ -78,7 +78,8 @@ func Check(in proto.Message) error {
 		return firstError(oneOf("states", in.GetStates(), endedStates...), notNegative("longer_than_ms", in.GetLongerThanMs()))
 	case *adminv1.BulkRequest:
 		f := in.GetFilter()
-		filtered := len(f.GetStates()) > 0 || f.GetConcern()+f.GetKey()+f.GetError()+f.GetFunction() != "" || f.GetOlderThanMs() > 0
+		hasText := f.GetConcern()+f.GetKey()+f.GetError()+f.GetFunction()+f.GetScheduledCall() != ""
+		filtered := len(f.GetStates()) > 0 || hasText || f.GetOlderThanMs() > 0
 		return firstError(Check(f), requireFilter(filtered || in.GetDryRun(), in.GetAll()),
 			within("limit", int64(in.GetLimit()), maxBulk), requireReason(in))
 	case *adminv1.RedriveRequest:

@@ -86,11 +86,12 @@ func matchesWait(filter *adminv1.ListTransactionsRequest, w *adminv1.WaitingTran
 	// txnlog.Waits uses the key only to choose partitions, which hold other instances too.
 	hasKey := filter.GetKey() == "" || filter.GetKey() == w.GetKey()
 	hasFunction := filter.GetFunction() == "" || isFunction(w.GetFunction(), filter.GetFunction())
+	hasName := filter.GetScheduledCall() == "" || filter.GetScheduledCall() == w.GetScheduledCall()
 	// Without a minimum age, a transaction matches even if its edge's clock is ahead of ours.
 	oldEnough := filter.GetOlderThanMs() == 0 || w.GetSubmittedMs() < nowMs-filter.GetOlderThanMs()
 	failures := strings.ToLower(w.GetReason() + "\n" + w.GetCause())
 	hasError := strings.Contains(failures, strings.ToLower(filter.GetError()))
-	return hasKey && hasFunction && oldEnough && hasError
+	return hasKey && hasFunction && hasName && oldEnough && hasError
 }
 
 // sortWaits returns waits in the order that listWaits describes.
@@ -158,6 +159,7 @@ func describeSuspended(out *adminv1.WaitingTransaction, suspended *rkcyv1.Suspen
 	call := v.GetTxn().GetCall()
 	out.Function = cmp.Or(call.GetFunction(), call.GetConcern()+"."+call.GetCommand())
 	out.SubmittedMs = v.GetTxn().GetSubmitTimeMs()
+	out.ScheduledCall = v.GetTxn().GetScheduled().GetName()
 	out.Reason = v.GetSaga().GetUndo().GetMessage()
 	out.Cause = v.GetSaga().GetCause()
 	out.Calls = CallsText(suspended)

@@ -325,6 +325,10 @@ func printSummary(out io.Writer, in, response proto.Message) {
 	if paused, ok := response.(*adminv1.PauseResponse); ok && paused.GetWarning() != "" {
 		_, _ = terminal.Fprintf(out, "warning: %s\n", paused.GetWarning())
 	}
+	if bulk, ok := response.(*adminv1.BulkResponse); ok && bulk.GetScheduledCallsSkipped() > 0 {
+		_, _ = terminal.Fprintf(out, "left %s alone; select such calls with --scheduled-call NAME\n",
+			plural(int(bulk.GetScheduledCallsSkipped()), "scheduled call"))
+	}
 	if more, ok := response.(interface{ GetMore() bool }); ok && more.GetMore() {
 		_, _ = terminal.Fprintf(out, "stopped at --limit or --timeout; run the command again for the rest\n")
 	}

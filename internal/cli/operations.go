@@ -34,7 +34,8 @@ const (
 	noDeadLetters = "no dead letters"
 	// waitingTable is the layout for locks and waiting visits.
 	waitingTable = "TRANSACTION: txn_id, STATE: state, SUBMITTED: submitted_ms, CONCERN: concern, KEY: key, " +
-		"ACCESS: access, ATTEMPT: attempt, FUNCTION: function, DUE: due_ms, UNDO REASON: reason, DETAILS: calls cause"
+		"ACCESS: access, ATTEMPT: attempt, FUNCTION: function, SCHEDULED CALL: scheduled_call?, DUE: due_ms, " +
+		"UNDO REASON: reason, DETAILS: calls cause"
 	outcomeTable  = "CONCERN: concern, OFFSET: offset, OUTCOME: outcome, TRANSACTION: txn_id, STATE: state, ERROR: error"
 	pauseTable    = "PAUSED: scope, SINCE: since_ms, AUTHOR: author, REASON: reason"
 	scheduleTable = "SCHEDULE: name, STATE: state, NEXT: next_ms, LAST: last_ms, CRON: cron time_zone, METHOD: method, ERROR: error"

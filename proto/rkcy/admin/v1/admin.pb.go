@@ -463,8 +463,10 @@ type WaitingTransaction struct {
 	SagaAttempt uint32 `protobuf:"varint,16,opt,name=saga_attempt,json=sagaAttempt,proto3" json:"saga_attempt,omitempty"`
 	// In the calling state, when the step made its first call.
 	CallingSinceMs int64 `protobuf:"varint,17,opt,name=calling_since_ms,json=callingSinceMs,proto3" json:"calling_since_ms,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// For a waiting visit of a scheduled call, the name that its instance has given it.
+	ScheduledCall string `protobuf:"bytes,18,opt,name=scheduled_call,json=scheduledCall,proto3" json:"scheduled_call,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WaitingTransaction) Reset() {
@@ -616,6 +618,13 @@ func (x *WaitingTransaction) GetCallingSinceMs() int64 {
 	return 0
 }
 
+func (x *WaitingTransaction) GetScheduledCall() string {
+	if x != nil {
+		return x.ScheduledCall
+	}
+	return ""
+}
+
 var File_rkcy_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
@@ -651,7 +660,7 @@ const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
 	"\rSTATE_ABORTED\x10\x05\x12\x0f\n" +
 	"\vSTATE_STUCK\x10\x06\x12\x12\n" +
 	"\x0eSTATE_SLEEPING\x10\a\x12\x12\n" +
-	"\x0eSTATE_AWAITING\x10\b\"\xf5\x03\n" +
+	"\x0eSTATE_AWAITING\x10\b\"\x9c\x04\n" +
 	"\x12WaitingTransaction\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
@@ -671,7 +680,8 @@ const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
 	"\x05calls\x18\x0e \x01(\tR\x05calls\x12\x14\n" +
 	"\x05cause\x18\x0f \x01(\tR\x05cause\x12!\n" +
 	"\fsaga_attempt\x18\x10 \x01(\rR\vsagaAttempt\x12(\n" +
-	"\x10calling_since_ms\x18\x11 \x01(\x03R\x0ecallingSinceMs2\xdf\x04\n" +
+	"\x10calling_since_ms\x18\x11 \x01(\x03R\x0ecallingSinceMs\x12%\n" +
+	"\x0escheduled_call\x18\x12 \x01(\tR\rscheduledCall2\xdf\x04\n" +
 	"\x12TransactionService\x12\x8e\x01\n" +
 	"\x0eGetTransaction\x12$.rkcy.admin.v1.GetTransactionRequest\x1a .rkcy.admin.v1.TransactionStatus\"4\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02(Z\x0f\x12\r/v1/txns/{id}\x12\x15/v1/transactions/{id}\x12\x9a\x01\n" +
 	"\x0fWaitTransaction\x12%.rkcy.admin.v1.WaitTransactionRequest\x1a .rkcy.admin.v1.TransactionStatus\">\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x022Z\x14\x12\x12/v1/txns/{id}:wait\x12\x1a/v1/transactions/{id}:wait\x12\x8d\x01\n" +

@@ -2030,7 +2030,9 @@ type ListTransactionsRequest struct {
 	PageSize  int32  `protobuf:"varint,6,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken string `protobuf:"bytes,7,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// Match only waiting visits of this function, such as Checkout or shop.v1.ShopService.Checkout.
-	Function      string `protobuf:"bytes,8,opt,name=function,proto3" json:"function,omitempty"`
+	Function string `protobuf:"bytes,8,opt,name=function,proto3" json:"function,omitempty"`
+	// Match only scheduled calls with this name, such as expiry.
+	ScheduledCall string `protobuf:"bytes,9,opt,name=scheduled_call,json=scheduledCall,proto3" json:"scheduled_call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2117,6 +2119,13 @@ func (x *ListTransactionsRequest) GetPageToken() string {
 func (x *ListTransactionsRequest) GetFunction() string {
 	if x != nil {
 		return x.Function
+	}
+	return ""
+}
+
+func (x *ListTransactionsRequest) GetScheduledCall() string {
+	if x != nil {
+		return x.ScheduledCall
 	}
 	return ""
 }
@@ -3357,9 +3366,11 @@ type BulkResponse struct {
 	// More transactions match than the limit allows.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// ID of the entry in the audit log.
-	AuditId       string `protobuf:"bytes,3,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AuditId string `protobuf:"bytes,3,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
+	// Number of matching scheduled calls that were left alone, because the filter does not have their name.
+	ScheduledCallsSkipped int32 `protobuf:"varint,4,opt,name=scheduled_calls_skipped,json=scheduledCallsSkipped,proto3" json:"scheduled_calls_skipped,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *BulkResponse) Reset() {
@@ -3411,6 +3422,13 @@ func (x *BulkResponse) GetAuditId() string {
 		return x.AuditId
 	}
 	return ""
+}
+
+func (x *BulkResponse) GetScheduledCallsSkipped() int32 {
+	if x != nil {
+		return x.ScheduledCallsSkipped
+	}
+	return 0
 }
 
 type BulkItem struct {
@@ -6443,7 +6461,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x1aResolveTransactionResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\tR\x06result\x121\n" +
 	"\x02at\x18\x02 \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\x02at\x12\x1a\n" +
-	"\bevidence\x18\x03 \x03(\tR\bevidence\"\xef\x01\n" +
+	"\bevidence\x18\x03 \x03(\tR\bevidence\"\x96\x02\n" +
 	"\x17ListTransactionsRequest\x12\x16\n" +
 	"\x06states\x18\x01 \x03(\tR\x06states\x12\x18\n" +
 	"\aconcern\x18\x02 \x01(\tR\aconcern\x12\x10\n" +
@@ -6453,7 +6471,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\tpage_size\x18\x06 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\a \x01(\tR\tpageToken\x12\x1a\n" +
-	"\bfunction\x18\b \x01(\tR\bfunction\"\x9f\x01\n" +
+	"\bfunction\x18\b \x01(\tR\bfunction\x12%\n" +
+	"\x0escheduled_call\x18\t \x01(\tR\rscheduledCall\"\x9f\x01\n" +
 	"\x18ListTransactionsResponse\x12E\n" +
 	"\ftransactions\x18\x01 \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\ftransactions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
@@ -6567,11 +6586,12 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x05R\x05limit\x12\x10\n" +
-	"\x03all\x18\x05 \x01(\bR\x03all\"l\n" +
+	"\x03all\x18\x05 \x01(\bR\x03all\"\xa4\x01\n" +
 	"\fBulkResponse\x12-\n" +
 	"\x05items\x18\x01 \x03(\v2\x17.rkcy.admin.v1.BulkItemR\x05items\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x19\n" +
-	"\baudit_id\x18\x03 \x01(\tR\aauditId\"\x85\x01\n" +
+	"\baudit_id\x18\x03 \x01(\tR\aauditId\x126\n" +
+	"\x17scheduled_calls_skipped\x18\x04 \x01(\x05R\x15scheduledCallsSkipped\"\x85\x01\n" +
 	"\bBulkItem\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12<\n" +
 	"\x05state\x18\x02 \x01(\x0e2&.rkcy.admin.v1.TransactionStatus.StateR\x05state\x12$\n" +

@@ -116,7 +116,7 @@ type PlatformServiceClient interface {
 	TraceTransaction(ctx context.Context, in *TraceTransactionRequest, opts ...grpc.CallOption) (*TransactionTrace, error)
 	// Cancel all transactions that match a filter.
 	//
-	// Sagas that are being undone or are stuck are skipped.
+	// Sagas that are being undone or are stuck are skipped. So are scheduled calls, unless the filter has their name.
 	CancelTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
 	// Retry all stuck sagas that match a filter.
 	RetryTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
@@ -610,7 +610,7 @@ type PlatformServiceServer interface {
 	TraceTransaction(context.Context, *TraceTransactionRequest) (*TransactionTrace, error)
 	// Cancel all transactions that match a filter.
 	//
-	// Sagas that are being undone or are stuck are skipped.
+	// Sagas that are being undone or are stuck are skipped. So are scheduled calls, unless the filter has their name.
 	CancelTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
 	// Retry all stuck sagas that match a filter.
 	RetryTransactions(context.Context, *BulkRequest) (*BulkResponse, error)

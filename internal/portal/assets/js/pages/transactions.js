@@ -115,7 +115,7 @@ export function transactions(root, r) {
   function cancelMany() {
     many({
       path: '/v1/platform/transactions:cancel', states: { ...waitStates, calling: [], stuck: [] },
-      title: 'Cancel transactions', action: 'Cancel them', tone: 'danger', text: (which) => `Cancels every transaction that holds a lock or is waiting${which}. A transaction that commits first stays committed.`,
+      title: 'Cancel transactions', action: 'Cancel them', tone: 'danger', text: (which) => `Cancels every transaction that holds a lock or is waiting${which}. A transaction that commits first stays committed. Scheduled calls are left alone.`,
       never: 'Ended and stuck transactions cannot be cancelled. Choose Running, Waiting, Delayed, Sleeping, Awaiting or All.', counted: ['STATE_ABORTED'], done: 'cancelled',
     });
   }
