@@ -363,6 +363,25 @@ func TestWithdrawalIsPaidOrRefunded(t *testing.T) {
 	v.has("anna", usd, 700)
 }
 
+// lossyBank loses its first response, and then refuses with a code.
+type lossyBank struct{ code errcode.Code }
+
+func (b lossyBank) Pay(call concern.Call, _ *pb.Withdrawal, _ *emptypb.Empty) (*pb.Withdrawal, error) {
+	if call.Attempt() == 1 {
+		return nil, errors.New("no response")
+	}
+	return nil, txn.Errorf(b.code, "refused")
+}
+
+// A bank that does not accept our credentials says nothing about the first attempt.
+func TestWithdrawalIsRefundedOnlyAfterReplayedRefusal(t *testing.T) {
+	for code, left := range map[errcode.Code]int64{errcode.FailedPrecondition: 1000, errcode.Unauthenticated: 700} {
+		v := newVenue(t, lossyBank{code}, 1000, 10)
+		v.withdraw("anna", 300, "anna@example.com").Rejected(code)
+		v.has("anna", usd, left)
+	}
+}
+
 type silentBank struct{}
 
 func (silentBank) Pay(concern.Call, *pb.Withdrawal, *emptypb.Empty) (*pb.Withdrawal, error) {

@@ -44,7 +44,8 @@ func application() platform.Application {
 	}
 }
 
-// fakeBank pretends to pay to any address that has an @. A real bank must pay once per call.IdempotencyKey.
+// fakeBank pretends to pay to any address that has an @. A real bank must pay once per call.IdempotencyKey, and
+// repeat its first response for that key.
 type fakeBank struct{}
 
 func (fakeBank) Pay(call concern.Call, w *pb.Withdrawal, _ *emptypb.Empty) (*pb.Withdrawal, error) {

@@ -150,6 +150,25 @@ func TestExternalCallFails(t *testing.T) {
 	}
 }
 
+func TestReplayedRefusalAfterTakeoverNeedsNoOperator(t *testing.T) {
+	for replays, want := range map[bool]string{true: errdetail.SagaCompensated, false: errdetail.SagaStuck} {
+		x := newTable(t)
+		for c := range modelOf(x.part("beta").concern).All() {
+			if c.External != nil {
+				c.External.ReplaysResponses = replays
+			}
+		}
+		x.provider.respond = func(concern.Call) error { return txn.Errorf(errcode.FailedPrecondition, "declined") }
+		reserve, pay := parseLine(x.nextID(), "alpha/k0 Append"), parseLine(x.nextID(), "beta/k0 Pay")
+		s := x.submitFunc(request{saga: true}, tied(reserve, pay.WithoutCompensation()))
+		x.work("alpha")
+		x.work("beta") // requests the call
+		x.takeOver("beta")
+		x.restAll()
+		wantSaga(t, s, errcode.FailedPrecondition, want)
+	}
+}
+
 // A call whose result does not fit in a record is compensated.
 func TestExternalResultIsTooLarge(t *testing.T) {
 	x := newTable(t)

@@ -85,7 +85,7 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 	case call.Unmet != nil && !mayHaveCalled(t):
 		return abandonCalls(p, t, protocol.StepError(call.Unmet, s), nil)
 	case call.Refusal != nil:
-		return refuseCall(p, t, protocol.StepError(call.Refusal, s))
+		return refuseCall(p, t, protocol.StepError(call.Refusal, s), mayHaveCalled(t))
 	case !p.StartCall(newCall(p, t, command, call)):
 		endUncertain(p, t, nil)
 		return driver.Next{Do: driver.Convict, Visit: v}
@@ -118,7 +118,11 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 	case r.Unsent: // a retry would wait in the same queue, and this call needs no compensation
 		return abandonCalls(p, t, protocol.StepError(r.Err, protocol.Unit(v)), nil)
 	case r.Err != nil && isRejection(r.Err):
-		return refuseCall(p, t, protocol.StepError(CallOf(r.Call).call.Conceal(v, r.Err), protocol.Unit(v)))
+		// A replayed refusal is also the outcome of every earlier call. The other codes prove nothing, because a service
+		// or its proxy can refuse an expired credential or a malformed request before it looks at the key.
+		c := CallOf(r.Call)
+		replayed := c.Command.External.ReplaysResponses && txn.CodeOf(r.Err) == errcode.FailedPrecondition
+		return refuseCall(p, t, protocol.StepError(c.call.Conceal(v, r.Err), protocol.Unit(v)), mayHaveCalled(t) && !replayed)
 	case r.Err != nil && p.Cancelled(v):
 		return abandonCalls(p, t, protocol.ErrCancelled(v), result)
 	case r.Err != nil:
@@ -131,12 +135,11 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 	return afterStep(p, v, result)
 }
 
-// refuseCall ends the step with a permanent error, which the saga's function may handle. The error proves nothing about
-// an earlier call whose outcome is unknown. After such a call the step is undone first, or the saga halts if the step
-// has no compensation.
-func refuseCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
+// refuseCall ends the step with a permanent error, which the saga's function may handle. uncertain is true if an
+// earlier call may nevertheless have taken effect. The step is then undone first, or the saga halts if the step has no
+// compensation.
+func refuseCall(p driver.Partition, t *timers.Timer, err *txn.Error, uncertain bool) driver.Next {
 	s := protocol.Unit(t.Visit)
-	uncertain := mayHaveCalled(t)
 	if protocol.Undoing(t.Visit) || uncertain && s.GetCompensation() == "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ {
 		return abandonCalls(p, t, err, nil)
 	}
