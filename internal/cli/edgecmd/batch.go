@@ -225,11 +225,11 @@ func (b *batch) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	conn, err := dial(addr, b.cfg)
+	conn, err := newClient(addr, b.cfg, false)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close() }()
+	defer conn.Close()
 	report, end := b.progress()
 	defer end()
 	var running sync.WaitGroup
@@ -285,7 +285,7 @@ func (r result) concernsAll() bool {
 }
 
 // call sends an item. It waits out the edge's limits, which a long file is likely to reach.
-func (b *batch) call(ctx context.Context, conn *grpc.ClientConn, i int) (r result) {
+func (b *batch) call(ctx context.Context, conn grpc.ClientConnInterface, i int) (r result) {
 	e := b.items[i]
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(e.GetTimeout().AsDuration(), b.opts.timeout))
 	defer cancel()

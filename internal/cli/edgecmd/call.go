@@ -2,6 +2,7 @@ package edgecmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"strconv"
@@ -11,14 +12,12 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
 // address returns the edge's address, which may be a comma-separated list. In order of precedence
@@ -53,54 +52,34 @@ func notInHost(r rune) bool {
 	return strings.ContainsRune("/?#@,\"'\\", r) || unicode.IsSpace(r) || !unicode.IsPrint(r)
 }
 
-// call sends the request, with any outgoing metadata in ctx, and waits for the response.
-func call(
-	ctx context.Context, addr string, m protoreflect.MethodDescriptor, request proto.Message, opts *options, cfg Config,
-	more ...grpc.CallOption,
-) (proto.Message, error) {
+// call sends a request to the method /package.Service/Method, with any outgoing metadata in ctx, and waits for the
+// response.
+func call(ctx context.Context, addr, method string, in, out proto.Message, opts *options, cfg Config, more ...grpc.CallOption) error {
 	if opts.timeout <= 0 {
-		return nil, usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
+		return usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
 	}
-	conn, err := dial(addr, cfg)
+	conn, err := newClient(addr, cfg, false)
 	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = conn.Close() }()
-	if ctx == nil {
-		ctx = context.Background()
-	}
-	ctx, cancel := context.WithTimeout(ctx, opts.timeout)
-	defer cancel()
-	answer := NewMessage(m.Output())
-	name := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
-	if err := conn.Invoke(ctx, name, request, answer, more...); err != nil {
-		return nil, callError(err, addr, opts, cfg)
-	}
-	return answer, nil
-}
-
-// reportDoubt is the interceptor that says so if a request may have taken effect although no edge has responded.
-func reportDoubt(
-	ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-) error {
-	var to peer.Peer
-	err := invoke(ctx, method, in, out, conn, append(opts, grpc.Peer(&to))...)
-	if err == nil || to.Addr == nil { // without a peer, nothing was sent
 		return err
 	}
-	st := outcome.OfAttempt(ctx, status.Convert(err), to.Addr.String(), true)
-	if outcome.Info(st) == nil && outcome.LeavesDoubt(st) && !httprule.IsReadOnlyCall(method) {
-		st = outcome.Unknown(st)
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, opts.timeout)
+	defer cancel()
+	if err := conn.Invoke(ctx, method, in, out, more...); err != nil {
+		return callError(err, addr, opts, cfg)
 	}
-	return st.Err()
+	return nil
 }
 
 func callError(err error, addr string, opts *options, cfg Config) error {
 	st := status.Convert(err)
 	e := &statusError{status: st, asJSON: opts.json}
-	switch own := len(st.Details()) == 0; { // errors from an edge have details; local gRPC errors do not
+	unknown, _ := errors.AsType[*client.UnknownOutcomeError](err)
+	switch own := outcome.Info(st) == nil; { // the error does not come from an edge
+	case unknown != nil && unknown.IdempotencyKey != "":
+		e.hint = fmt.Sprintf("Repeat the request only with the idempotency key %q, so that it takes effect once.", unknown.IdempotencyKey)
 	case outcome.IsUnknown(st):
-		e.hint = "Unless the request had an idempotency key, check whether it took effect before you repeat it."
+		e.hint = "Check whether the request took effect before you repeat it."
 	case outcome.IsApplicationError(st): // its code says nothing about the edge or the credentials
 	case own && st.Code() == codes.Unavailable:
 		e.hint = fmt.Sprintf("Is the edge running at %s? Set another address with --edge or %s.", addr, cfg.env())
@@ -153,11 +132,11 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 	if err != nil {
 		return err
 	}
-	conn, err := dial(addr, cfg)
+	conn, err := newClient(addr, cfg, false)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close() }()
+	defer conn.Close()
 	ctx := cmd.Context()
 	if ctx == nil {
 		ctx = context.Background()

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -251,7 +252,10 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 			ctx = context.Background()
 		}
 		if cmd.Flags().Changed("idempotency-key") {
-			ctx = metadata.AppendToOutgoingContext(ctx, "idempotency-key", opts.idempotencyKey)
+			if opts.idempotencyKey == "" { // probably an unset variable in a script, whose retries would not be safe
+				return usagef("--idempotency-key is empty; give a key, or omit the flag")
+			}
+			ctx = client.WithIdempotencyKey(ctx, opts.idempotencyKey)
 		}
 		if ctx, err = wanted.into(ctx); err != nil {
 			return err
@@ -273,7 +277,8 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 			}
 		}
 		header := metadata.MD{}
-		answer, err := call(ctx, target, m, request, opts, cfg, grpc.Header(&header))
+		answer := NewMessage(m.Output())
+		err = call(ctx, target, fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()), request, answer, opts, cfg, grpc.Header(&header))
 		if plan, ok := planOf(err); ok && opts.json {
 			return show(cmd.OutOrStdout(),
 				&structpb.Struct{Fields: map[string]*structpb.Value{"explanation": structpb.NewStringValue(plan)}}, opts)

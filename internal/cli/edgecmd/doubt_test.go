@@ -26,6 +26,25 @@ func TestWriteWithoutResponseIsUnknownOutcome(t *testing.T) {
 	}
 }
 
+func TestWriteFailsOverWithTheKeyThatItReports(t *testing.T) {
+	a, b := serve(t, rpg()), serve(t, rpg())
+	a.answer = func(string, proto.Message) (proto.Message, error) {
+		return nil, status.Error(codes.Unavailable, "gone")
+	}
+	b.answer = a.answer
+	o := a.run(t, rpg(), "fund", "character", "id=c", "gold=7", "--edge", a.addr+","+b.addr)
+	for _, s := range []*server{a, b} {
+		s.mu.Lock()
+		if keys := s.header.Get("idempotency-key"); len(keys) != 1 || !strings.Contains(o.err, keys[0]) {
+			t.Errorf("an edge has received the keys %q, and the error is %s", keys, o.err)
+		}
+		s.mu.Unlock()
+	}
+	if o := a.run(t, rpg(), "fund", "character", "id=c", "--idempotency-key", ""); o.code != 2 {
+		t.Errorf("an empty key: exit %d %s", o.code, o.err)
+	}
+}
+
 func TestRejectionInResumedBatchIsUnknownOutcome(t *testing.T) {
 	s, _ := batchServer(t)
 	s.answer = func(string, proto.Message) (proto.Message, error) {

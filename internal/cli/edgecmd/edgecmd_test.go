@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/bufbuild/protocompile"
 	"github.com/spf13/cobra"
@@ -20,6 +21,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -128,6 +131,7 @@ func serve(t testing.TB, service protoreflect.ServiceDescriptor) *server {
 		}
 		return stream.SendMsg(out)
 	}))
+	edgev1.RegisterClockServiceServer(g, gateway.Clock{Now: time.Now})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -3,27 +3,16 @@ package edgecmd
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"io"
+	"maps"
+	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-)
-
-const (
-	// resumeFor is how long a live list keeps trying to reconnect.
-	resumeFor = 30 * time.Second
-	// resumePause is the delay between attempts.
-	resumePause = 500 * time.Millisecond
 )
 
 // watchList prints the updates of a live list until the command is interrupted, and resumes if the edge fails.
@@ -33,63 +22,46 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 			return usagef("--%s does not apply to a live list; remove it or --watch", name)
 		}
 	}
-	conn, err := dial(addr, cfg)
+	conn, err := newClient(addr, cfg, true)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close() }()
+	defer conn.Close()
 	ctx := cmd.Context()
 	if cmd.Flags().Changed("timeout") {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, opts.timeout)
 		defer cancel()
 	}
-	var list listcopy.List
-	var lost time.Time // when the last stream that had events ended
-	for {
-		received, err := receiveList(ctx, edgev1.NewPushServiceClient(conn), in, &list, func(update *edgev1.ListEvent) error {
-			return showUpdate(cmd.OutOrStdout(), update, len(list.Rows), opts)
-		})
-		if received {
-			lost = time.Now()
-		}
-		switch _, own := errors.AsType[*ExitError](err); {
-		case own:
-			return err
-		case cmd.Context().Err() != nil:
-			return nil //nolint:nilerr // an interrupt is the normal way to end the command
-		case status.Code(err) != codes.Unavailable || time.Since(lost) > resumeFor:
-			return callError(err, addr, opts, cfg)
-		}
-		_ = supervise.Sleep(ctx, resumePause)
+	var shown []*edgev1.ListRow
+	var showErr error
+	err = conn.SubscribeList(ctx, in, func(rows []*edgev1.ListRow) error {
+		showErr = showUpdate(cmd.OutOrStdout(), difference(shown, rows), len(rows), opts)
+		shown = rows
+		return showErr
+	})
+	interrupted := cmd.Context().Err() != nil // the normal way to end the command
+	if err == nil || showErr != nil || interrupted {
+		return showErr
 	}
+	return callError(err, addr, opts, cfg)
 }
 
-// receiveList applies the updates of one stream to list, and passes them to show.
-func receiveList(
-	ctx context.Context, c edgev1.PushServiceClient, in *edgev1.SubscribeListRequest, list *listcopy.List,
-	show func(*edgev1.ListEvent) error,
-) (received bool, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	in.After = list.Resume()
-	stream, err := c.SubscribeList(ctx, in)
-	if err != nil {
-		return false, err
+// difference returns the update that turns one state of a list into the next.
+func difference(before, after []*edgev1.ListRow) *edgev1.ListEvent {
+	positions := map[string]string{}
+	for _, r := range before {
+		positions[r.GetKey()] = r.GetPosition()
 	}
-	for ; ; received = true {
-		e, err := stream.Recv()
-		if err != nil {
-			return received, err
+	update := &edgev1.ListEvent{}
+	for _, r := range after {
+		if position, known := positions[r.GetKey()]; !known || position != r.GetPosition() {
+			update.Rows = append(update.Rows, r)
 		}
-		update, err := list.Apply(e)
-		if update != nil {
-			err = show(update)
-		}
-		if err != nil {
-			return true, &ExitError{Code: ExitOther, Err: err}
-		}
+		delete(positions, r.GetKey())
 	}
+	update.Removed = slices.Sorted(maps.Keys(positions))
+	return update
 }
 
 // showUpdate prints an update, after which the list has the given number of rows.

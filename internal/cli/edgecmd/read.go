@@ -68,22 +68,11 @@ func (f *readFlags) read(
 		}
 		return key == ""
 	})
-	if opts.timeout <= 0 {
-		return nil, usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
-	}
-	conn, err := dial(addr, cfg)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = conn.Close() }()
-	ctx, cancel := context.WithTimeout(ctx, opts.timeout)
-	defer cancel()
 	name := strings.ReplaceAll(object, "-", "_")
-	out, err := edgev1.NewReadServiceClient(conn).Read(ctx, &edgev1.ReadRequest{
-		Concern: name, Keys: []string{key}, Consistency: consistencies[f.consistency], After: f.after,
-	})
-	if err != nil {
-		return nil, callError(err, addr, opts, cfg)
+	in := &edgev1.ReadRequest{Concern: name, Keys: []string{key}, Consistency: consistencies[f.consistency], After: f.after}
+	out := &edgev1.ReadResponse{}
+	if err := call(ctx, addr, edgev1.ReadService_Read_FullMethodName, in, out, opts, cfg); err != nil {
+		return nil, err
 	}
 	if len(out.GetResults()) != 1 {
 		return nil, &ExitError{Code: ExitOther, Err: errAnswers(len(out.GetResults()))}
@@ -158,25 +147,12 @@ printed as a JSON object on its own line.`
 				Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), Limit: limit,
 			}, opts, cfg)
 		}
-		out, err := list(cmd.Context(), addr, in, opts, cfg)
-		if err != nil {
+		out := &edgev1.ListResponse{}
+		if err := call(cmd.Context(), addr, edgev1.ReadService_List_FullMethodName, in, out, opts, cfg); err != nil {
 			return err
 		}
 		return showList(cmd, out, opts)
 	}
-}
-
-func list(ctx context.Context, addr string, in *edgev1.ListRequest, opts *options, cfg Config) (*edgev1.ListResponse, error) {
-	m := edgev1.File_rkcy_edge_v1_read_proto.Services().ByName("ReadService").Methods().ByName("List")
-	answer, err := call(ctx, addr, m, in, opts, cfg)
-	if err != nil {
-		return nil, err
-	}
-	out, ok := answer.(*edgev1.ListResponse)
-	if !ok {
-		return nil, &ExitError{Code: ExitOther, Err: fmt.Errorf("unexpected response type %T", answer)}
-	}
-	return out, nil
 }
 
 func showList(cmd *cobra.Command, out *edgev1.ListResponse, opts *options) error {

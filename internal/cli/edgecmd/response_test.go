@@ -243,7 +243,7 @@ func TestAddress(t *testing.T) {
 			t.Errorf("flag %s: exit %d %s", good, o.code, o.err)
 		}
 	}
-	// With several addresses, the first reachable one is used.
+	// With several addresses, a reachable one is used.
 	for _, good := range []string{"127.0.0.1:1," + s.addr, s.addr + ",127.0.0.1:1"} {
 		if o := try(good); o.code != 0 {
 			t.Errorf("%s: exit %d %s", good, o.code, o.err)
@@ -336,9 +336,6 @@ func TestContextMetadataIsSent(t *testing.T) {
 	defer s.mu.Unlock()
 	if got := s.header.Get("x-request-id"); len(got) != 1 || got[0] != "r1" {
 		t.Errorf("metadata %v", s.header)
-	}
-	if got := s.header.Get("user-agent"); len(got) != 1 || !strings.HasPrefix(got[0], "my-app-edge") {
-		t.Errorf("user agent %v", got)
 	}
 }
 

@@ -1,21 +1,16 @@
 package edgecmd
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"math"
 	"net"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/resolver"
-	"google.golang.org/grpc/resolver/manual"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
 // systemCAs is the value of --tls-ca that selects the system's root CAs.
@@ -63,7 +58,9 @@ func (c Config) variable(name string) string {
 	return strings.TrimSuffix(c.env(), "EDGE") + name
 }
 
-func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
+// newClient returns a client for a comma-separated list of edges. Unless persistent is true, it makes one attempt per
+// edge, so that a command reports a wrong address at once.
+func newClient(addr string, cfg Config, persistent bool) (*client.Client, error) {
 	s := secure{}
 	if cfg.secure != nil {
 		s = *cfg.secure
@@ -78,52 +75,36 @@ func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
 			*d.field = cfg.Getenv(cfg.variable(d.name))
 		}
 	}
-	transport, err := s.transport()
+	// A command ends too soon to gain from a shared stream.
+	c := client.Config{Addrs: strings.Split(addr, ","), DisableStream: true}
+	if !persistent {
+		c.Attempts = len(c.Addrs)
+	}
+	token, key, err := s.credentials(cfg)
 	if err != nil {
 		return nil, err
 	}
-	shown, err := s.shown(cfg)
-	if err != nil {
-		return nil, err
+	c.APIKey = key
+	if token != "" {
+		c.Token = func() (string, error) { return token, nil }
 	}
-	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(transport),
-		grpc.WithUserAgent(cfg.App + "-edge"),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
-		grpc.WithDisableServiceConfig(),
-		grpc.WithUnaryInterceptor(reportDoubt),
-	}
-	if shown != nil {
-		for one := range strings.SplitSeq(addr, ",") {
-			if !s.encrypts() && !onLoopback(one) {
-				return nil, usagef("credentials would be sent to %s in the clear; enable TLS with --tls-ca", one)
-			}
+	if s.encrypts() {
+		c.TLS, err = s.tlsConfig()
+		if err != nil {
+			return nil, err
 		}
-		options = append(options, grpc.WithPerRPCCredentials(shown))
 	}
-	target := "dns:///" + addr // name the scheme, or gRPC could mistake the host name for one
-	if several := strings.Split(addr, ","); len(several) > 1 {
-		edges := manual.NewBuilderWithScheme("rkcy-edges")
-		var state resolver.State
-		for _, one := range several {
-			state.Addresses = append(state.Addresses, resolver.Address{Addr: one, ServerName: one})
+	for _, one := range c.Addrs {
+		if token+key != "" && c.TLS == nil && !onLoopback(one) {
+			return nil, usagef("credentials would be sent to %s in the clear; enable TLS with --tls-ca", one)
 		}
-		edges.InitialState(state)
-		options, target = append(options, grpc.WithResolvers(edges)), edges.Scheme()+":///edges"
 	}
-	conn, err := grpc.NewClient(target, options...)
-	if err != nil {
-		return nil, usagef("edge %q: %w", addr, err)
-	}
-	return conn, nil
+	return client.New(c)
 }
 
 func (s secure) encrypts() bool { return s.ca+s.cert+s.key != "" }
 
-func (s secure) transport() (credentials.TransportCredentials, error) {
-	if !s.encrypts() {
-		return insecure.NewCredentials(), nil
-	}
+func (s secure) tlsConfig() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: s.serverName}
 	if s.ca != "" && s.ca != systemCAs {
 		raw, err := os.ReadFile(s.ca)
@@ -145,39 +126,32 @@ func (s secure) transport() (credentials.TransportCredentials, error) {
 		}
 		cfg.Certificates = []tls.Certificate{pair}
 	}
-	return credentials.NewTLS(cfg), nil
+	return cfg, nil
 }
 
-// shown returns the credentials to send to the edge, or nil if there are none. Flags take
-// precedence over environment variables.
-func (s secure) shown(cfg Config) (credentials.PerRPCCredentials, error) {
+// credentials returns the token or the API key to send to the edge, if any. Flags take precedence over environment
+// variables.
+func (s secure) credentials(cfg Config) (token, key string, err error) {
 	if s.tokenFile+s.keyFile == "" {
 		s.tokenFile, s.keyFile = cfg.Getenv(cfg.variable("TOKEN_FILE")), cfg.Getenv(cfg.variable("API_KEY_FILE"))
 	}
-	token, key := "", ""
 	if s.tokenFile+s.keyFile == "" {
 		token, key = cfg.Getenv(cfg.variable("TOKEN")), cfg.Getenv(cfg.variable("API_KEY"))
 	}
-	var err error
 	if s.tokenFile != "" {
 		if token, err = secret(s.tokenFile); err != nil {
-			return nil, usagef("--token-file: %w", err)
+			return "", "", usagef("--token-file: %w", err)
 		}
 	}
 	if s.keyFile != "" {
 		if key, err = secret(s.keyFile); err != nil {
-			return nil, usagef("--api-key-file: %w", err)
+			return "", "", usagef("--api-key-file: %w", err)
 		}
 	}
-	switch {
-	case token != "" && key != "":
-		return nil, usagef("cannot use both a token and an API key; give one or the other")
-	case token != "":
-		return header{"authorization": "Bearer " + token}, nil
-	case key != "":
-		return header{"x-api-key": key}, nil
+	if token != "" && key != "" {
+		return "", "", usagef("cannot use both a token and an API key; give one or the other")
 	}
-	return nil, nil //nolint:nilnil // nil means no credentials
+	return token, key, nil
 }
 
 // secret reads a file that contains only a secret.
@@ -192,19 +166,6 @@ func secret(file string) (string, error) {
 	}
 	return text, nil
 }
-
-// header is credential metadata that is sent with every call.
-type header map[string]string
-
-// GetRequestMetadata implements credentials.PerRPCCredentials.
-func (h header) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	return h, nil
-}
-
-// RequireTransportSecurity implements credentials.PerRPCCredentials. It returns false so that credentials
-// can be sent to a loopback address without TLS. The dial function has already checked that any other
-// connection is encrypted.
-func (h header) RequireTransportSecurity() bool { return false }
 
 func onLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)

@@ -153,14 +153,19 @@ func blamesEdge(st *status.Status) bool {
 	return st.Code() == codes.Unavailable && !outcome.IsFinal(st) || st.Code() == codes.DeadlineExceeded && outcome.Info(st) == nil
 }
 
-// NewStream implements grpc.ClientConnInterface. Unlike Subscribe and SubscribeList, it does not reopen a
-// broken stream.
+// NewStream implements grpc.ClientConnInterface. It tries each edge once. Unlike Subscribe and SubscribeList, it does not
+// reopen a broken stream.
 func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	conn, _, err := c.current()
-	if err != nil {
-		return nil, err
+	for attempt := 1; ; attempt++ {
+		conn, _, err := c.current()
+		if err != nil {
+			return nil, err
+		}
+		opened, err := conn.NewStream(ctx, desc, method, opts...) // a failure makes the next edge current
+		if status.Code(err) != codes.Unavailable || attempt == len(c.cfg.Addrs) {
+			return opened, err
+		}
 	}
-	return conn.NewStream(ctx, desc, method, opts...)
 }
 
 // withRetries calls the callback "do" with the connection to the current edge, until it succeeds or a retry would

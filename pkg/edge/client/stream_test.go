@@ -71,3 +71,15 @@ func TestGeneratedStubsStream(t *testing.T) {
 		t.Errorf("after Close: %v", err)
 	}
 }
+
+func TestStreamSkipsUnreachableEdges(t *testing.T) {
+	g := &game{follow: func(*edgev1.SubscribeRequest, grpc.ServerStreamingServer[edgev1.InstanceEvent]) error { return nil }}
+	gone, running := serve(t, g), serve(t, g)
+	gone.stop()
+	for range 20 { // each client starts at a random edge
+		stub := edgev1.NewPushServiceClient(connect(t, gone, running))
+		if _, err := stub.Subscribe(t.Context(), &edgev1.SubscribeRequest{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
