@@ -82,33 +82,19 @@ type row struct {
 
 // Apply implements sink.Target.
 func (t *Target) Apply(ctx context.Context, u sink.Update) error {
-	return writeRows(ctx, t, func(t *Target) error {
-		err := t.apply(ctx, &u, false)
+	return t.releases.write(ctx, func(set *tableSet) error {
+		err := t.apply(ctx, set, &u, false)
 		if errors.Is(err, errRejected) {
-			err = t.apply(ctx, &u, true)
+			err = t.apply(ctx, set, &u, true)
 		}
 		return err
 	})
 }
 
-// writeRows is like withReleases for a function that writes rows.
-func writeRows(ctx context.Context, t *Target, fn func(*Target) error) error {
-	err := withReleases(ctx, t, func(*Target) error {
-		if err := ensureRecorded(ctx, t); err != nil {
-			return applyError(err)
-		}
-		return fn(t.extended.Load())
-	})
-	if classify(err) == classSchema { // the columns may be added before the next attempt; see recordModels
-		t.recorded.Store(false)
-	}
-	return err
-}
-
 // apply writes an update in one transaction. If the argument sift is false, it writes the rows in bulk, and fails
 // if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
 // rows, and writes all others.
-func (t *Target) apply(ctx context.Context, u *sink.Update, sift bool) error {
+func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, sift bool) error {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return applyError(err)
@@ -119,11 +105,11 @@ func (t *Target) apply(ctx context.Context, u *sink.Update, sift bool) error {
 			_, _ = conn.Exec(ctx, "ROLLBACK") // if this fails, the pool closes the connection
 		}
 	}()
-	order, err := t.writeOrder(ctx, conn, sift) // a row may have been rejected because of a new foreign key
+	order, err := set.writeOrder(ctx, conn, sift) // a row may have been rejected because of a new foreign key
 	if err != nil {
 		return applyError(err)
 	}
-	changes, err := t.lastChanges(u.Batches, order)
+	changes, err := set.lastChanges(u.Batches, order)
 	if err != nil {
 		return err
 	}
@@ -132,7 +118,7 @@ func (t *Target) apply(ctx context.Context, u *sink.Update, sift bool) error {
 	work.Queue(setWriterSession, transactionTimeout(ctx))
 	work.Queue(deferConstraints)
 	queuePosition(work, u)
-	queueCheckNumber(t, work)
+	set.queueCheckNumber(work)
 	if err := queueOutcomes(work, u.Batches); err != nil {
 		return err
 	}
@@ -142,9 +128,9 @@ func (t *Target) apply(ctx context.Context, u *sink.Update, sift bool) error {
 	queueDeleted(work, changes)
 	var rejected []rejection
 	if !sift {
-		err = (&bulkWriter{conn: conn.Conn(), tables: t.tables, work: work}).write(ctx, changes)
+		err = (&bulkWriter{conn: conn.Conn(), tables: set.tables, work: work}).write(ctx, changes)
 	} else if err = conn.SendBatch(ctx, work).Close(); err == nil {
-		rejected, err = t.sift(ctx, conn, changes)
+		rejected, err = set.sift(ctx, conn, changes)
 	}
 	if err != nil {
 		return applyError(err)
@@ -179,15 +165,15 @@ func transactionTimeout(ctx context.Context) string {
 
 // lastChanges returns the last change of each instance, sorted by the given order of Concerns and
 // then by key. All writers thus lock rows in the same order.
-func (t *Target) lastChanges(batches []sink.Batch, order []string) (all []batchChange, err error) {
+func (s *tableSet) lastChanges(batches []sink.Batch, order []string) (all []batchChange, err error) {
 	of, counts, total := map[string][]batchChange{}, map[string]int{}, 0
 	for _, b := range batches {
 		counts[b.Partition.Concern] += len(b.Changes)
 	}
 	for _, b := range batches {
 		name := b.Partition.Concern
-		if t.tables[name] == nil && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" }) {
-			return nil, fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, cmp.Or(t.conflicts[name],
+		if s.tables[name] == nil && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" }) {
+			return nil, fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, cmp.Or(s.conflicts[name],
 				fmt.Errorf("no mapping for the Concern %q, neither in this program nor among %w; %s", name, errModels, recordRemedy)))
 		}
 		changes := slices.Grow(of[name], counts[name]-len(of[name]))
@@ -201,7 +187,7 @@ func (t *Target) lastChanges(batches []sink.Batch, order []string) (all []batchC
 	}
 	all = make([]batchChange, 0, total)
 	for _, name := range order {
-		all = t.tables[name].appendLast(all, of[name])
+		all = s.tables[name].appendLast(all, of[name])
 	}
 	return all, nil
 }
@@ -242,24 +228,24 @@ func byConcern(changes []batchChange) (runs [][]batchChange) {
 
 // queueRows adds the statements that write changes, which must be in the order of lastChanges. The spares run
 // before the first row is written.
-func (t *Target) queueRows(work *pgx.Batch, changes []batchChange, spares []spare) error {
+func (s *tableSet) queueRows(work *pgx.Batch, changes []batchChange, spares []spare) error {
 	runs := byConcern(changes)
 	for _, run := range runs {
 		if run[0].op != opClear {
 			work.Queue(deleteRejected, run[0].partition.Concern, storableKeys(run))
 		}
 	}
-	queueClear(work, t.tables, runs)
-	for _, s := range spares {
-		s.queue(work)
+	queueClear(work, s.tables, runs)
+	for _, spare := range spares {
+		spare.queue(work)
 	}
 	for _, run := range runs {
-		if err := t.tables[run[0].partition.Concern].queueWrites(work, run); err != nil {
+		if err := s.tables[run[0].partition.Concern].queueWrites(work, run); err != nil {
 			return err
 		}
 	}
 	for _, run := range slices.Backward(runs) {
-		t.tables[run[0].partition.Concern].queueDeletes(work, run)
+		s.tables[run[0].partition.Concern].queueDeletes(work, run)
 	}
 	return nil
 }

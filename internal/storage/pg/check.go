@@ -76,16 +76,16 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 	if len(errs) > 0 {
 		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))
 	}
-	if err := checkReleases(ctx, t); err != nil {
+	if err := t.releases.check(ctx); err != nil {
 		return err
 	}
 	return checkRules(ctx, t)
 }
 
 // tableNames returns the quoted names of the required tables.
-func (c Config) tableNames() []string {
+func tableNames(mappings []storage.Mapping) []string {
 	names := slices.Clone(platformTables)
-	for _, m := range c.Mappings {
+	for _, m := range mappings {
 		names = append(names, nameOf(m))
 		for _, child := range m.Children {
 			names = append(names, pgtype.Quote(child.Table))
@@ -105,7 +105,7 @@ func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique m
 	if _, err := tx.Exec(ctx, standardSettings); err != nil {
 		return nil, nil, err
 	}
-	names := t.cfg.tableNames()
+	names := tableNames(t.cfg.Mappings)
 	rows, err := tx.Query(ctx, readColumns, names)
 	if err != nil {
 		return nil, nil, err

@@ -49,7 +49,7 @@ func writeInBulk(t *testing.T, target *Target, batches ...sink.Batch) {
 		t.Fatal(err)
 	}
 	u := sink.Update{From: at.CutNumber, To: sink.Position{CutNumber: at.CutNumber + 1}, Batches: batches}
-	if err := target.apply(t.Context(), &u, false); err != nil {
+	if err := target.apply(t.Context(), target.releases.own, &u, false); err != nil {
 		t.Fatal(err)
 	}
 }

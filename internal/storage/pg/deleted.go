@@ -41,13 +41,13 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 }
 
 // LoadDeleted implements processor.Loader.
-func (t *Target) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
+func (l *loader) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
 	deleted := record.DeletedVersions{}
-	err := guardedTable(ctx, t, concern, func(ctx context.Context, t *Target, tbl *table) error {
+	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *tableSet, tbl *table) error {
 		work := &pgx.Batch{}
-		t.queueCheck(work)
+		l.binding.queueCheck(work, set)
 		tbl.queueReadDeleted(work, nil, deleted)
-		return t.pool.SendBatch(ctx, work).Close()
+		return l.conns.pool.SendBatch(ctx, work).Close()
 	})
 	return deleted, err
 }

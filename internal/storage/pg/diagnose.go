@@ -37,7 +37,7 @@ ORDER BY 2`
 func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) {
 	type lock struct{ Transaction, Text string }
 	read := func() ([]lock, error) {
-		rows, err := t.pool.Query(ctx, readTableLocks, t.cfg.tableNames())
+		rows, err := t.pool.Query(ctx, readTableLocks, tableNames(t.cfg.Mappings))
 		if err != nil {
 			return nil, err
 		}
@@ -63,9 +63,9 @@ func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) 
 // CheckReads runs the queries of Load on every table, for no keys, and returns the first error. It ignores an index
 // that is being built and a table that this role may not read, because other processes do not depend on either.
 func CheckReads(ctx context.Context, t *Target) error {
-	for _, concern := range slices.Sorted(maps.Keys(t.tables)) {
-		err := t.guarded(ctx, concern, func(ctx context.Context) error {
-			_, _, err := t.read(ctx, t.tables[concern], nil, nil)
+	for _, concern := range slices.Sorted(maps.Keys(t.releases.own.tables)) {
+		err := t.loader.guarded(ctx, concern, func(ctx context.Context) error {
+			_, _, err := t.loader.read(ctx, t.releases.own, t.releases.own.tables[concern], nil, nil)
 			return err
 		})
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" { // insufficient_privilege

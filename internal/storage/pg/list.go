@@ -10,9 +10,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -25,26 +27,43 @@ import (
 // pageBytes is the size above which a page ends early.
 const pageBytes = 2 << 20
 
+// lister runs the queries that clients ask for: lists, the scans of live lists, and the application's SQL.
+type lister struct {
+	db      *pgxpool.Pool
+	binding *binding
+	// own lacks the fields of other releases, which the program's visibility rules do not cover.
+	own        *tableSet
+	timeout    time.Duration
+	scans      scans
+	collations collations
+}
+
+// Read calls fn with a read-only transaction that sees one state of the database. If complete is
+// true, it fails with errcode.FailedPrecondition if that state has rejected rows.
+func (l *lister) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error) error {
+	return l.binding.inSnapshot(ctx, l.db, l.own, complete, fn)
+}
+
 // List returns a page of instances from the tables. It returns the same errors as Load, and
 // errcode.InvalidArgument for an invalid request.
-func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
-	tbl := t.tables[in.Concern]
+func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
+	tbl := l.own.tables[in.Concern]
 	if tbl == nil {
 		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", in.Concern)
 	}
 	var err error
-	in.PageToken, err = openToken(t.log.Load(), in.Caller, in.PageToken)
+	in.PageToken, err = openToken(l.binding.log.Load(), in.Caller, in.PageToken)
 	if err != nil {
 		return nil, err
 	}
-	q, missing, err := tbl.plan(ctx, t, in)
+	q, missing, err := l.plan(ctx, tbl, in)
 	if err != nil {
 		return nil, err
 	}
 	var page *Page
 	var count uint64
 	read := func(db querier) error {
-		work := q.preamble(t, in)
+		work := l.preamble(q, in)
 		if in.Extent {
 			work.Queue("SELECT count(*) FROM " + nameOf(tbl.mapping)).QueryRow(func(row pgx.Row) error { return row.Scan(&count) })
 		}
@@ -55,33 +74,33 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	}
 	switch {
 	case in.Complete:
-		err = t.Read(ctx, true, func(tx pgx.Tx) error { return read(tx) })
+		err = l.Read(ctx, true, func(tx pgx.Tx) error { return read(tx) })
 	case tbl.several() || q.scope.inexact: // several queries must read from one snapshot
-		err = pgx.BeginTxFunc(ctx, t.queries, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
+		err = pgx.BeginTxFunc(ctx, l.db, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
 			func(tx pgx.Tx) error { return read(tx) })
 	default:
-		err = read(t.queries)
+		err = read(l.db)
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == queryCanceled && !in.Complete {
 		return nil, txn.Errorf(errcode.DeadlineExceeded,
 			"the database has canceled the list, which may take at most %v; use a simpler filter or one that has an index, "+
-				"or try again when the database is less busy", t.cfg.ListTimeout).With(errdetail.Field, "filter")
+				"or try again when the database is less busy", l.timeout).With(errdetail.Field, "filter")
 	}
 	if err != nil {
 		return nil, listError(in, err)
 	}
 	page.MissingSQLIndex, page.Count = missing, count
-	page.Next, err = sealToken(t.log.Load(), in.Caller, page.Next)
+	page.Next, err = sealToken(l.binding.log.Load(), in.Caller, page.Next)
 	return page, err
 }
 
 // plan compiles a list, and rejects it if it needs an index, unless in.Slow is set. In that case, missing is the
 // statement that creates the index.
-func (t *table) plan(ctx context.Context, target *Target, in ListRequest) (q *listQuery, missing string, err error) {
+func (l *lister) plan(ctx context.Context, t *table, in ListRequest) (q *listQuery, missing string, err error) {
 	if q, err = t.query(in); err != nil {
 		return nil, "", err
 	}
-	if missing, err = target.scans.missing(ctx, target.queries, q); err != nil {
+	if missing, err = l.scans.missing(ctx, l.db, q); err != nil {
 		return nil, "", listError(in, err)
 	}
 	if missing != "" && !in.Slow {
@@ -91,16 +110,16 @@ func (t *table) plan(ctx context.Context, target *Target, in ListRequest) (q *li
 }
 
 // preamble returns the settings and checks that must precede the query in its transaction.
-func (q *listQuery) preamble(target *Target, in ListRequest) *pgx.Batch {
+func (l *lister) preamble(q *listQuery, in ListRequest) *pgx.Batch {
 	work := &pgx.Batch{}
 	work.Queue(standardSettings)
 	if !in.Complete { // a job counts all rows, however long that takes
-		work.Queue(listLimits, strconv.FormatInt(target.cfg.ListTimeout.Milliseconds(), 10))
+		work.Queue(listLimits, strconv.FormatInt(l.timeout.Milliseconds(), 10))
 	}
 	if slices.ContainsFunc(q.mapping.Columns, func(c storage.Column) bool { return c.Type == citext }) {
 		work.Queue(findCitext)
 	}
-	target.queueCheck(work)
+	l.binding.queueCheck(work, l.own)
 	q.queueComplete(work)
 	return work
 }

@@ -236,7 +236,7 @@ func TestListInstances(t *testing.T) {
 func fillThings(t *testing.T, target *Target, dsn string, columns map[string]string) {
 	t.Helper()
 	var names, values []string
-	for _, c := range target.tables["thing"].mapping.Columns {
+	for _, c := range target.releases.own.tables["thing"].mapping.Columns {
 		value := columns[c.Name]
 		if value == "" && c.NotNull {
 			value = map[string]string{"jsonb": "'[]'", "text": "'0'", "bytea": "''"}[c.Type]

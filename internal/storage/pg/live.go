@@ -22,8 +22,8 @@ const (
 
 // Selection parses the filter and the sort order of a live list, and checks that the caller may use them. It does not
 // access the database.
-func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
-	tbl, err := t.tableOf(in.Concern)
+func (l *lister) Selection(in ListRequest) (s pgtype.Selection, err error) {
+	tbl, err := l.own.tableOf(in.Concern)
 	if err != nil {
 		return s, err
 	}
@@ -53,29 +53,29 @@ func (t *Target) Selection(in ListRequest) (s pgtype.Selection, err error) {
 // The instances come in the order of s.Sorter, except for rejected changes. These come first, and supersede their rows.
 // The database cannot filter them, so each also receives those that do not belong to the list. For an end user, the
 // instances are not masked, and may include invisible ones.
-func (t *Target) Scan(
+func (l *lister) Scan(
 	ctx context.Context, in ListRequest, s pgtype.Selection, each func(key string, instance *rkcyv1.Instance, rejected bool) bool,
 ) (at sink.Position, err error) {
-	tbl, err := t.tableOf(in.Concern)
+	tbl, err := l.own.tableOf(in.Concern)
 	if err != nil {
 		return at, err
 	}
-	in.bytewise, err = t.collations.check(ctx, t.queries, tbl, s)
+	in.bytewise, err = l.collations.check(ctx, l.db, tbl, s)
 	if err != nil {
 		return at, listError(in, err)
 	}
-	q, _, err := tbl.plan(ctx, t, in)
+	q, _, err := l.plan(ctx, tbl, in)
 	if err != nil {
 		return at, err
 	}
 	var rejected map[string]*rkcyv1.Instance
-	work := q.preamble(t, in)
+	work := l.preamble(q, in)
 	work.Queue(selectFrontier).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber, &at.Frontier) })
 	work.Queue(selectAllRejected, in.Concern).Query(func(rows pgx.Rows) (err error) {
 		rejected, err = collectRejected(rows)
 		return err
 	})
-	err = pgx.BeginTxFunc(ctx, t.queries, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+	err = pgx.BeginTxFunc(ctx, l.db, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		page, err := q.read(ctx, tx, work)
 		if err != nil {
 			return err

@@ -22,27 +22,37 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// loader makes the reads that transactions wait for. It limits their duration, and fails them at once while the database
+// is not responding.
+type loader struct {
+	conns    pools
+	binding  *binding
+	releases *releases
+	timeout  time.Duration
+	breaker  breaker
+}
+
 // Load reads the instances of one Concern with the given keys, omitting keys that do not exist. It
 // returns within LoadTimeout. Errors are of type *txn.Error: errcode.Unavailable if the database is
 // unavailable, errcode.Unimplemented if the Concern has no mapping, and errcode.Internal if the
 // tables or rows do not match the mapping. If only some rows are unreadable, Load returns the other
 // instances and the errors.Join of one error per row, each with the detail errdetail.Key.
-func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
-	return t.LoadWithDeleted(ctx, concern, keys, nil)
+func (l *loader) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	return l.LoadWithDeleted(ctx, concern, keys, nil)
 }
 
 // LoadWithDeleted implements processor.Loader.
-func (t *Target) LoadWithDeleted(
+func (l *loader) LoadWithDeleted(
 	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
-	if tbl := t.tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.canHave) {
+	if tbl := l.releases.own.tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.canHave) {
 		return map[string]*rkcyv1.Instance{}, nil
 	}
 	var found map[string]*rkcyv1.Instance
 	var unreadable []error
-	err := guardedTable(ctx, t, concern, func(ctx context.Context, t *Target, tbl *table) (err error) {
+	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *tableSet, tbl *table) (err error) {
 		ask := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !tbl.canHave(key) })
-		found, unreadable, err = t.read(ctx, tbl, ask, deleted)
+		found, unreadable, err = l.read(ctx, set, tbl, ask, deleted)
 		return err
 	})
 	if err != nil {
@@ -57,70 +67,58 @@ func (t *table) canHave(key string) bool {
 	return ok
 }
 
-// tableOf returns the table of a Concern, or an error with errcode.Unimplemented if it has no mapping.
-func (t *Target) tableOf(concern string) (*table, error) {
-	tbl := t.tables[concern]
-	switch {
-	case tbl != nil:
-		return tbl, nil
-	case t.conflicts[concern] != nil: // accepted work must wait for the other release
-		return nil, txn.Errorf(errcode.Unavailable, "%w", t.conflicts[concern])
-	}
-	return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q, neither in this program nor among %w", concern, errModels)
-}
-
-// guardedTable combines guarded and withReleases for a read of one Concern.
-func guardedTable(ctx context.Context, t *Target, concern string, read func(context.Context, *Target, *table) error) error {
-	return t.guarded(ctx, concern, func(ctx context.Context) error {
-		return withReleases(ctx, t, func(t *Target) error {
-			tbl, err := t.tableOf(concern)
+// guardedTable combines guarded and releases.with for a read of one Concern.
+func (l *loader) guardedTable(ctx context.Context, concern string, read func(context.Context, *tableSet, *table) error) error {
+	return l.guarded(ctx, concern, func(ctx context.Context) error {
+		return l.releases.with(ctx, func(set *tableSet) error {
+			tbl, err := set.tableOf(concern)
 			if err != nil {
 				return err
 			}
-			return read(ctx, t, tbl)
+			return read(ctx, set, tbl)
 		})
 	})
 }
 
 // guarded runs a read under LoadTimeout and the circuit breaker, and converts its error to a
 // *txn.Error. The name argument identifies the data in error messages.
-func (t *Target) guarded(ctx context.Context, name string, read func(context.Context) error) error {
-	if !t.breaker.enter() {
+func (l *loader) guarded(ctx context.Context, name string, read func(context.Context) error) error {
+	if !l.breaker.enter() {
 		return txn.Errorf(errcode.Unavailable, "the database is not responding; try again later")
 	}
 	caller := ctx
 	until, ok := caller.Deadline()
-	hurried := ok && time.Until(until) < t.cfg.LoadTimeout/2
-	ctx, cancel := context.WithTimeout(ctx, t.cfg.LoadTimeout)
+	hurried := ok && time.Until(until) < l.timeout/2
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
 	err := read(ctx)
 	if err != nil && ctx.Err() == nil && again(err) {
 		// The database may have restarted since the connection was opened, or a migration may have
 		// invalidated its prepared statement. Retry once on a new connection.
-		t.reconnect()
+		l.conns.reconnect()
 		err = read(ctx)
 	}
 	if err == nil {
-		t.breaker.leave(answered)
+		l.breaker.leave(answered)
 		return nil
 	}
 	if e, ok := errors.AsType[*txn.Error](err); ok { // a row could not be decoded, or the position is wrong
-		t.breaker.leave(answered)
+		l.breaker.leave(answered)
 		return e
 	}
 	switch {
 	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
-		t.breaker.leave(unknown)
+		l.breaker.leave(unknown)
 	case classify(err) == classUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
 		// The pool's other connections may be dead too, so close them. After a failover, new
 		// connections can reach the new primary. A reset also discards connections that are being opened,
 		// so skip it if the read seems to have waited for one. Otherwise, no slow connection would survive.
-		if connecting := ctx.Err() != nil && t.pool.Stat().ConstructingConns() > 0; !connecting {
-			t.reconnect()
+		if connecting := ctx.Err() != nil && l.conns.pool.Stat().ConstructingConns() > 0; !connecting {
+			l.conns.reconnect()
 		}
-		t.breaker.leave(silent)
+		l.breaker.leave(silent)
 	default:
-		t.breaker.leave(answered)
+		l.breaker.leave(answered)
 	}
 	return loadError(name, err)
 }
@@ -155,8 +153,8 @@ func (e scanError) Unwrap() error { return e.error }
 //
 // It makes one round trip. If an instance spans several tables, it uses a snapshot, because a writer may commit between
 // two statements. Otherwise it is enough to read rejected changes first: a row read afterward is at least as recent.
-func (t *Target) read(
-	ctx context.Context, tbl *table, keys []string, deleted record.DeletedVersions,
+func (l *loader) read(
+	ctx context.Context, set *tableSet, tbl *table, keys []string, deleted record.DeletedVersions,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	found := map[string]*loaded{}
 	var rejected map[string]*rkcyv1.Instance
@@ -164,7 +162,7 @@ func (t *Target) read(
 	if tbl.several() {
 		work.Queue(beginRead)
 	}
-	t.queueCheck(work)
+	l.binding.queueCheck(work, set)
 	tbl.queueComplete(work)
 	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
 		rejected, err = collectRejected(rows)
@@ -178,9 +176,9 @@ func (t *Target) read(
 		work.Queue("COMMIT")
 	}
 	// The pool closes the connection if it is released with an open transaction.
-	err = t.pool.SendBatch(ctx, work).Close()
+	err = l.conns.pool.SendBatch(ctx, work).Close()
 	if _, ok := errors.AsType[scanError](err); ok {
-		return tbl.bisect(ctx, t, keys, deleted, err)
+		return l.bisect(ctx, set, tbl, keys, deleted, err)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -213,15 +211,15 @@ func (t *table) assemble(
 }
 
 // bisect isolates the keys whose rows caused a scanError, and reads the others.
-func (t *table) bisect(
-	ctx context.Context, target *Target, keys []string, deleted record.DeletedVersions, cause error,
+func (l *loader) bisect(
+	ctx context.Context, set *tableSet, t *table, keys []string, deleted record.DeletedVersions, cause error,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {
 		return out, []error{t.errUnreadable(keys[0], cause)}, nil
 	}
 	for half := range slices.Chunk(keys, (len(keys)+1)/2) {
-		found, more, err := target.read(ctx, t, half, deleted)
+		found, more, err := l.read(ctx, set, t, half, deleted)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -35,15 +35,15 @@ ORDER BY 2, 3, 1`
 //
 // The order is cached, as are the foreign keys that table.referrers returns. If reload is true, both are
 // read from the catalog again.
-func (t *Target) writeOrder(ctx context.Context, db querier, reload bool) ([]string, error) {
-	if order := t.order.Load(); order != nil && !reload {
+func (s *tableSet) writeOrder(ctx context.Context, db querier, reload bool) ([]string, error) {
+	if order := s.order.Load(); order != nil && !reload {
 		return *order, nil
 	}
-	keys, err := foreignKeysTo(ctx, db, t.cfg.Mappings)
+	keys, err := foreignKeysTo(ctx, db, s.mappings)
 	if err != nil {
 		return nil, err
 	}
-	if err := findMerged(ctx, db, t.tables); err != nil {
+	if err := findMerged(ctx, db, s.tables); err != nil {
 		return nil, err
 	}
 	parents, referrers := map[string][]string{}, map[string][]foreignKey{}
@@ -53,7 +53,7 @@ func (t *Target) writeOrder(ctx context.Context, db querier, reload bool) ([]str
 			referrers[k.parent] = append(referrers[k.parent], k)
 		}
 	}
-	for name, table := range t.tables {
+	for name, table := range s.tables {
 		table.foreignKeys.Store(new(referrers[name]))
 	}
 	var order []string
@@ -68,8 +68,8 @@ func (t *Target) writeOrder(ctx context.Context, db querier, reload bool) ([]str
 			}
 		}
 	}
-	visit(slices.Sorted(maps.Keys(t.tables)))
-	t.order.Store(&order)
+	visit(slices.Sorted(maps.Keys(s.tables)))
+	s.order.Store(&order)
 	return order, nil
 }
 

@@ -88,14 +88,14 @@ func queueOutcomes(work *pgx.Batch, batches []sink.Batch) error {
 // LoadKeys returns the idempotency records of the given keys, omitting records older than the
 // window. It also returns the start of the window according to the database's clock. It returns the
 // same errors as Load.
-func (t *Target) LoadKeys(
+func (l *loader) LoadKeys(
 	ctx context.Context, keys []string, window time.Duration,
 ) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
 	terms, hashes := idempotency.Probe(keys)
-	err = t.guarded(ctx, outcomeTable, func(ctx context.Context) error {
+	err = l.guarded(ctx, outcomeTable, func(ctx context.Context) error {
 		search := idempotency.NewSearch(keys...)
 		work := &pgx.Batch{}
-		t.queueCheck(work)
+		l.binding.queueCheck(work, l.releases.own)
 		work.Queue(beginKeys, window).QueryRow(func(row pgx.Row) error { return row.Scan(&since, nil, nil) })
 		work.Queue(selectKeys, terms, hashes, window).Query(func(rows pgx.Rows) error {
 			var records []byte
@@ -112,7 +112,7 @@ func (t *Target) LoadKeys(
 			return err
 		})
 		found = search.Found
-		return t.pool.SendBatch(ctx, work).Close()
+		return l.conns.pool.SendBatch(ctx, work).Close()
 	})
 	if err != nil {
 		return nil, time.Time{}, err
@@ -131,7 +131,7 @@ func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int3
 	}
 	defer t.keyScans.Release(1)
 	work := &pgx.Batch{}
-	t.queueCheck(work)
+	t.binding.queueCheck(work, t.releases.own)
 	work.Queue(scanKeys, int64(generation), partition).Query(func(rows pgx.Rows) error {
 		var terms []int64
 		_, err := pgx.ForEachRow(rows, []any{&terms}, func() error {

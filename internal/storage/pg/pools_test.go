@@ -80,7 +80,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		text string
 	}{{false, errcode.DeadlineExceeded, "50ms"}, {true, errcode.Unavailable, queryCanceled}} { // a live list must resume
 		// This list prepares the statements. Otherwise that would wait for the lock, before the timeout is set.
-		target.cfg.ListTimeout = time.Minute
+		target.lister.timeout = time.Minute
 		if err := runList(ctx, target, c.live, time.Minute); err != nil {
 			t.Fatal(err)
 		}
@@ -88,7 +88,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		if err := target.queries.QueryRow(ctx, "SHOW statement_timeout").Scan(&left); left != "0" {
 			t.Errorf("the connection keeps the timeout %q after the list (%v)", left, err)
 		}
-		target.cfg.ListTimeout = 50 * time.Millisecond
+		target.lister.timeout = 50 * time.Millisecond
 		err := target.transact(ctx, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, "LOCK TABLE thing"); err != nil {
 				return err

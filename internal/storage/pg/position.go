@@ -11,8 +11,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 const (
@@ -116,39 +114,4 @@ func queuePosition(work *pgx.Batch, u *sink.Update) {
 		offsets, numbers = append(offsets, to.Applied[p].Next), append(numbers, to.Applied[p].Number)
 	}
 	work.Queue(upsertAppliedOffsets, concerns, generations, partitions, offsets, numbers)
-}
-
-// Bind makes all later reads fail with errcode.Unavailable if the database belongs to another
-// log, or has diverged from this one.
-func (t *Target) Bind(log sink.Log) { t.log.Store(&log) }
-
-// Require implements processor.Loader.
-func (t *Target) Require(cutNumber uint64) {
-	for have := t.required.Load(); cutNumber > have && !t.required.CompareAndSwap(have, cutNumber); have = t.required.Load() {
-	}
-}
-
-// queueCheck adds a statement that fails if the database cannot be used with the log passed to Target.Bind, or has
-// not reached the cut number passed to Target.Require; see also checkNumber. It must precede the reads that it protects, in the same
-// batch or transaction. Those reads then run on the same server, and see a state that is at least as recent.
-func (t *Target) queueCheck(work *pgx.Batch) {
-	log, required := t.log.Load(), t.required.Load()
-	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
-		var p sink.Position
-		var number int64
-		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number); err != nil {
-			return err
-		}
-		if log != nil {
-			if err := p.Check(*log); err != nil {
-				return txn.Errorf(errcode.Unavailable, "the database cannot be used: %w", err)
-			}
-		}
-		if p.CutNumber < required {
-			return txn.Errorf(errcode.Unavailable,
-				"the database is behind the log, probably because it was restored or a standby was promoted; "+
-					"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
-		}
-		return checkNumber(t, number)
-	})
 }

@@ -250,7 +250,7 @@ func TestBlackHole(t *testing.T) {
 	if err := load(); err != nil {
 		t.Fatal(err)
 	}
-	target.cfg.LoadTimeout = 200 * time.Millisecond
+	target.loader.timeout = 200 * time.Millisecond
 	if err := server.Pause(); err != nil {
 		t.Fatal(err)
 	}
@@ -269,7 +269,7 @@ func TestBlackHole(t *testing.T) {
 	if err := load(); err == nil {
 		t.Error("a read before the pause was over")
 	}
-	target.cfg.LoadTimeout = time.Minute
+	target.loader.timeout = time.Minute
 	now = now.Add(2 * time.Hour)
 	for range 2 {
 		if err := load(); err != nil {

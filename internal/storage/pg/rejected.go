@@ -66,7 +66,7 @@ func (r rejection) storableReason() string {
 
 // sift writes changes in an open transaction, except for those whose rows the database rejects. It
 // stores these in the table of rejected rows, and returns them.
-func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([]rejection, error) {
+func (s *tableSet) sift(ctx context.Context, db querier, changes []batchChange) ([]rejection, error) {
 	rows, err := db.Query(ctx, rejectedKeys)
 	if err != nil {
 		return nil, err
@@ -80,22 +80,22 @@ func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([
 		return nil, err
 	}
 	isKnown := func(l batchChange) bool { return known[[2]string{l.partition.Concern, l.change.GetKey()}] }
-	if err := t.combineRejected(ctx, db, changes, isKnown); err != nil {
+	if err := s.combineRejected(ctx, db, changes, isKnown); err != nil {
 		return nil, err
 	}
-	if err := t.allowReplay(ctx, db, changes); err != nil {
+	if err := allowReplay(ctx, db, changes); err != nil {
 		return nil, err
 	}
 	// Bisect the previously rejected instances as a separate group. They are likely to fail again, and
 	// bisecting all rows to find them would slow down every update.
 	again := slices.DeleteFunc(slices.Clone(changes), func(l batchChange) bool { return !isKnown(l) })
-	rejected, err := (&sieve{target: t, db: db}).sift(ctx, slices.DeleteFunc(slices.Clone(changes), isKnown), again)
+	rejected, err := (&sieve{set: s, db: db}).sift(ctx, slices.DeleteFunc(slices.Clone(changes), isKnown), again)
 	if err != nil {
 		return nil, err
 	}
 	total := len(known) - len(again) + len(rejected)
 	if total > max(maxRejected, len(known)) {
-		return nil, tooManyRejected(t.tables, rejected)
+		return nil, tooManyRejected(s.tables, rejected)
 	}
 	for i := range rejected {
 		rejected[i].known = isKnown(rejected[i].batchChange)
@@ -105,7 +105,7 @@ func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([
 
 // combineRejected combines each of changes, in place, with the rejected change of its instance. Otherwise it would
 // overwrite a row that a rejected change has failed to delete, or that has prevented an insertion.
-func (t *Target) combineRejected(ctx context.Context, db querier, changes []batchChange, isRejected func(batchChange) bool) error {
+func (s *tableSet) combineRejected(ctx context.Context, db querier, changes []batchChange, isRejected func(batchChange) bool) error {
 	work := &pgx.Batch{}
 	for i, l := range changes {
 		if !isRejected(l) {
@@ -114,7 +114,7 @@ func (t *Target) combineRejected(ctx context.Context, db querier, changes []batc
 		work.Queue(lockChange, l.partition.Concern, l.change.GetKey()).Query(func(rows pgx.Rows) error {
 			return forEachChange(rows, func(earlier *rkcyv1.Change) error {
 				changes[i].change = combined(earlier, l.change)
-				changes[i].op = t.tables[l.partition.Concern].operationOf(changes[i].change)
+				changes[i].op = s.tables[l.partition.Concern].operationOf(changes[i].change)
 				return nil
 			})
 		})
@@ -203,8 +203,8 @@ func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 
 // RetryRejected implements sink.Target.
 func (t *Target) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
-	if err := writeRows(ctx, t, func(t *Target) error {
-		return t.transact(ctx, func(tx pgx.Tx) error { return t.retry(ctx, tx) })
+	if err := t.releases.write(ctx, func(set *tableSet) error {
+		return t.transact(ctx, func(tx pgx.Tx) error { return set.retry(ctx, tx) })
 	}); err != nil {
 		return nil, applyError(err)
 	}
@@ -213,14 +213,14 @@ func (t *Target) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) 
 
 // retry writes the rejected changes that the database now accepts, and records the current reasons
 // for the others.
-func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
+func (s *tableSet) retry(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
 		return err
 	}
 	if _, err := tx.Exec(ctx, "SELECT pg_advisory_xact_lock($1)", int64(retryLock)); err != nil {
 		return err
 	}
-	rows, err := tx.Query(ctx, lockRejected, slices.Collect(maps.Keys(t.tables)))
+	rows, err := tx.Query(ctx, lockRejected, slices.Collect(maps.Keys(s.tables)))
 	if err != nil {
 		return err
 	}
@@ -241,25 +241,25 @@ func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	work := &pgx.Batch{}
-	queueCheckNumber(t, work)
+	s.queueCheckNumber(work)
 	if err := tx.SendBatch(ctx, work).Close(); err != nil || len(all) == 0 {
 		return err
 	}
-	order, err := t.writeOrder(ctx, tx, true) // the remedy may have changed the foreign keys
+	order, err := s.writeOrder(ctx, tx, true) // the remedy may have changed the foreign keys
 	if err != nil {
 		return err
 	}
-	changes, err := t.lastChanges(all, order)
+	changes, err := s.lastChanges(all, order)
 	if err != nil {
 		return err
 	}
-	if err := t.allowReplay(ctx, tx, changes); err != nil {
+	if err := allowReplay(ctx, tx, changes); err != nil {
 		return err
 	}
 	if _, err := tx.Exec(ctx, deferConstraints); err != nil {
 		return err
 	}
-	rejected, err := (&sieve{target: t, db: tx}).sift(ctx, changes)
+	rejected, err := (&sieve{set: s, db: tx}).sift(ctx, changes)
 	if err != nil {
 		return err
 	}

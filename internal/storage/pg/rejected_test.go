@@ -110,7 +110,7 @@ func TestRetryWaitsForAnotherRetry(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = first.Rollback(context.WithoutCancel(ctx)) }()
-	if err := target.retry(ctx, first); err != nil {
+	if err := target.releases.own.retry(ctx, first); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := first.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = 0"); err != nil {
@@ -190,7 +190,7 @@ func TestConcernsAreWrittenInForeignKeyOrder(t *testing.T) {
 			} {
 				u := update(uint64(from), c.child, step.child...) //nolint:gosec // an index is not negative
 				u.Batches = append(u.Batches, batch(c.parent, step.parent...))
-				if err := target.apply(t.Context(), &u, false); err != nil {
+				if err := target.apply(t.Context(), target.releases.own, &u, false); err != nil {
 					t.Fatalf("update %d: %v", from, err)
 				}
 				wantRows(t, target, step.want, step.want)

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -38,54 +41,28 @@ FROM unnest($1::text[], $2::bytea[]) AS u(concern, model) ON CONFLICT (concern, 
 // errModels is wrapped by errors that reading the recorded models again may resolve.
 var errModels = errors.New("the models that releases have recorded in table " + modelTable)
 
-// releases is what a database says about the releases that have used it.
+// releases keeps a program's tables in step with the models in the database. It is safe for concurrent use.
 type releases struct {
-	number int64
-	// models lists the models of each Concern, from the latest to the earliest. It omits the program's own, and own
-	// holds the Concerns for which those are recorded.
-	models map[string][]*model
-	own    map[string]bool
-	// columns holds the existing columns, by quoted table name.
-	columns map[string][]string
+	db *pgxpool.Pool
+	// own holds the tables as the program defines them, and ownModels returns their encoded models, by Concern.
+	own       *tableSet
+	ownModels func() (map[string][]byte, error)
+	// extended adds the fields and Concerns of other releases to own. Concurrent refreshes can leave an outdated set
+	// here. That is harmless, because each use checks the set's number.
+	extended atomic.Pointer[tableSet]
+	// recorded is true once this process has recorded its models.
+	recorded atomic.Bool
 }
 
-func readReleases(ctx context.Context, t *Target) (*releases, error) {
-	r := &releases{models: map[string][]*model{}, own: map[string]bool{}, columns: map[string][]string{}}
-	own, err := t.ownModels()
-	if err != nil {
-		return nil, err
+func newReleases(db *pgxpool.Pool, mappings []storage.Mapping) *releases {
+	r := &releases{db: db, own: newTableSet(nil)}
+	r.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(mappings) })
+	for _, m := range mappings {
+		r.own.add(m, nil)
 	}
-	rows, err := t.pool.Query(ctx, selectModels)
-	if err != nil {
-		return nil, err
-	}
-	var raw []byte
-	var number int64
-	tables := t.cfg.tableNames()
-	if _, err := pgx.ForEachRow(rows, []any{&raw, &number}, func() error {
-		m, err := decodeModel(raw)
-		if err != nil {
-			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", sink.ErrPermanent, modelTable, err)
-		}
-		r.number = max(r.number, number)
-		if slices.Equal(raw, own[m.Concern]) {
-			r.own[m.Concern] = true
-		} else {
-			r.models[m.Concern], tables = append(r.models[m.Concern], m), append(tables, m.tableName())
-		}
-		return nil
-	}); err != nil || len(r.models) == 0 {
-		return r, err
-	}
-	if rows, err = t.pool.Query(ctx, readColumns, slices.Compact(slices.Sorted(slices.Values(tables)))); err != nil {
-		return nil, err
-	}
-	var table, column string
-	_, err = pgx.ForEachRow(rows, []any{&table, &column, nil, nil, nil}, func() error {
-		r.columns[table] = append(r.columns[table], column)
-		return nil
-	})
-	return r, err
+	// Open does not connect, so assume that no model is recorded. If one is, the first use fails its check, and reads them.
+	r.extended.Store(&tableSet{mappings: mappings, tables: r.own.tables, basis: &recordedModels{}})
+	return r
 }
 
 // encodeModels returns the stored form of each mapping's model, by Concern.
@@ -100,90 +77,170 @@ func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err err
 	return models, nil
 }
 
-// refreshReleases reads the recorded models, and replaces t.extended.
-func refreshReleases(ctx context.Context, t *Target) (*Target, error) {
-	r, err := readReleases(ctx, t)
+// recordedModels is what a database has said, at one time, about the releases that have used it.
+type recordedModels struct {
+	// number is that of the latest model, or 0 if there is none.
+	number int64
+	// others lists the models of other releases by Concern, from the latest to the earliest.
+	others map[string][]*model
+	// own is the set of Concerns for which the program's own model is recorded.
+	own map[string]bool
+	// columns holds the existing columns, by quoted table name. It is empty if others is.
+	columns map[string][]string
+}
+
+// read reads the recorded models.
+func (r *releases) read(ctx context.Context) (*recordedModels, error) {
+	own, err := r.ownModels()
 	if err != nil {
 		return nil, err
 	}
-	mappings, used := slices.Clone(t.cfg.Mappings), t.cfg.tableNames()
-	for _, concern := range slices.Sorted(maps.Keys(r.models)) {
-		latest := r.models[concern][0]
-		if name := latest.tableName(); t.tables[concern] == nil && r.columns[name] != nil && !slices.Contains(used, name) {
-			mappings, used = append(mappings, emptyMapping(latest)), append(used, name)
-		}
+	rows, err := r.db.Query(ctx, selectModels)
+	if err != nil {
+		return nil, err
 	}
-	next := &Target{database: t.database, cfg: t.cfg, tables: map[string]*table{}, releases: r, conflicts: map[string]error{}}
-	next.cfg.Mappings = nil
-	for _, m := range mappings {
-		e, err := extend(modelOf(m), r.models[m.Concern], func(column string) bool { return slices.Contains(r.columns[nameOf(m)], column) })
+	found := &recordedModels{others: map[string][]*model{}, own: map[string]bool{}, columns: map[string][]string{}}
+	tables := tableNames(r.own.mappings)
+	var raw []byte
+	var number int64
+	_, err = pgx.ForEachRow(rows, []any{&raw, &number}, func() error {
+		m, err := decodeModel(raw)
+		if err != nil { // skipping the model would silently drop its fields
+			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", sink.ErrPermanent, modelTable, err)
+		}
+		found.number = max(found.number, number)
+		// The encoding is deterministic, so releases that agree on a Concern share its model.
+		if slices.Equal(raw, own[m.Concern]) {
+			found.own[m.Concern] = true
+			return nil
+		}
+		found.others[m.Concern] = append(found.others[m.Concern], m)
+		tables = append(tables, m.tableName())
+		return nil
+	})
+	if err != nil || len(found.others) == 0 {
+		return found, err
+	}
+	// Models are never deleted, so one may name columns and tables that a migration has since dropped.
+	slices.Sort(tables)
+	rows, err = r.db.Query(ctx, readColumns, slices.Compact(tables))
+	if err != nil {
+		return nil, err
+	}
+	var table, column string
+	_, err = pgx.ForEachRow(rows, []any{&table, &column, nil, nil, nil}, func() error {
+		found.columns[table] = append(found.columns[table], column)
+		return nil
+	})
+	return found, err
+}
+
+// refresh reads the recorded models, and replaces r.extended.
+func (r *releases) refresh(ctx context.Context) (*tableSet, error) {
+	found, err := r.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	set := newTableSet(found)
+	for _, m := range slices.Concat(r.own.mappings, r.otherConcerns(found)) {
+		exists := func(column string) bool { return slices.Contains(found.columns[nameOf(m)], column) }
+		e, err := extend(modelOf(m), found.others[m.Concern], exists)
 		switch {
 		case err != nil:
-			next.conflicts[m.Concern] = fmt.Errorf("this program cannot store %s, according to %w: %w", m.Concern, errModels, err)
+			// Only the calls that need this Concern fail. The other Concerns can still be loaded.
+			set.conflicts[m.Concern] = fmt.Errorf("this program cannot store %s, according to %w: %w", m.Concern, errModels, err)
 			continue
 		case len(e.fields) > 0:
 			m = e.mapping(m)
 		default:
-			e = nil
+			e = nil // nothing is added, so the program's own encoding suffices
 		}
-		if len(m.KeyColumns()) > 0 { // otherwise a migration has changed the table of another release's Concern
-			next.cfg.Mappings, next.tables[m.Concern] = append(next.cfg.Mappings, m), newTable(m)
-			next.tables[m.Concern].extension = e
+		// Another release's Concern has no key if a migration has dropped or renamed that column. No statement could
+		// then address its rows.
+		if len(m.KeyColumns()) > 0 {
+			set.add(m, e)
 		}
 	}
-	t.extended.Store(next)
-	return next, nil
+	r.extended.Store(set)
+	return set, nil
 }
 
-// withReleases calls fn with the Target that also stores the fields and Concerns of other releases. If fn fails because
-// that Target is outdated, it is called again with a new one. t must be the result of Open.
-func withReleases(ctx context.Context, t *Target, fn func(*Target) error) error {
-	current := t.extended.Load()
-	for n := 0; ; n++ {
-		err := fn(current)
-		if err == nil || n == maxRefreshes || !errors.Is(err, errModels) && classify(err) != classSchema {
+// otherConcerns returns empty mappings for the Concerns that only other releases define. After a rollback, the log
+// may still have their changes, and a storage worker cannot skip a part of a transaction.
+func (r *releases) otherConcerns(found *recordedModels) (mappings []storage.Mapping) {
+	used := tableNames(r.own.mappings)
+	for _, concern := range slices.Sorted(maps.Keys(found.others)) {
+		latest := found.others[concern][0]
+		table := latest.tableName()
+		defined := r.own.tables[concern] != nil
+		dropped := found.columns[table] == nil
+		taken := slices.Contains(used, table) // for example, because the Concern was renamed and has kept its table
+		if defined || dropped || taken {
+			continue
+		}
+		mappings = append(mappings, emptyMapping(latest))
+		used = append(used, table)
+	}
+	return mappings
+}
+
+// with calls fn with the extended tables. If fn fails because they are outdated, it is called again with new ones.
+func (r *releases) with(ctx context.Context, fn func(*tableSet) error) error {
+	set := r.extended.Load()
+	for refreshes := 0; ; refreshes++ {
+		err := fn(set)
+		if err == nil || refreshes == maxRefreshes {
 			return err
 		}
-		next, readErr := refreshReleases(ctx, t)
-		if readErr != nil && errors.Is(err, errModels) {
+		blamesModels := errors.Is(err, errModels)
+		// A migration can drop another release's column without recording a model. Only the failing statement shows that.
+		blamesSchema := classify(err) == classSchema
+		if !blamesModels && !blamesSchema {
+			return err
+		}
+		next, readErr := r.refresh(ctx)
+		switch {
+		case readErr != nil && blamesModels:
+			// err may call a Concern or a field unknown, which is permanent, although the unread models define it.
 			return readErr
+		case readErr != nil:
+			return err // it says what is wrong with the schema, which may be why the read has failed too
 		}
-		if readErr != nil || next.releases.number == current.releases.number &&
-			maps.EqualFunc(next.releases.columns, current.releases.columns, slices.Equal) {
+		sameModels := next.basis.number == set.basis.number
+		sameColumns := maps.EqualFunc(next.basis.columns, set.basis.columns, slices.Equal)
+		if sameModels && sameColumns { // fn would fail in the same way
 			return err
 		}
-		current = next
+		set = next
 	}
 }
 
-// checkNumber returns an error if the table of models has changed since t read it.
-func checkNumber(t *Target, number int64) error {
-	if t.releases == nil || t.releases.number == number {
-		return nil
-	}
-	return txn.Errorf(errcode.Unavailable, "%w have changed; try again", errModels)
-}
-
-// queueCheckNumber adds a statement that fails like checkNumber.
-func queueCheckNumber(t *Target, work *pgx.Batch) {
-	work.Queue("SELECT " + modelNumber).QueryRow(func(row pgx.Row) error {
-		var number int64
-		if err := row.Scan(&number); err != nil {
-			return err
+// write is like with for a function that writes rows. It first records the program's models, so that no other release
+// can load a row without knowing its columns.
+func (r *releases) write(ctx context.Context, fn func(*tableSet) error) error {
+	err := r.with(ctx, func(*tableSet) error {
+		if err := r.ensureRecorded(ctx); err != nil {
+			return applyError(err)
 		}
-		return checkNumber(t, number)
+		return fn(r.extended.Load()) // recording changes the number, which outdates the argument
 	})
+	// The program may have started before its migration. Other programs have then ignored its fields, for lack of their
+	// columns, and will look again only if the models are recorded again.
+	if classify(err) == classSchema {
+		r.recorded.Store(false)
+	}
+	return err
 }
 
-// checkReleases returns an error if the program cannot store one of its Concerns next to the other releases.
-func checkReleases(ctx context.Context, t *Target) error {
-	extended, err := refreshReleases(ctx, t)
+// check returns an error if the program cannot store one of its Concerns next to the other releases.
+func (r *releases) check(ctx context.Context) error {
+	set, err := r.refresh(ctx)
 	if err != nil {
 		return schemaError(err)
 	}
 	var errs []error
-	for _, m := range t.cfg.Mappings {
-		errs = append(errs, extended.conflicts[m.Concern])
+	for _, m := range r.own.mappings { // another release's Concern matters only once the log has a change of it
+		errs = append(errs, set.conflicts[m.Concern])
 	}
 	if err := errors.Join(errs...); err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w:\n%w", ErrUnsafeSchema, err)
@@ -191,139 +248,51 @@ func checkReleases(ctx context.Context, t *Target) error {
 	return nil
 }
 
-// ensureRecorded records the program's models, unless it has done so and they are still there. It must precede every write.
-func ensureRecorded(ctx context.Context, t *Target) error {
-	extended := t.extended.Load()
-	if t.recorded.Load() && !slices.ContainsFunc(t.cfg.Mappings, func(m storage.Mapping) bool {
-		return !extended.releases.own[m.Concern] && extended.conflicts[m.Concern] == nil
-	}) {
+// ensureRecorded records the program's models, unless it has done so and they are still there.
+func (r *releases) ensureRecorded(ctx context.Context) error {
+	set := r.extended.Load()
+	// A restored backup may lack them. A model with a conflict is never recorded, so it does not count as missing.
+	missing := slices.ContainsFunc(r.own.mappings, func(m storage.Mapping) bool {
+		return !set.basis.own[m.Concern] && set.conflicts[m.Concern] == nil
+	})
+	if r.recorded.Load() && !missing {
 		return nil
 	}
-	err := recordModels(ctx, t, nil)
-	t.recorded.Store(err == nil)
+	err := r.record(ctx, nil)
+	r.recorded.Store(err == nil)
 	return err
 }
 
-// recordModels records the program's models, except for those in skip and those that conflict with another release. Even a
-// model that is recorded already gets a new number, because other programs may have read it before its columns existed.
-func recordModels(ctx context.Context, t *Target, skip map[string][]string) error {
-	extended, err := refreshReleases(ctx, t)
+// record records the program's models, except for those of the Concerns in skip. Even a model that is recorded already
+// gets a new number, because other programs may have read it before its columns existed.
+func (r *releases) record(ctx context.Context, skip incompatibilities) error {
+	set, err := r.refresh(ctx)
 	if err != nil {
 		return err
 	}
-	own, err := t.ownModels()
+	own, err := r.ownModels()
 	if err != nil {
 		return err
 	}
 	var concerns []string
 	var models [][]byte
 	for concern, raw := range own {
-		if skip[concern] == nil && extended.conflicts[concern] == nil {
-			concerns, models = append(concerns, concern), append(models, raw)
+		// This program writes no row of a Concern with a conflict, and its model could stop the release that does.
+		if skip[concern] != nil || set.conflicts[concern] != nil {
+			continue
 		}
+		concerns = append(concerns, concern)
+		models = append(models, raw)
 	}
 	work := &pgx.Batch{}
 	work.Queue(beginWrite)
+	// Readers check only the highest number, so they would miss a lower one that committed later.
 	work.Queue("SELECT pg_advisory_xact_lock($1)", int64(modelLock))
 	work.Queue(upsertModels, concerns, models)
 	work.Queue("COMMIT")
-	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
+	if err := r.db.SendBatch(ctx, work).Close(); err != nil {
 		return err
 	}
-	_, err = refreshReleases(ctx, t)
+	_, err = r.refresh(ctx) // the new number has outdated this program's tables too
 	return err
-}
-
-// RecordModels tells the older programs that use the database how this one stores its Concerns. It returns the result of
-// Incompatibilities. Those Concerns are recorded only before the program's first write, because that stops the older programs.
-func RecordModels(ctx context.Context, t *Target) ([]string, error) {
-	reasons, err := incompatibilities(ctx, t)
-	if err == nil {
-		err = recordModels(ctx, t, reasons)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, Describe(err))
-	}
-	return slices.Sorted(slices.Values(slices.Concat(slices.Collect(maps.Values(reasons))...))), nil
-}
-
-// Incompatibilities returns the reasons why the previous release could not run next to this program, or after it. It
-// changes nothing, and needs no migration, but can check the values of a new column only once that exists.
-func Incompatibilities(ctx context.Context, t *Target) ([]string, error) {
-	reasons, err := incompatibilities(ctx, t)
-	if err != nil {
-		return nil, schemaError(err)
-	}
-	return slices.Sorted(slices.Values(slices.Concat(slices.Collect(maps.Values(reasons))...))), nil
-}
-
-// incompatibilities is like Incompatibilities, by Concern.
-func incompatibilities(ctx context.Context, t *Target) (map[string][]string, error) {
-	r, err := readReleases(ctx, t)
-	if err != nil || r.number == 0 {
-		return nil, err
-	}
-	reasons := map[string][]string{}
-	for _, m := range t.cfg.Mappings {
-		if r.own[m.Concern] {
-			continue
-		}
-		report := func(format string, args ...any) {
-			reasons[m.Concern] = append(reasons[m.Concern], m.Concern+": "+fmt.Sprintf(format, args...))
-		}
-		mine := modelOf(m)
-		previous := append(r.models[m.Concern], modelOf(emptyMapping(mine)))[0]
-		e, err := extend(previous, []*model{mine}, func(string) bool { return true })
-		if err != nil {
-			report("the previous release would stop, because %v", err)
-			continue
-		}
-		for _, c := range m.Columns {
-			if i := e.position(c.Name); i >= 0 && !fits(e.columns[i].Type, c.Type) {
-				report("the previous release cannot use column %s once its type is %s", c.Name, c.Type)
-			}
-		}
-		if previous.Columns == nil { // the Concern is new, so no older processor has cached an instance
-			continue
-		}
-		filled, err := filledColumns(ctx, t, m, e, len(previous.Columns), r.columns[nameOf(m)])
-		if err != nil {
-			return nil, err
-		}
-		for _, name := range filled {
-			report("column %s has values that the previous release has not loaded, and would overwrite; "+
-				"stop it, and wait until the tables are current, before you start this one", name)
-		}
-	}
-	return reasons, nil
-}
-
-// filledColumns returns the columns of e, from the given position on, in which a row differs from an unset field. have
-// lists the existing columns.
-func filledColumns(ctx context.Context, t *Target, m storage.Mapping, e *extension, from int, have []string) (names []string, err error) {
-	for _, f := range e.fields {
-		if len(f.at) != 1 || f.at[0] < from {
-			continue
-		}
-		c := e.columns[f.at[0]]
-		unset, err := f.codec.Encode(f.empty())
-		if err != nil {
-			return nil, err
-		}
-		if !slices.Contains(have, c.Name) {
-			continue
-		}
-		condition := quote(c.Name) + " IS NOT NULL"
-		if unset[0] != nil {
-			condition = readAs(c, quote(c.Name)) + " <> " + literal(c.Type, unset[0])
-		}
-		var filled bool
-		if err := t.pool.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+nameOf(m)+" WHERE "+condition+")").Scan(&filled); err != nil {
-			return nil, err
-		}
-		if filled {
-			names = append(names, c.Name)
-		}
-	}
-	return names, nil
 }

@@ -79,7 +79,7 @@ func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
 // allowReplay lets the changes that create an instance overwrite a row that the platform has written for the same
 // key. A database that has lost its position has such rows, and gets the whole log again. They are recognized by their
 // entries in the instance table. In a table that needs no entries, the write guard admits no other rows.
-func (t *Target) allowReplay(ctx context.Context, db querier, changes []batchChange) error {
+func allowReplay(ctx context.Context, db querier, changes []batchChange) error {
 	for _, run := range byConcern(changes) {
 		name, keys := run[0].partition.Concern, slices.DeleteFunc(keysOf(run, opInsert), func(key string) bool { return !storable(key) })
 		if len(keys) == 0 {

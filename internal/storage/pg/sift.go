@@ -43,8 +43,8 @@ const (
 // each other only through deferred constraints succeed. If the result violates a deferred constraint,
 // the sieve starts over and checks the constraints after every attempt.
 type sieve struct {
-	target *Target
-	db     querier
+	set *tableSet
+	db  querier
 	// check is true if each attempt checks the deferred constraints.
 	check bool
 	// failed lists the changes that have failed alone in the current pass.
@@ -125,7 +125,7 @@ func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected 
 func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error {
 	referring := map[string]bool{}
 	for _, run := range byConcern(changes) {
-		for _, k := range s.target.tables[run[0].partition.Concern].referrers() {
+		for _, k := range s.set.tables[run[0].partition.Concern].referrers() {
 			referring[k.child] = referring[k.child] || k.managed && slices.ContainsFunc(run, isReplace)
 		}
 	}
@@ -154,7 +154,7 @@ func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error 
 // being replaced. Only a sieve uses opOverwrite, because it needs the current columns from the catalog.
 func (s *sieve) overwritePinned(changes []batchChange) []batchChange {
 	for i, l := range changes {
-		if isReplace(l) && slices.ContainsFunc(s.target.tables[l.partition.Concern].referrers(), foreignKey.pins) {
+		if isReplace(l) && slices.ContainsFunc(s.set.tables[l.partition.Concern].referrers(), foreignKey.pins) {
 			changes[i].op = opOverwrite
 		}
 	}
@@ -174,7 +174,7 @@ func (s *sieve) bisect(ctx context.Context, changes []batchChange) error {
 		}
 		return s.bisect(ctx, changes[len(changes)/2:])
 	case len(s.failed) >= maxRejected:
-		return tooManyRejected(s.target.tables, s.failed)
+		return tooManyRejected(s.set.tables, s.failed)
 	}
 	s.failed = append(s.failed, rejection{batchChange: changes[0], reason: err})
 	return nil
@@ -186,7 +186,7 @@ func (s *sieve) try(ctx context.Context, changes []batchChange, spares ...spare)
 	if len(changes) == 0 {
 		return nil
 	}
-	order, err := s.target.writeOrder(ctx, s.db, false)
+	order, err := s.set.writeOrder(ctx, s.db, false)
 	if err != nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (s *sieve) try(ctx context.Context, changes []batchChange, spares ...spare)
 	slices.SortStableFunc(changes, func(a, b batchChange) int {
 		return slices.Index(order, a.partition.Concern) - slices.Index(order, b.partition.Concern)
 	})
-	return s.run(ctx, func(work *pgx.Batch) error { return s.target.queueRows(work, changes, spares) })
+	return s.run(ctx, func(work *pgx.Batch) error { return s.set.queueRows(work, changes, spares) })
 }
 
 // run runs the statements that queue adds. If the error wraps errRejected or errNoSpare, they had no effect and the

@@ -31,30 +31,24 @@ type Snapshot struct {
 // ReadSnapshot calls fn with a snapshot of a Concern, which is valid until fn returns.
 func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snapshot) error) error {
 	var failure error // of fn, which must not be called twice
-	err := withReleases(ctx, t, func(t *Target) error {
-		return readSnapshot(ctx, t, concern, func(s *Snapshot) error {
+	err := t.releases.with(ctx, func(set *tableSet) error {
+		tbl, err := set.tableOf(concern)
+		if err != nil {
+			return err
+		}
+		return t.binding.inSnapshot(ctx, t.pool, set, false, func(tx pgx.Tx) error {
+			s := &Snapshot{tx: tx, table: tbl}
+			work := &pgx.Batch{}
+			work.Queue("SET LOCAL idle_in_transaction_session_timeout = 0") // fn may read the log for minutes
+			queueReadPosition(work, &s.Position)
+			if err := tx.SendBatch(ctx, work).Close(); err != nil {
+				return readError(err)
+			}
 			failure = fn(s)
 			return nil
 		})
 	})
 	return cmp.Or(failure, err)
-}
-
-func readSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snapshot) error) error {
-	tbl, err := t.tableOf(concern)
-	if err != nil {
-		return err
-	}
-	return t.Read(ctx, false, func(tx pgx.Tx) error {
-		s := &Snapshot{tx: tx, table: tbl}
-		work := &pgx.Batch{}
-		work.Queue("SET LOCAL idle_in_transaction_session_timeout = 0") // fn may read the log for minutes
-		queueReadPosition(work, &s.Position)
-		if err := tx.SendBatch(ctx, work).Close(); err != nil {
-			return readError(err)
-		}
-		return fn(s)
-	})
 }
 
 // Size returns an estimate of the number of instances, and the size of their tables in bytes.

@@ -28,9 +28,9 @@ type table struct {
 	// selectKeys returns the key columns of the given rows. copyRows inserts rows with COPY.
 	selectKeys, copyRows string
 
-	// foreignKeys holds the result of referrers. Target.writeOrder sets it.
+	// foreignKeys holds the result of referrers. tableSet.writeOrder sets it.
 	foreignKeys atomic.Pointer[[]foreignKey]
-	// merged is true if the table and its child tables are updated with MERGE; see findMerged. Target.writeOrder sets it.
+	// merged is true if the table and its child tables are updated with MERGE; see findMerged. tableSet.writeOrder sets it.
 	merged atomic.Bool
 }
 

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -22,36 +20,18 @@ import (
 
 // Target is a PostgreSQL database. It implements sink.Target and loads instances for processors.
 // It is safe for concurrent use.
+//
+// Each part owns its mutable state, and none refers back to the Target.
 type Target struct {
-	*database
-	cfg    Config
-	tables map[string]*table
-	// order caches the result of writeOrder.
-	order atomic.Pointer[[]string]
-	// releases and conflicts are set only in database.extended. conflicts says why a Concern has no table.
-	releases  *releases
-	conflicts map[string]error
-}
-
-// database is the state that a Target shares with its extended copies.
-type database struct {
+	cfg Config
 	pools
-	breaker breaker
-	scans   scans
-	// collations is used by live lists.
-	collations collations
+	*binding
+	*loader
+	*lister
+	releases *releases
 	// keyScans limits the calls of ScanKeys and ScanInstanceKeys to a quarter of the connections. Each can take minutes,
 	// and every worker makes them after a takeover, when loads need the pool most.
 	keyScans *semaphore.Weighted
-	// log is the log to which the database must belong (see Target.Bind). required is the lowest cut number at
-	// which the database may be read (see Target.Require).
-	log      atomic.Pointer[sink.Log]
-	required atomic.Uint64
-	// extended is a copy of the Target whose mappings include those of other releases; see withReleases.
-	extended atomic.Pointer[Target]
-	// ownModels returns the result of encodeModels. recorded is true once they have been recorded.
-	ownModels func() (map[string][]byte, error)
-	recorded  atomic.Bool
 }
 
 var _ sink.Target = (*Target)(nil)
@@ -68,15 +48,17 @@ func Open(cfg Config) (*Target, error) {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	t := &Target{
-		cfg: cfg, tables: map[string]*table{},
-		database: &database{pools: conns, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}},
+		cfg:      cfg,
+		pools:    conns,
+		binding:  &binding{},
+		releases: newReleases(conns.pool, cfg.Mappings),
+		keyScans: semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1))),
 	}
-	t.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(cfg.Mappings) })
-	t.keyScans = semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1)))
-	for _, m := range cfg.Mappings {
-		t.tables[m.Concern] = newTable(m)
+	t.loader = &loader{
+		conns: conns, binding: t.binding, releases: t.releases, timeout: cfg.LoadTimeout,
+		breaker: breaker{pause: cfg.BreakerPause, now: time.Now},
 	}
-	t.extended.Store(&Target{database: t.database, cfg: cfg, tables: t.tables, releases: &releases{}})
+	t.lister = &lister{db: conns.queries, binding: t.binding, own: t.releases.own, timeout: cfg.ListTimeout}
 	return t, nil
 }
 

@@ -51,13 +51,13 @@ type conflict struct {
 }
 
 // conflictOf returns the conflict that an error reports, or nil if it reports none in a Concern's table.
-func (t *Target) conflictOf(ctx context.Context, db querier, cause error) (*conflict, error) {
+func (s *tableSet) conflictOf(ctx context.Context, db querier, cause error) (*conflict, error) {
 	e, ok := errors.AsType[*pgconn.PgError](cause)
 	if !ok || e.Code != uniqueViolation && e.Code != exclusionViolation {
 		return nil, nil //nolint:nilnil // nil means another kind of error
 	}
 	var names, used, equal []string
-	for _, m := range t.cfg.Mappings {
+	for _, m := range s.mappings {
 		names = append(names, nameOf(m))
 	}
 	var at, stored int
@@ -67,8 +67,8 @@ func (t *Target) conflictOf(ctx context.Context, db querier, cause error) (*conf
 	} else if err != nil {
 		return nil, err
 	}
-	m := t.cfg.Mappings[at]
-	c := &conflict{table: t.tables[m.Concern]}
+	m := s.mappings[at]
+	c := &conflict{table: s.tables[m.Concern]}
 	for _, column := range m.Columns {
 		if slices.Contains(used, column.Name) {
 			c.columns = append(c.columns, column)
@@ -215,7 +215,7 @@ func (s *sieve) tryVacating(ctx context.Context, changes []batchChange, minHolde
 	var seen []*conflict
 	failure := s.try(ctx, changes)
 	for errors.Is(failure, errRejected) && len(changes) > minHolders {
-		c, err := s.target.conflictOf(ctx, s.db, failure)
+		c, err := s.set.conflictOf(ctx, s.db, failure)
 		if err != nil {
 			return err
 		}

@@ -62,7 +62,7 @@ func (t *Target) CompleteValues(ctx context.Context, at sink.Position, indexes .
 		case x == nil || x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE:
 			// Use READ COMMITTED, so that takeValues sees the rows that were committed while it waited for its table lock.
 			err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
-				return t.takeValues(ctx, tx, m, at)
+				return takeValues(ctx, tx, m, at)
 			})
 		}
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
@@ -145,7 +145,7 @@ func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at sink.Positi
 
 // takeValues backfills an index table. The table may already have entries from the log. These agree
 // with the rows, because the database holds whole transactions.
-func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, at sink.Position) error {
+func takeValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, at sink.Position) error {
 	if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
 		return err
 	}

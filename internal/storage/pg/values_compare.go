@@ -46,7 +46,7 @@ type Difference struct {
 // passes the differences to fn in batches, with their total number. If the index cannot hold the rows, fn gets only the
 // stale entries, and the error names a row.
 func CompareIndex(ctx context.Context, t *Target, name string, at sink.Position, fn func(total int64, some []Difference) error) error {
-	tbl, err := t.tableOf(name)
+	tbl, err := t.releases.own.tableOf(name)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func ErrDuplicate(index storage.Mapping, one, other string) error {
 // ScanRows passes the rows of a Concern to fn in batches, from one snapshot, and without their child rows. It works before
 // the Concern's migrations have run: a missing table has no rows, and a missing column leaves its field unset.
 func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []string, instances []proto.Message) error) error {
-	tbl, err := t.tableOf(concern)
+	tbl, err := t.releases.own.tableOf(concern)
 	if err != nil {
 		return err
 	}

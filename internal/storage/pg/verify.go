@@ -42,17 +42,17 @@ const copyTable = "rkcy_copy"
 // table, and compares it with the original. It does not modify the table, but needs the privilege
 // to create temporary tables.
 func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verification, err error) {
-	if t.tables[concern] == nil {
+	if t.releases.own.tables[concern] == nil {
 		return out, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
 	}
-	m := t.tables[concern].mapping
+	m := t.releases.own.tables[concern].mapping
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
 		return out, unavailable(fmt.Errorf("postgres: verify: %w", Describe(err)))
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
 	work := &pgx.Batch{}
-	t.tables[concern].queueVisible(work)
+	t.releases.own.tables[concern].queueVisible(work)
 	if err := tx.SendBatch(ctx, work).Close(); err != nil {
 		return out, statementError(fmt.Errorf("postgres: verify: %w", Describe(err)))
 	}

@@ -1,0 +1,93 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// binding holds the conditions under which the database may be read. Any other state of it would yield wrong instances.
+type binding struct {
+	// log is the log to which the database must belong, or nil if any will do.
+	log atomic.Pointer[sink.Log]
+	// required is the lowest cut number at which the database may be read. It only increases.
+	required atomic.Uint64
+}
+
+// Bind makes all later reads fail with errcode.Unavailable if the database belongs to another
+// log, or has diverged from this one.
+func (b *binding) Bind(log sink.Log) { b.log.Store(&log) }
+
+// Require implements processor.Loader.
+func (b *binding) Require(cutNumber uint64) {
+	have := b.required.Load()
+	for have < cutNumber {
+		b.required.CompareAndSwap(have, cutNumber)
+		have = b.required.Load()
+	}
+}
+
+// queueCheck adds a statement that fails if the database cannot be used with the log passed to Bind, if it has not reached
+// the cut number passed to Require, or if set is outdated. It must precede the reads that it protects, in the same batch
+// or transaction. Those reads then run on the same server, and see a state that is at least as recent.
+func (b *binding) queueCheck(work *pgx.Batch, set *tableSet) {
+	log, required := b.log.Load(), b.required.Load()
+	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
+		var p sink.Position
+		var number int64
+		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number); err != nil {
+			return err
+		}
+		if log != nil {
+			if err := p.Check(*log); err != nil {
+				return txn.Errorf(errcode.Unavailable, "the database cannot be used: %w", err)
+			}
+		}
+		if p.CutNumber < required {
+			return txn.Errorf(errcode.Unavailable,
+				"the database is behind the log, probably because it was restored or a standby was promoted; "+
+					"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
+		}
+		return set.checkNumber(number)
+	})
+}
+
+// inSnapshot calls fn with a read-only transaction that sees one state of the database, which has passed queueCheck. If
+// complete is true, it fails with errcode.FailedPrecondition if that state has rejected rows.
+func (b *binding) inSnapshot(ctx context.Context, db *pgxpool.Pool, set *tableSet, complete bool, fn func(pgx.Tx) error) error {
+	tx, err := db.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
+	if err != nil {
+		return readError(err)
+	}
+	work := &pgx.Batch{}
+	b.queueCheck(work, set)
+	if complete {
+		work.Queue(`SELECT count(*) FROM ` + rejectedTable).QueryRow(func(row pgx.Row) error {
+			var n int
+			if err := row.Scan(&n); err != nil || n == 0 {
+				return err
+			}
+			return txn.Errorf(errcode.FailedPrecondition,
+				"the database has rejected the rows of %d instances, so its tables may contain parts of transactions; "+
+					"the command \"status\" lists those rows", n)
+		})
+	}
+	if err = tx.SendBatch(ctx, work).Close(); err != nil {
+		err = readError(err)
+	} else {
+		err = fn(tx)
+	}
+	if end := tx.Rollback(context.WithoutCancel(ctx)); err == nil && end != nil && !errors.Is(end, pgx.ErrTxClosed) {
+		err = readError(end)
+	}
+	return err
+}
+
+func readError(err error) error { return loadError("the platform", err) }

@@ -1,0 +1,130 @@
+package pg
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// incompatibilities holds, by Concern, the reasons why the previous release could not run next to this program.
+type incompatibilities map[string][]string
+
+// sorted returns the reasons of all Concerns.
+func (in incompatibilities) sorted() (all []string) {
+	for _, reasons := range in {
+		all = append(all, reasons...)
+	}
+	slices.Sort(all)
+	return all
+}
+
+// RecordModels tells the older programs that use the database how this one stores its Concerns. It returns the result of
+// Incompatibilities. Those Concerns are recorded only before the program's first write, because that stops the older programs.
+func RecordModels(ctx context.Context, t *Target) ([]string, error) {
+	reasons, err := t.releases.compare(ctx)
+	if err == nil {
+		err = t.releases.record(ctx, reasons)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, Describe(err))
+	}
+	return reasons.sorted(), nil
+}
+
+// Incompatibilities returns the reasons why the previous release could not run next to this program, or after it. It
+// changes nothing, and needs no migration, but can check the values of a new column only once that exists.
+func Incompatibilities(ctx context.Context, t *Target) ([]string, error) {
+	reasons, err := t.releases.compare(ctx)
+	if err != nil {
+		return nil, schemaError(err)
+	}
+	return reasons.sorted(), nil
+}
+
+// compare looks at the program's models as the previous release would, once they were recorded.
+func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
+	found, err := r.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reasons := incompatibilities{}
+	if found.number == 0 { // this is the first release
+		return reasons, nil
+	}
+	for _, m := range r.own.mappings {
+		if found.own[m.Concern] { // the other releases already know this model
+			continue
+		}
+		report := func(format string, args ...any) {
+			reasons[m.Concern] = append(reasons[m.Concern], m.Concern+": "+fmt.Sprintf(format, args...))
+		}
+		mine := modelOf(m)
+		previous := modelOf(emptyMapping(mine)) // what a release starts from if it lacks the Concern
+		if others := found.others[m.Concern]; len(others) > 0 {
+			previous = others[0]
+		}
+		// The migration may not have run yet, so assume that all columns exist.
+		e, err := extend(previous, []*model{mine}, func(string) bool { return true })
+		if err != nil {
+			report("the previous release would stop, because %v", err)
+			continue
+		}
+		for _, c := range m.Columns {
+			// The previous release keeps its own type for a column that both define.
+			i := e.position(c.Name)
+			if i >= 0 && !fits(e.columns[i].Type, c.Type) {
+				report("the previous release cannot use column %s once its type is %s", c.Name, c.Type)
+			}
+		}
+		if previous.Columns == nil { // the Concern is new, so no older processor has cached an instance
+			continue
+		}
+		// An instance that was cached before the migration lacks the new fields. Its next change would replace whatever a
+		// default or an UPDATE has put into their columns.
+		filled, err := r.filledColumns(ctx, m, e, len(previous.Columns), found.columns[nameOf(m)])
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range filled {
+			report("column %s has values that the previous release has not loaded, and would overwrite; "+
+				"stop it, and wait until the tables are current, before you start this one", name)
+		}
+	}
+	return reasons, nil
+}
+
+// filledColumns returns the columns of e, from the given position on, in which a row differs from an unset field. have
+// lists the existing columns.
+func (r *releases) filledColumns(ctx context.Context, m storage.Mapping, e *extension, from int, have []string) ([]string, error) {
+	var names []string
+	for _, f := range e.fields {
+		// A transient field has no column, only a key has several, and a message that has gained fields keeps its old one.
+		hasNewColumn := len(f.at) == 1 && f.at[0] >= from
+		if !hasNewColumn {
+			continue
+		}
+		c := e.columns[f.at[0]]
+		unset, err := f.codec.Encode(f.empty())
+		if err != nil {
+			return nil, err
+		}
+		if !slices.Contains(have, c.Name) { // the migration has not run yet
+			continue
+		}
+		condition := quote(c.Name) + " IS NOT NULL"
+		if unset[0] != nil { // a field without presence is stored as its zero value
+			condition = readAs(c, quote(c.Name)) + " <> " + literal(c.Type, unset[0])
+		}
+		var filled bool
+		err = r.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+nameOf(m)+" WHERE "+condition+")").Scan(&filled)
+		if err != nil {
+			return nil, err
+		}
+		if filled {
+			names = append(names, c.Name)
+		}
+	}
+	return names, nil
+}
