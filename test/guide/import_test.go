@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/fstest"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
@@ -168,19 +167,14 @@ func TestImportedShop(t *testing.T) {
 		}
 	}
 
-	draft, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{shop.StockMapping(), shop.WalletMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{shop.StockMapping(), shop.WalletMapping()}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer draft.Close()
-	migration, err := draft.Draft(t.Context()) // rpg db draft
-	if err != nil {
-		t.Fatal(err)
-	}
+	defer target.Close()
 	p := platformtest.Start(t, platformtest.Config{DSN: dsn, Application: platform.Application{
-		Name:       "shop",
-		Functions:  []txn.Function{purchase},
-		Migrations: fstest.MapFS{"00001_shop.sql": {Data: []byte(migration)}},
+		Name:      "shop",
+		Functions: []txn.Function{purchase},
 		Concerns: []platform.Concern{
 			shop.NewStock(shopStocks{}),
 			shop.NewWallet(shopWallets{}),
@@ -239,7 +233,7 @@ func TestImportedShop(t *testing.T) {
 	if have := ask("SELECT string_agg(DISTINCT shelf, ' ') FROM shop.stock"); have != "b2" {
 		t.Errorf("the column of others has %s", have)
 	}
-	if _, err := pg.Eject(t.Context(), draft, nil); err != nil {
+	if _, err := pg.Eject(t.Context(), target, nil); err != nil {
 		t.Fatal(err)
 	}
 	if after := ask(shape); after != before {
