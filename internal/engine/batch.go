@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -54,7 +55,7 @@ type Effects struct {
 	Responses []record.Record
 	// Replies contains the same responses, for direct delivery to edges that are waiting on a
 	// Submission. Like Responses, they must not be sent before the Messages are delivered.
-	Replies []Reply
+	Replies []protocol.Reply
 
 	calls []*driver.Call
 	// values holds the keys and values of Changes.
@@ -118,12 +119,6 @@ func (e *Effects) keep(raw []byte) []byte {
 	}
 	e.values = append(e.values, raw...)
 	return slices.Clip(e.values[len(e.values)-len(raw):])
-}
-
-// Reply is a serialized rkcyv1.Response for an edge.
-type Reply struct {
-	Edge  uint64
-	Value []byte
 }
 
 // IsEmpty reports whether the batch needs no record in the journal. It can still have submissions,

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -16,6 +17,8 @@ import (
 type message struct {
 	part   *partition
 	record record.Record
+	// request is set if the message was handed over. Its record then has no key and no value; see encoded.
+	request *protocol.Request
 
 	visit  *rkcyv1.Visit
 	marker *rkcyv1.Marker
@@ -59,6 +62,15 @@ type decoder struct {
 
 // decode returns the message of a record, or nil if the engine does not own its partition.
 func (d *decoder) decode(r record.Record) *message {
+	m := d.newMessage(&r)
+	if m != nil && !m.duplicate {
+		m.err = cmp.Or(d.decodeValue(m), d.checkSize(len(r.Key)+len(r.Value)))
+	}
+	return m
+}
+
+// newMessage is like decode, but ignores the record's value.
+func (d *decoder) newMessage(r *record.Record) *message {
 	p := d.env.partition(r.Topic, r.Partition)
 	if p == nil {
 		return nil
@@ -69,15 +81,16 @@ func (d *decoder) decode(r record.Record) *message {
 	} else {
 		m = &message{}
 	}
-	m.part, m.record, m.duplicate = p, r, p.inbound.isDuplicate(&r)
-	if m.duplicate {
-		return m
-	}
-	m.err = d.decodeValue(m)
-	if n, limit := len(r.Key)+len(r.Value), d.env.cfg.limits.message(); n > limit && m.err == nil {
-		m.err = fmt.Errorf("the process record has %d bytes; at most %d are allowed", n, limit)
-	}
+	m.part, m.record, m.duplicate = p, *r, p.inbound.isDuplicate(r)
 	return m
+}
+
+// checkSize returns an error if a record with n bytes in its key and value is too large.
+func (d *decoder) checkSize(n int) error {
+	if limit := d.env.cfg.limits.message(); n > limit {
+		return fmt.Errorf("the process record has %d bytes; at most %d are allowed", n, limit)
+	}
+	return nil
 }
 
 // recycle adds a message that is no longer referenced to the free list.

@@ -87,7 +87,7 @@ func (d *dispatcher) processQueue() {
 		default:
 			d.accepted = append(d.accepted, s)
 		}
-		d.within = m.record.Next() == m.record.Offset
+		d.within = m.hasSuccessor()
 		d.decoder.recycle(m)
 	}
 	d.queue, d.interrupted, d.within = d.queue[:0], false, false
@@ -113,7 +113,7 @@ func (d *dispatcher) process(m *message) {
 	// their new partition drops a duplicate.
 	if p.concern.Retired != nil {
 		p.touched = true
-		d.forwardRetired(p, m.record)
+		d.forwardRetired(p, *m.encoded())
 		return
 	}
 	isNew := d.accept(m)
@@ -221,7 +221,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 	p, x := m.part, d.executor
 	switch {
 	case m.err != nil:
-		d.out.deadLetterRecord(p, &m.record, dispositionOf(m), m.err.Error())
+		d.out.deadLetterRecord(p, m.encoded(), dispositionOf(m), m.err.Error())
 		if m.visit != nil { // its transaction may hold locks elsewhere, and have a caller who waits
 			x.rejectInvalid(p, m.visit, m.err)
 		}

@@ -122,8 +122,6 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 	switch {
 	case err != nil:
 		k.reject(p, v, err)
-	case want.GetProbe() && (rec == nil || bytes.Equal(rec.GetFingerprint(), want.GetFingerprint())):
-		k.out.reply(t.GetReplyTo(), probeResponse(rec, t.GetId()), nil)
 	case rec == nil, supersedes(want, rec):
 		return k.begin(p, v, digest)
 	default:
@@ -137,7 +135,7 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 // has ended, all repeats of the request get its outcome.
 func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
 	failure := rec.GetOutcome().GetError()
-	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil && !protocol.MayHaveEffects(failure)
+	return want.GetRedrive().GetNumber() > rec.GetRedrive() && failure != nil && !protocol.MayHaveEffects(failure)
 }
 
 // begin records a new key, and turns v into the first visit of its transaction. It returns v, or nil if it is rejected.
@@ -238,7 +236,7 @@ func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 // recordOf builds the record again.
 func (k *keyCoordinator) recordOf(p *partition, v *rkcyv1.Visit) *record.Record {
 	if m := k.env.current; m != nil && m.visit == v {
-		return &m.record
+		return m.encoded()
 	}
 	return &record.Record{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: k.out.origin.Offset, Time: k.out.origin.Time,
@@ -274,16 +272,6 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retr
 	r := codec.Clone(outcome)
 	r.OriginalTxnId, r.TxnId, r.Signature = rec.GetTxnId(), retryID, rec.GetSignature()
 	return r
-}
-
-// probeResponse returns the response to a probe, a request that only asks whether an idempotency
-// key has been used. rec is the key's record, or nil.
-func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Response {
-	if rec == nil {
-		return &rkcyv1.Response{TxnId: probeID, Error: protocol.ErrorToProto(txn.Errorf(errcode.NotFound,
-			"the idempotency check found no idempotency record: the key is unused, or its record has expired"))}
-	}
-	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
 }
 
 // end writes the outcome record of a transaction that has ended in p, and reports the outcome to the coordinator

@@ -157,9 +157,9 @@ func (l *loader) prefetch(m *message) {
 	case !v.GetCheckIdempotency():
 		target = protocol.KindOf(v).Needed
 	}
-	// A probe only asks for the record of its key, and the rows of a delayed transaction may be evicted before it starts.
+	// The rows of a delayed transaction may be evicted before it starts.
 	startsLater := v.GetVisit() == 0 && v.GetTxn().GetNotBeforeMs() > l.env.nowMs
-	if v.GetTxn().GetIdempotency().GetProbe() || startsLater {
+	if startsLater {
 		return
 	}
 	if target != nil && l.needsLoad(m.part, v, target) {

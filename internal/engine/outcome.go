@@ -28,6 +28,7 @@ func (o *output) replyTo(v *rkcyv1.Visit, r *rkcyv1.Response) {
 		calls = listedCalls(v)
 	}
 	o.reply(v.GetTxn().GetReplyTo(), r, calls)
+	o.handOverSuccess(v.GetTxn(), r)
 }
 
 // listedCalls returns the value of Response.calls for the transaction of v.

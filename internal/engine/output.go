@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -41,6 +42,9 @@ type output struct {
 		response *rkcyv1.Response
 		raw      []byte
 	}
+
+	// localEdge is the id of the edge that has handed over requests, or 0.
+	localEdge uint64
 
 	// origin identifies the input record that is being processed. New records continue its trace.
 	origin origin.Origin
@@ -139,7 +143,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 	response := o.newRecord(o.env.cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
 	response.Aggregatable = true
 	o.effects.Responses = append(o.effects.Responses, response)
-	o.effects.Replies = append(o.effects.Replies, Reply{to.GetEdge(), value})
+	o.effects.Replies = append(o.effects.Replies, protocol.Reply{Edge: to.GetEdge(), Value: value})
 }
 
 // appendCalls adds calls to a serialized response. It leaves out their values, and then the calls themselves, if the

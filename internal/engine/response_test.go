@@ -52,7 +52,7 @@ func TestDecodedVisitHasNoExtraParts(t *testing.T) {
 	id := make([]byte, 16)
 	for _, sent := range []*rkcyv1.Transaction{
 		nil, {Id: id}, {Id: id, ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Key: "k"}},
-		{Id: make([]byte, 17), Idempotency: &rkcyv1.Idempotency{Probe: true, Signature: []byte{1}}},
+		{Id: make([]byte, 17), Idempotency: &rkcyv1.Idempotency{Signature: []byte{1}}},
 		{
 			Idempotency: &rkcyv1.Idempotency{
 				Key: "k", Fingerprint: []byte("0123456789abcdefg"), Signature: id,

@@ -763,6 +763,10 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	inputs := cl.fetch(e, calm)
 	for _, r := range w.direct {
 		if in := e.decoder.decode(r); in != nil && in.part.concern.Retired == nil && !e.env.logRouting {
+			if in.visit != nil && in.err == nil && r.Sequence%2 == 0 { // the edge is in the worker's process
+				in = handedOver(e, r)
+				defer wantOriginal(cl.sim.t, in.request, r)
+			}
 			in.submission = &Submission{Record: r}
 			inputs = slices.Insert(inputs, cl.sim.rng.IntN(len(inputs)+1), in)
 		}

@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -13,6 +14,8 @@ type Submission struct {
 	// Record carries the sender's writer id and sequence number, and may be aggregated. Step sets its
 	// offset.
 	Record record.Record
+	// requests, if not nil, replace the key and the value of Record; see HandOver.
+	requests protocol.Requests
 	// Tag is for the caller. The engine ignores it.
 	Tag any
 }
@@ -29,6 +32,8 @@ func (d *dispatcher) enqueueSubmission(s *Submission) {
 		d.declined = append(d.declined, s)
 	case isRelayed(&s.Record):
 		d.held = append(d.held, s)
+	case s.requests != nil:
+		d.enqueueRequests(s)
 	default:
 		d.enqueueInner(s)
 	}
@@ -89,7 +94,7 @@ func (d *dispatcher) wouldOvertake(m *message) bool {
 // divertToLog sends a submitted message through the log.
 func (d *dispatcher) divertToLog(m *message) {
 	d.env.stats.Hops++
-	r := &m.record
+	r := m.encoded()
 	d.out.sendRecord(record.Record{
 		Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true,
 	})

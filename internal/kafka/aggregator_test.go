@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -18,18 +20,62 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
+// These tests run a txnclient.Aggregator on a Producer.
+
+func newAggregator(t *testing.T, cfg kafka.Config, owner txnclient.Owner) *txnclient.Aggregator {
+	t.Helper()
+	return txnclient.NewAggregator(must[*kafka.Producer](t)(kafka.NewProducer(cfg)), owner)
+}
+
+func requestOf(topic string, partition int32, value []byte) *protocol.Request {
+	return &protocol.Request{Topic: topic, Partition: partition, Key: "k", Value: value, Size: len(value)}
+}
+
+func send(ctx context.Context, a *txnclient.Aggregator, topic string, partition int32, value []byte) error {
+	sent := make(chan error, 1)
+	a.Add(ctx, requestOf(topic, partition, value), receiptFunc(func(err error) { sent <- err }))
+	a.Flush()
+	return <-sent
+}
+
+func TestAggregatorBatchesFitIntoRecords(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t, 1)
+	const requests = 2 * record.MaxAggregateRecords
+	for _, size := range []int{1, 2 << 10} {
+		offered := 0
+		aggregator := newAggregator(t, b.cfg, func(batches []protocol.Requests, done func(int, error)) {
+			for i, batch := range batches {
+				if n := len(batch.Record().Value); len(batch) > record.MaxAggregateRecords || n > record.MaxAggregateBytes {
+					t.Errorf("a batch has %d requests and %d bytes", len(batch), n)
+				}
+				offered += len(batch)
+				done(i, nil)
+			}
+		})
+		for range requests {
+			aggregator.Add(t.Context(), requestOf(b.topic, 0, make([]byte, size)), receiptFunc(func(error) {}))
+		}
+		aggregator.Flush()
+		aggregator.Close()
+		if offered != requests {
+			t.Errorf("%d of %d requests were offered", offered, requests)
+		}
+	}
+}
+
 // Concurrent sends share aggregated records, and every kind of reader gets each inner record once.
 func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 	t.Parallel()
 	const senders = 200
 	b, ctx := newFixture(t, 2), within(t, time.Minute)
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
+	aggregator := newAggregator(t, b.cfg, nil)
 	var sending sync.WaitGroup
 	begin := make(chan struct{})
 	for i := range senders {
 		sending.Go(func() {
 			<-begin
-			if err := aggregator.Send(ctx, b.topic, int32(i%2), []byte("k"), fmt.Append(nil, i)); err != nil {
+			if err := send(ctx, aggregator, b.topic, int32(i%2), fmt.Append(nil, i)); err != nil {
 				t.Errorf("%d: %v", i, err)
 			}
 		})
@@ -79,22 +125,17 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 	}
 }
 
-// Send fails if its context is cancelled, the topic is missing or the aggregator is closed.
+// A request fails if the topic is missing or the aggregator is closed.
 func TestAggregatorErrors(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
 	b.cfg.SendTimeout = time.Second // limits the wait for a missing topic
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
-	gone, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := aggregator.Send(gone, b.topic, 0, nil, []byte("x")); txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeUnknown {
-		t.Errorf("%v", err)
-	}
-	if err := aggregator.Send(within(t, time.Minute), b.topic+"-not", 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
+	aggregator := newAggregator(t, b.cfg, nil)
+	if err := send(t.Context(), aggregator, b.topic+"-not", 0, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
 	aggregator.Close()
-	if err := aggregator.Send(t.Context(), b.topic, 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
+	if err := send(t.Context(), aggregator, b.topic, 0, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
 }
@@ -103,11 +144,11 @@ func TestAggregatorErrors(t *testing.T) {
 func TestAggregatorOutcomeIsUnknownAfterOwnerTimeout(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
-	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
-		aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg,
-			func(_ []record.Record, done func(int, error)) { done(0, ownerErr) }))
+	for ownerErr, unknown := range map[error]bool{protocol.ErrNotTaken: false, errors.New("no response"): true} {
+		aggregator := newAggregator(t, b.cfg,
+			func(_ []protocol.Requests, done func(int, error)) { done(0, ownerErr) })
 		aggregator.Close() // every write to the log now fails without effect
-		err := aggregator.Send(t.Context(), b.topic, 0, nil, []byte("x"))
+		err := send(t.Context(), aggregator, b.topic, 0, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {
 			t.Errorf("owner returned %q: got %v with details %v, want unknown outcome = %v",
 				ownerErr, err, txn.AsError(err).Details, unknown)
@@ -125,17 +166,15 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 	t.Parallel()
 	b, ctx := newFixture(t, 2), within(t, time.Minute)
 	type offer struct {
-		records []record.Record
+		records []protocol.Requests
 		done    func(int, error)
 	}
 	offers, sent := make(chan offer, 100), make(chan error, 1000)
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg,
-		func(records []record.Record, done func(int, error)) { offers <- offer{records, done} }))
+	aggregator := newAggregator(t, b.cfg,
+		func(records []protocol.Requests, done func(int, error)) { offers <- offer{records, done} })
 	const frames, perFrame = 20, 6
-	value := make([]byte, 1) // the aggregator must copy it
 	for i := range frames * perFrame {
-		value[0] = byte(i)
-		aggregator.Add(ctx, b.topic, int32(i%2), nil, value, receiptFunc(func(err error) { sent <- err }))
+		aggregator.Add(ctx, requestOf(b.topic, int32(i%2), []byte{byte(i)}), receiptFunc(func(err error) { sent <- err }))
 		if i%perFrame == perFrame-1 {
 			aggregator.Flush()
 		}
@@ -151,8 +190,8 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 				t.Errorf("the first frame has %d records, want 2", len(o.records))
 			}
 			for i, r := range o.records {
-				err := []error{nil, kafka.ErrNotTaken, nil, nil, errors.New("no response")}[n%5]
-				for _, inner := range r.SplitTo(nil) {
+				err := []error{nil, protocol.ErrNotTaken, nil, nil, errors.New("no response")}[n%5]
+				for _, inner := range r {
 					numbers[inner.Value[0]], confirmed[inner.Value[0]] = inner.Sequence, err == nil
 				}
 				n++
@@ -192,15 +231,15 @@ func TestAggregatorBoundsQueueOfStuckPartition(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 2)
 	var results []func()
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(records []record.Record, done func(int, error)) {
+	aggregator := newAggregator(t, b.cfg, func(records []protocol.Requests, done func(int, error)) {
 		for i := range records {
 			results = append(results, func() { done(i, nil) })
 		}
-	}))
+	})
 	defer aggregator.Close()
 	value := make([]byte, 100<<10)
 	add := func(partition int32) (rejected error) {
-		aggregator.Add(t.Context(), b.topic, partition, nil, value, receiptFunc(func(err error) { rejected = err }))
+		aggregator.Add(t.Context(), requestOf(b.topic, partition, value), receiptFunc(func(err error) { rejected = err }))
 		aggregator.Flush()
 		return rejected
 	}

@@ -1,13 +1,11 @@
 package kafka
 
 import (
-	"context"
 	"encoding/binary"
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -53,15 +51,4 @@ func recordOf(m *kafka.Message) record.Record {
 		r.Headers = append(r.Headers, record.Header{Key: h.Key, Value: h.Value})
 	}
 	return r
-}
-
-// traceHeaders returns the headers that carry the trace of ctx in a record.
-func traceHeaders(ctx context.Context) (out []record.Header) {
-	carried := txnctx.TraceHeaders(ctx)
-	for _, name := range []string{txnctx.HeaderTraceparent, txnctx.HeaderTracestate} {
-		if v := carried[name]; v != "" {
-			out = append(out, record.Header{Key: name, Value: []byte(v)})
-		}
-	}
-	return out
 }

@@ -173,9 +173,8 @@ func TestLateClientsOutliveBootstrapBroker(t *testing.T) {
 	var refuse func()
 	b.pooled.Bootstrap, refuse = forward(t, b.cfg.Bootstrap)
 	blocked, other := b.follow(t, 0, 0), b.follow(t, 1, 0)
-	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.pooled,
-		func(_ []record.Record, done func(int, error)) { done(0, kafka.ErrNotTaken) }))
-	defer aggregator.Close()
+	producer := must[*kafka.Producer](t)(kafka.NewLazyProducer(b.pooled))
+	defer producer.Close()
 	values := numbered(1000)
 	var records []record.Record
 	for _, v := range values {
@@ -184,7 +183,7 @@ func TestLateClientsOutliveBootstrapBroker(t *testing.T) {
 	b.write(ctx, t, append(records, b.record(1, "x"))...)
 	wantFollowed(ctx, t, other, "x")
 	refuse()
-	noError(t, aggregator.Send(ctx, b.topic, 1, nil, []byte("y")))
+	noError(t, producer.Send(ctx, b.topic, 1, nil, []byte("y")))
 	wantFollowed(ctx, t, other, "y")
 	wantFollowed(ctx, t, blocked, values...)
 }

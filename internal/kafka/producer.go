@@ -9,6 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -22,7 +23,7 @@ type Producer struct {
 	cfg Config
 
 	mu      sync.Mutex
-	cur     *idempotent // nil until a producer from newLazyProducer is used
+	cur     *idempotent // nil until a producer from NewLazyProducer is used
 	closed  bool
 	closers sync.WaitGroup // replaced producers that are still closing
 }
@@ -43,7 +44,7 @@ type idempotent struct {
 
 // NewProducer returns a Producer. It succeeds even if no broker is reachable.
 func NewProducer(cfg Config) (*Producer, error) {
-	p, err := newLazyProducer(cfg)
+	p, err := NewLazyProducer(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -54,9 +55,9 @@ func NewProducer(cfg Config) (*Producer, error) {
 	return p, nil
 }
 
-// newLazyProducer returns a Producer that opens its client for the first record, which then takes some 20 ms longer.
+// NewLazyProducer returns a Producer that opens its client for the first record, which then takes some 20 ms longer.
 // Even an idle client polls its library ten times a second; see consumer for the cost.
-func newLazyProducer(cfg Config) (*Producer, error) {
+func NewLazyProducer(cfg Config) (*Producer, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -209,10 +210,12 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 // expires, or the producer is closed. It implements txnclient.Sender: an error without
 // errdetail.OutcomeUnknown means that the record was not written.
 func (p *Producer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
-	return p.send(ctx, record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)})
+	headers := txnctx.RecordHeaders(txnctx.TraceHeaders(ctx))
+	return p.SendRecord(ctx, record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: headers})
 }
 
-func (p *Producer) send(ctx context.Context, r record.Record) error {
+// SendRecord is like Send for a complete record.
+func (p *Producer) SendRecord(ctx context.Context, r record.Record) error {
 	cur, err := p.current()
 	if err != nil {
 		return err

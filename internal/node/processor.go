@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -137,12 +138,12 @@ func (r *processorRole) submit(
 
 // submitLocal implements submit.Processor.
 func (r *processorRole) submitLocal(
-	edge uint64, records []record.Record, timeout time.Duration, done func(int, [][]byte, error),
+	edge uint64, batches []protocol.Requests, timeout time.Duration, done func(int, []protocol.Reply, error),
 ) (foreign []int) {
 	if p := r.current.Load(); p != nil {
-		return p.SubmitLocal(edge, records, timeout, done)
+		return p.SubmitLocal(edge, batches, timeout, done)
 	}
-	for i := range records {
+	for i := range batches {
 		foreign = append(foreign, i)
 	}
 	return foreign

@@ -19,7 +19,7 @@ import (
 //
 //  1. Build (worker goroutine). The engine adds the effects of its input to the open batch. When no
 //     commit is in flight, worker.startCommit closes that batch and passes it to start.
-//  2. Commit (one goroutine per batch; committer.commit). The batch is appended to the journal as one
+//  2. Commit (a background goroutine; committer.commit). The batch is appended to the journal as one
 //     record. A successful append is the commit point. The batch's messages are then relayed, and the
 //     worker learns the result, publishes the changes to direct reads and starts external calls.
 //  3. Respond (committer.sendLoop and respondLoop). Messages that their receivers have not committed are
@@ -56,6 +56,7 @@ type commitPipeline struct {
 	recorder *stepRecorder
 	reporter *cutReporter
 	relay    *relay
+	commits  goroutines
 
 	// committer is nil while the worker has no journal. Any goroutine may load it. Restore goroutines
 	// and the worker goroutine set it; only the worker goroutine clears it.
@@ -86,7 +87,9 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	r := commitResult{records: b.Inputs}
 	pl.inFlight = done
 	steps, began := pl.recorder.take(), time.Now()
-	pl.member.wg.Go(func() {
+	pl.member.wg.Add(1)
+	pl.commits.run(pl.member.base, func() {
+		defer pl.member.wg.Done()
 		r.err = c.commit(b)
 		if r.err != nil {
 			failSubmissions(b, r.err)

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -305,7 +306,7 @@ func TestFlushesPreserveOrder(t *testing.T) {
 			return []record.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
 		}
 		b := &engine.Batch{
-			Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []engine.Reply{{Edge: 1}}},
+			Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []protocol.Reply{{Edge: 1}}},
 		}
 		if i%7 != 0 {
 			b.Submissions = []*engine.Submission{

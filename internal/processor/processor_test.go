@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -43,24 +44,24 @@ type rig struct {
 	processors sync.Map // the keys are all started *Processor values
 	submitted  atomic.Int64
 	relayed    atomic.Int64
-	owner      atomic.Pointer[func(record.Record) error] // if set, it replaces the submit method
+	owner      atomic.Pointer[func(protocol.Requests) error] // if set, it replaces the submit method
 	// functions is shared by the client and the processors. Add to it before a processor starts.
 	functions function.Set
 	external  []concern.Command // commands in addition to those of enginetest.ListDefinition
 }
 
-// submit implements kafka.Owner. It declines a quarter of the records and submits the rest. For a
+// submit implements txnclient.Owner. It declines a quarter of the records and submits the rest. For a
 // third of the submitted records, it simulates a lost response.
-func (r *rig) submit(ctx context.Context, record record.Record) error {
+func (r *rig) submit(ctx context.Context, requests protocol.Requests) error {
 	if owner := r.owner.Load(); owner != nil {
-		return (*owner)(record)
+		return (*owner)(requests)
 	}
-	n, err := r.submitted.Add(1), kafka.ErrNotTaken
+	n, err := r.submitted.Add(1), protocol.ErrNotTaken
 	if n%4 == 0 {
 		return err
 	}
 	for p := range r.processors.Range {
-		responses, declined, err := p.(*Processor).Submit(ctx, rigEdge, record)
+		responses, declined, err := p.(*Processor).Submit(ctx, rigEdge, requests.Record())
 		if err == nil && declined[0] {
 			continue
 		}
@@ -126,16 +127,17 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 		t.Fatal(err)
 	}
 	r.setSlots(partitions)
-	aggregator, err := kafka.NewAggregator(r.cfg, func(records []record.Record, done func(int, error)) {
-		for i, one := range records {
-			go func() { done(i, r.submit(context.Background(), one)) }()
-		}
-	})
+	producer, err := kafka.NewProducer(r.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+	aggregator := txnclient.NewAggregator(producer, func(batches []protocol.Requests, done func(int, error)) {
+		for i, one := range batches {
+			go func() { done(i, r.submit(context.Background(), one)) }()
+		}
+	})
 	t.Cleanup(aggregator.Close)
-	r.client, err = txnclient.New(txnclient.Config{Router: r, Sender: aggregator, EdgeID: rigEdge})
+	r.client, err = txnclient.New(txnclient.Config{Router: r, Queue: aggregator, EdgeID: rigEdge})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,8 @@ const (
 // relay submits a worker's committed messages to the workers that own their partitions. It only saves time: a
 // message whose commit is not confirmed goes through the log. See docs/design/messages.md#relaying. It is safe for concurrent use.
 type relay struct {
-	from *worker
+	from  *worker
+	calls goroutines
 	// resume is the end of the current pause, or nil.
 	resume atomic.Pointer[time.Time]
 	// paused is signaled when a pause begins.
@@ -65,7 +66,9 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 		return nil
 	}
 	call := &relayCall{deadline: time.Now().Add(relayPatience), done: make(chan struct{}), committed: make([]bool, len(messages))}
-	r.from.member.wg.Go(func() {
+	r.from.member.wg.Add(1)
+	r.calls.run(ctx, func() {
+		defer r.from.member.wg.Done()
 		defer close(call.done)
 		ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 		defer cancel()

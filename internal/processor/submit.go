@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,24 +33,24 @@ type submission struct {
 //nolint:forcetypeassert // Submit sets Tag to a *submission
 func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) }
 
-// decline finishes submissions with kafka.ErrNotTaken, which makes their senders send the records
+// decline finishes submissions with protocol.ErrNotTaken, which makes their senders send the records
 // through the log.
 func decline(submissions []*engine.Submission) {
 	for _, s := range submissions {
-		submissionOf(s).finish(nil, kafka.ErrNotTaken)
+		submissionOf(s).finish(nil, protocol.ErrNotTaken)
 	}
 }
 
 // submissionResult is the outcome of a submission.
 type submissionResult struct {
-	responses [][]byte
-	err       error
+	replies []protocol.Reply
+	err     error
 }
 
 // finish passes the result to the sender, and reports whether the sender's edge is certain to receive it. A result that
 // crosses the network can be lost without the worker knowing.
-func (s *submission) finish(responses [][]byte, err error) (certain bool) {
-	s.done <- submissionResult{responses, err}
+func (s *submission) finish(replies []protocol.Reply, err error) (certain bool) {
+	s.done <- submissionResult{replies, err}
 	return s.settled.CompareAndSwap(false, true) && s.local
 }
 
@@ -60,7 +60,7 @@ func isMessage(r *record.Record) bool {
 }
 
 // Submit passes records directly to the workers that own their partitions, bypassing the log. They
-// are first visits with sequence numbers from a kafka.Aggregator, or the committed messages of another
+// are first visits with sequence numbers from a txnclient.Aggregator, or the committed messages of another
 // worker, in which case edge is 0.
 //
 // If err is nil, record i was committed unless declined[i] is true, and the caller must send the
@@ -68,7 +68,11 @@ func isMessage(r *record.Record) bool {
 // time of the commit. After an error, the caller must send all records through the log. It must
 // keep their sequence numbers, because some of them may have been committed.
 func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
-	all, byQueue := p.route(edge, false, records)
+	all := make([]submission, len(records))
+	for i, r := range records {
+		all[i].Record = r
+	}
+	byQueue := p.route(edge, all)
 	for queue, list := range byQueue {
 		if !enqueue(ctx, queue, list) {
 			delete(byQueue, queue)
@@ -76,29 +80,36 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 	}
 	declined = make([]bool, len(records))
 	for i := range all {
-		out := submissionResult{err: kafka.ErrNotTaken}
+		out := submissionResult{err: protocol.ErrNotTaken}
 		if byQueue[all[i].queue] != nil {
 			out = all[i].wait(ctx)
 		}
-		declined[i] = errors.Is(out.err, kafka.ErrNotTaken)
+		declined[i] = errors.Is(out.err, protocol.ErrNotTaken)
 		if out.err != nil && !declined[i] {
 			return nil, nil, out.err
 		}
-		responses = append(responses, out.responses...)
+		for _, reply := range out.replies {
+			responses = append(responses, reply.Value)
+		}
 	}
 	return responses, declined, nil
 }
 
-// SubmitLocal is like Submit for an edge in this process, but does not block. It returns the indexes of the records
-// that no worker of this processor owns. For each other record, it calls done with the result that a kafka.Owner
-// reports. It gives up on a worker that serves no request within the timeout. Each worker has its own goroutine for that,
-// so it delays no other.
+// SubmitLocal is like Submit for an edge in this process, but encodes nothing and does not block. It returns the indexes
+// of the batches that no worker of this processor owns. For each other batch, it calls done with the result that a
+// txnclient.Owner reports. It gives up on a worker that serves no request within the timeout. It waits for each worker on a
+// separate goroutine, so that one delays no other.
 //
 // The caller must deliver the responses that done receives, because they are not written to the response topic.
 func (p *Processor) SubmitLocal(
-	edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error),
+	edge uint64, batches []protocol.Requests, timeout time.Duration, done func(i int, replies []protocol.Reply, err error),
 ) (foreign []int) {
-	all, byQueue := p.route(edge, true, records)
+	all := make([]submission, len(batches))
+	for i, requests := range batches {
+		all[i].Submission = engine.HandOver(requests)
+		all[i].local = true
+	}
+	byQueue := p.route(edge, all)
 	for i := range all {
 		if all[i].queue == nil {
 			foreign = append(foreign, i)
@@ -111,21 +122,22 @@ func (p *Processor) SubmitLocal(
 			queued = true
 		default:
 		}
-		go func() {
-			ctx, cancel := submissionOf(list[0]).worker.whileServing(timeout)
+		w := submissionOf(list[0]).worker
+		w.waiters.run(w.member.base, func() {
+			ctx, cancel := w.whileServing(timeout)
 			defer cancel()
 			taken := queued || enqueue(ctx, queue, list)
 			for i := range all {
 				if all[i].queue != queue {
 					continue
 				}
-				out := submissionResult{err: kafka.ErrNotTaken}
+				out := submissionResult{err: protocol.ErrNotTaken}
 				if taken {
 					out = all[i].wait(ctx)
 				}
-				done(i, out.responses, out.err)
+				done(i, out.replies, out.err)
 			}
-		}()
+		})
 	}
 	return foreign
 }
@@ -163,31 +175,31 @@ func enqueue(ctx context.Context, queue chan []*engine.Submission, list []*engin
 	}
 }
 
-// route returns a submission for each record, and groups them by queue. A submission that no worker takes has no queue.
-func (p *Processor) route(
-	edge uint64, local bool, records []record.Record,
-) (all []submission, byQueue map[chan []*engine.Submission][]*engine.Submission) {
-	all, byQueue = make([]submission, len(records)), map[chan []*engine.Submission][]*engine.Submission{}
-	for i, r := range records {
+// route assigns submissions to their workers, and groups them by queue. A submission that no worker takes has no queue.
+func (p *Processor) route(edge uint64, all []submission) map[chan []*engine.Submission][]*engine.Submission {
+	byQueue := map[chan []*engine.Submission][]*engine.Submission{}
+	for i := range all {
+		s, r := &all[i], &all[i].Record
 		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 		if at == nil || r.Sequence == 0 || p.served[r.Topic].Retired != nil {
 			continue
 		}
 		queue := at.worker.submissions
-		if isMessage(&r) {
+		if isMessage(r) {
 			queue = at.worker.relayed
 		} else if !writerid.IsEdge(r.Writer) {
 			continue
 		}
 		r.Time = p.cfg.Now()
 		r.Date(time.Now())
-		all[i] = submission{
-			Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, local: local, worker: at.worker,
-			queue: queue, done: make(chan submissionResult, 1),
-		}
-		byQueue[queue] = append(byQueue[queue], &all[i].Submission)
+		s.Tag = s
+		s.edge = edge
+		s.worker = at.worker
+		s.queue = queue
+		s.done = make(chan submissionResult, 1)
+		byQueue[queue] = append(byQueue[queue], &s.Submission)
 	}
-	return all, byQueue
+	return byQueue
 }
 
 // wait returns the result of s, or an error if ctx ends or the worker stops first.
@@ -215,7 +227,7 @@ const maxSubmissionBytes = 128 << 10
 // maxSubmissionBytes. It does not block.
 func gatherSubmissions(all []*engine.Submission, queue chan []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
-		size += len(all[i].Record.Value)
+		size += all[i].Size()
 		if i == len(all)-1 && size < maxSubmissionBytes && len(queue) > 0 {
 			all = append(all, <-queue...)
 		}
@@ -239,9 +251,9 @@ func completeSubmissions(b *engine.Batch) (all, certain bool) {
 	if len(b.Submissions) == 0 {
 		return len(b.Replies) == 0, true
 	}
-	responses, certain := map[uint64][][]byte{}, true
+	responses, certain := map[uint64][]protocol.Reply{}, true
 	for _, r := range b.Replies {
-		responses[r.Edge] = append(responses[r.Edge], r.Value)
+		responses[r.Edge] = append(responses[r.Edge], r)
 	}
 	for _, one := range b.Submissions {
 		s := submissionOf(one)

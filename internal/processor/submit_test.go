@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -23,26 +23,26 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 	}
 	var patient atomic.Bool
 	var direct, abandoned int
-	r.owner.Store(new(func(first record.Record) error {
+	r.owner.Store(new(func(first protocol.Requests) error {
 		timeout := time.Minute
 		if !patient.Load() {
 			timeout = 50 * time.Microsecond
 		}
 		result := make(chan submissionResult, 1)
-		done := func(_ int, responses [][]byte, err error) { result <- submissionResult{responses, err} }
-		if len(p.SubmitLocal(rigEdge, []record.Record{first}, timeout, done)) > 0 {
-			done(0, nil, kafka.ErrNotTaken)
+		done := func(_ int, responses []protocol.Reply, err error) { result <- submissionResult{responses, err} }
+		if len(p.SubmitLocal(rigEdge, []protocol.Requests{first}, timeout, done)) > 0 {
+			done(0, nil, protocol.ErrNotTaken)
 		}
 		out := <-result
-		responses, err := out.responses, out.err
+		responses, err := out.replies, out.err
 		if err == nil {
 			direct++
 		} else {
 			abandoned++
-			err = kafka.ErrNotTaken // the same as a failure, but the edge keeps trying the direct route
+			err = protocol.ErrNotTaken // the same as a failure, but the edge keeps trying the direct route
 		}
 		for _, response := range responses {
-			err = errors.Join(err, r.client.Deliver(response))
+			err = errors.Join(err, r.client.DeliverReply(response))
 		}
 		return err
 	}))
@@ -53,6 +53,10 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 	patient.Store(true)
 	for range 30 {
 		run("Append")
+	}
+	// The abandoned requests have taken both routes.
+	if result, err := r.client.Run(t.Context(), listStep("Append", "k").Step); err != nil || result.Version != 62 {
+		t.Errorf("got %+v, %v; want version 62", result, err)
 	}
 	stop()
 	logged := 0
@@ -71,7 +75,7 @@ func TestOnlyAwaitedLocalResultIsCertain(t *testing.T) {
 		s.Tag = s
 		s.settled.Store(c.abandoned)
 		b := &engine.Batch{
-			Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []engine.Reply{{Edge: rigEdge}}},
+			Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []protocol.Reply{{Edge: rigEdge}}},
 		}
 		if all, certain := completeSubmissions(b); !all || certain != c.want {
 			t.Errorf("%+v: completeSubmissions = %t, %t", c, all, certain)

@@ -89,6 +89,8 @@ type worker struct {
 type intake struct {
 	// submissions has the requests of edges, and relayed the messages of other workers.
 	submissions, relayed chan []*engine.Submission
+	// waiters wait for the results of the local edge's submissions, and finish its calls.
+	waiters goroutines
 	// served changes whenever the worker runs requests after a new commit. Any goroutine may load it.
 	served atomic.Uint64
 	// requests holds the submissions that the worker goroutine has received, but has had no time to run; see maxTurn.

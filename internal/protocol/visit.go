@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -365,11 +364,4 @@ func WaitLimitMs(v *rkcyv1.Visit) int64 {
 // waiting, redriven, or delayed, or a saga that has begun. No client would retry it, so processors do.
 func IsAccepted(v *rkcyv1.Visit) bool {
 	return v.GetTxn().GetAccepted() || v.GetTxn().GetNotBeforeMs() != 0
-}
-
-// AppendVisit appends the encoding of the ProcessRecord that carries v to b.
-func AppendVisit(b []byte, v *rkcyv1.Visit) ([]byte, error) {
-	w := codec.Writer{Bytes: b}
-	w.Message(1, v) // ProcessRecord.visit
-	return w.Bytes, w.Err
 }

@@ -277,31 +277,22 @@ func AggregateChangesIn(buffer []byte, lists ...[]Record) (out []Record) {
 	return out
 }
 
-// Builder aggregates records as they arrive. The zero value is empty.
-type Builder struct {
-	// Buffer, which may be nil, is the memory in which an aggregated value starts.
-	Buffer []byte
-
-	load   load
-	result Record
-}
-
-// Add adds a record, which must not be a tombstone, and reports whether it fit. The first record
-// always fits.
-func (b *Builder) Add(r *Record) bool {
-	switch {
-	case !b.load.add(r):
-		return false
-	case b.load.records == 1:
-		b.result = *r
-		return true
-	case b.load.records == 2:
-		b.result.Value = appendInner(b.Buffer[:0], &b.result)
-		b.result.Key, b.result.Headers = []byte(aggregateKey), nil
+// Pack returns the aggregated record that contains the given ones, or the only one. They must have the same partition and
+// writer, must not be tombstones, and must stay within the limits of an aggregated record.
+func Pack(records []Record) Record {
+	out := records[0]
+	if len(records) == 1 {
+		return out
 	}
-	b.result.Value = appendInner(b.result.Value, r)
-	return true
+	size := 0
+	for i := range records {
+		size += sizeBytes(fieldRecords, sizeInner(&records[i]))
+	}
+	out.Key = []byte(aggregateKey)
+	out.Headers = nil
+	out.Value = make([]byte, 0, size)
+	for i := range records {
+		out.Value = appendInner(out.Value, &records[i])
+	}
+	return out
 }
-
-// Record returns the aggregated record, or the only record that was added.
-func (b *Builder) Record() Record { return b.result }

@@ -190,19 +190,14 @@ func TestAggregateChanges(t *testing.T) {
 	}
 }
 
-func TestBuilderAggregatesUntilFull(t *testing.T) {
-	var b Builder
+func TestPackAggregatesAllButSingleRecord(t *testing.T) {
+	var records []Record
 	for n := 1; n <= MaxAggregateRecords; n++ {
-		if !b.Add(&Record{Key: []byte("k"), Value: []byte("v"), Sequence: uint64(n)}) {
-			t.Fatalf("record %d does not fit", n)
-		}
-		r := b.Record()
+		records = append(records, Record{Key: []byte("k"), Value: []byte("v"), Sequence: uint64(n)})
+		r := Pack(records)
 		if inner := r.Split(); len(inner) != n || inner[n-1].Sequence != uint64(n) || (string(r.Key) == aggregateKey) != (n > 1) {
 			t.Fatalf("after %d records: key %q, %d inner records", n, r.Key, len(inner))
 		}
-	}
-	if b.Add(&Record{Value: []byte("v")}) {
-		t.Error("a full builder accepts a record")
 	}
 }
 

@@ -5,8 +5,6 @@ import (
 	"net/netip"
 
 	"google.golang.org/grpc/peer"
-
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 )
 
 // ClientAddr returns the address of the client that made the current request, and whether it is
@@ -19,13 +17,4 @@ func ClientAddr(ctx context.Context) (netip.Addr, bool) {
 	}
 	at, err := netip.ParseAddrPort(p.Addr.String())
 	return at.Addr().Unmap(), err == nil
-}
-
-// WithBranch returns a context for a named branch of a request. A request with an idempotency key
-// runs its writes one at a time, and a retry must repeat them in the same order. Each branch has
-// its own order, so different branches can write concurrently. Give each goroutine of a handler a
-// separate branch, with a name that is the same in every retry. WithBranch has no effect on a
-// request without an idempotency key.
-func WithBranch(ctx context.Context, name string) context.Context {
-	return txnctx.WithBranch(ctx, name)
 }

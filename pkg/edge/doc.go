@@ -27,12 +27,10 @@
 //
 // A method finds its caller with auth.PrincipalFrom and [ClientAddr], and its headers with gRPC's
 // metadata package, on every protocol. It must pass its context to the txn.Runner, or the request's
-// idempotency key, preconditions and preferences have no effect. [WithBranch] derives a context for
-// concurrent writes.
+// idempotency key, preconditions and preferences have no effect.
 //
-// Once a hand-written method has begun to write, its context no longer ends when its client leaves or times out, so a
-// client cannot stop it between two transactions. It ends after Config.DefaultTimeout, or at the client's deadline if
-// that is later. See also txn.TypedStep.Final.
+// A unary method may run any number of transactions that read, and one that writes. To make several changes, call a
+// transaction function or a saga.
 //
 // # Protocols
 //

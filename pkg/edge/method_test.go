@@ -3,8 +3,8 @@ package edge_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -72,57 +72,18 @@ func (h *handWritten) do(ctx context.Context, step txn.TypedStep[*rpgv1.Player])
 func TestRespondAsyncAppliesOnlyToTheFinalTransaction(t *testing.T) {
 	for _, final := range []bool{false, true} {
 		h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
-			if err := h.do(ctx, touch("a")); err != nil {
-				return err
-			}
-			second := touch("b")
-			second.Step.Final = final
-			return h.do(ctx, second)
+			step := touch("b")
+			step.Step.Final = final
+			return h.do(ctx, step)
 		})
 		md, err := h.call(t.Context(), edge.PreferKey, "respond-async")
-		if pending := len(md.Get(edge.LocationKey)) > 0; err != nil || h.count() != 2 || pending != final {
+		if pending := len(md.Get(edge.LocationKey)) > 0; err != nil || h.count() != 1 || pending != final {
 			t.Errorf("final %v: %d transactions, and the response %v, %v", final, h.count(), md, err)
 		}
 	}
 }
 
-func TestClientCannotStopMethodBetweenItsWrites(t *testing.T) {
-	do := func(ctx context.Context, h *handWritten) error { return h.do(ctx, touch("a")) }
-	submit := func(ctx context.Context, h *handWritten) error {
-		_, err := txn.Submit(ctx, h.runner, touch("a"))
-		return err
-	}
-	for name, c := range map[string]struct {
-		first  func(context.Context, *handWritten) error
-		prefer string // if empty, the client cancels its call instead
-	}{"timeout": {do, "wait=1"}, "cancellation": {do, ""}, "cancellation after Submit": {submit, ""}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			client, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
-				if err := c.first(ctx, h); err != nil {
-					return err
-				}
-				if c.prefer == "" {
-					cancel()
-				}
-				select { // I/O between the writes, for longer than the client waits
-				case <-ctx.Done():
-					return ctx.Err()
-				case <-time.After(1100 * time.Millisecond):
-				}
-				return h.do(ctx, touch("b").Final())
-			})
-			_, _ = h.call(client, edge.PreferKey, c.prefer)
-			if err := <-h.ended; err != nil || h.count() != 2 {
-				t.Errorf("the method ran %d transactions: %v", h.count(), err)
-			}
-		})
-	}
-}
-
-func TestClientStopsMethodBeforeItsFirstWrite(t *testing.T) {
+func TestClientStopsMethodBeforeItsWrite(t *testing.T) {
 	t.Parallel()
 	h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
 		<-ctx.Done()
@@ -133,27 +94,73 @@ func TestClientStopsMethodBeforeItsFirstWrite(t *testing.T) {
 	}
 }
 
-// If-Match must not let a client choose one of a method's writes.
-func TestConditionDecidesAboutAllWrites(t *testing.T) {
-	for name, c := range map[string]struct {
-		method func(context.Context, *handWritten) error
-		want   codes.Code
-	}{
-		"the method continues after an error": {func(ctx context.Context, h *handWritten) error {
+func (h *handWritten) submit(ctx context.Context, step txn.TypedStep[*rpgv1.Player]) error {
+	_, err := txn.Submit(ctx, h.runner, step)
+	return err
+}
+
+func TestSecondWriteOfMethodIsRefused(t *testing.T) {
+	for name, method := range map[string]func(context.Context, *handWritten) error{
+		"another write": func(ctx context.Context, h *handWritten) error {
 			return errors.Join(h.do(ctx, touch("a")), h.do(ctx, touch("b")))
-		}, codes.FailedPrecondition},
-		"the method submits its first write": {func(ctx context.Context, h *handWritten) error {
-			if _, err := txn.Submit(ctx, h.runner, touch("b")); err != nil {
-				return err
-			}
-			return h.do(ctx, touch("a"))
-		}, codes.InvalidArgument},
+		},
+		"the same write": func(ctx context.Context, h *handWritten) error {
+			return errors.Join(h.do(ctx, touch("a")), h.do(ctx, touch("a")))
+		},
+		"Submit": func(ctx context.Context, h *handWritten) error {
+			return errors.Join(h.submit(ctx, touch("a")), h.submit(ctx, touch("b")))
+		},
+		"after a rejection": func(ctx context.Context, h *handWritten) error {
+			_ = h.do(ctx, touch("a").Require(&txn.Precondition{Exists: true}))
+			return h.do(ctx, touch("b"))
+		},
+		"with its own key": func(ctx context.Context, h *handWritten) error {
+			own, err := txn.WithIdempotency(ctx, "own", nil)
+			return errors.Join(err, h.do(ctx, touch("a")), h.do(own, touch("b")))
+		},
+		"concurrently": func(ctx context.Context, h *handWritten) error {
+			other := make(chan error)
+			go func() { other <- h.do(ctx, touch("b")) }()
+			return errors.Join(h.do(ctx, touch("a")), <-other)
+		},
 	} {
-		h := startHandWritten(t, c.method)
-		h.set("a", 3)
-		h.set("b", 2)
-		if _, err := h.call(t.Context(), edge.IfMatchKey, `"2"`); status.Code(err) != c.want || h.version("a") != 3 || h.version("b") != 2 {
-			t.Errorf("%s: versions %d and %d: %v", name, h.version("a"), h.version("b"), err)
+		for _, headers := range [][]string{nil, {edge.IdempotencyKey, "k"}} {
+			h := startHandWritten(t, method)
+			_, err := h.call(t.Context(), headers...)
+			if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "use a saga") || h.count() != 1 {
+				t.Errorf("%s, headers %v: the method ran %d transactions: %v", name, headers, h.count(), err)
+			}
 		}
+	}
+}
+
+func TestMethodMayRepeatWriteAfterTransientFailure(t *testing.T) {
+	h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
+		expired, cancel := context.WithTimeout(ctx, 0)
+		defer cancel()
+		if h.do(expired, touch("a")) == nil {
+			t.Error("a transaction ran after its deadline")
+		}
+		return h.do(ctx, touch("a"))
+	})
+	if _, err := h.call(t.Context(), edge.IdempotencyKey, "k"); err != nil || h.count() != 1 {
+		t.Errorf("the method ran %d transactions: %v", h.count(), err)
+	}
+}
+
+func TestSubmitRefusesCondition(t *testing.T) {
+	h := startHandWritten(t, func(ctx context.Context, h *handWritten) error { return h.submit(ctx, touch("a")) })
+	if _, err := h.call(t.Context(), edge.IfMatchKey, `"2"`); status.Code(err) != codes.InvalidArgument || h.count() > 0 {
+		t.Errorf("the method ran %d transactions: %v", h.count(), err)
+	}
+}
+
+func TestConditionDoesNotApplyToReadAfterWrite(t *testing.T) {
+	h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
+		return errors.Join(h.do(ctx, touch("a")), h.do(ctx, rpgv1.PlayerRead("a")))
+	})
+	h.set("a", 2)
+	if _, err := h.call(t.Context(), edge.IfMatchKey, `"2"`); err != nil || h.version("a") != 3 {
+		t.Errorf("version %d: %v", h.version("a"), err)
 	}
 }

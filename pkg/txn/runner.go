@@ -31,7 +31,7 @@ const MaxTimeout = 24 * time.Hour
 // ends at the first result that it needs.
 //
 // Read-only transactions return their results, because the caller may need them to build its next transaction. Run
-// saves their descriptions. For the first transaction that writes, the message of the returned Error lists the saved
+// saves their descriptions. For the transaction that writes, the message of the returned Error lists the saved
 // descriptions, followed by that transaction's own.
 func WithExplain(ctx context.Context) context.Context {
 	return txnctx.WithExplanation(ctx)
@@ -46,12 +46,11 @@ func WithExplain(ctx context.Context) context.Context {
 // make a transaction take effect once among all callers, pass a context with the zero Caller (see [WithCaller]), and
 // a key that no client can choose.
 //
-// The request's writing transactions run one at a time. A retry must run the same functions and commands on the
-// same instances in the same order. Otherwise the first transaction that differs, and all later
-// writes, fail with errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Payloads and the
-// keys of created instances may differ; the original values remain in effect, so read generated
-// values from the results. For a function, only the instances that it calls before it needs a result
-// are compared. Reads may differ freely.
+// A request may read freely, but has only one transaction that writes. Running that again in the same context is a retry,
+// and any other write fails. A retry must call the same function with the same argument (but see TypedStep.Final), or
+// the same command on the same instance. Otherwise it fails with errcode.AlreadyExists and the detail
+// errdetail.OriginalTxnID. The payload of a command and the key of a created instance may differ; the original values
+// remain in effect, so read generated values from the result.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
 	switch {
 	case key == "":
@@ -87,7 +86,7 @@ type Result struct {
 // The transaction runs even if the processors or the database are down for a long time, and
 // TypedStep.At can delay it by months. The time that remains until the deadline of ctx becomes
 // the timeout of each attempt. It cannot check a precondition of the client's request, such as
-// If-Match, so it fails unless an earlier write of the request has done that.
+// If-Match, so it fails if there is one.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.

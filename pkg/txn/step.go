@@ -153,12 +153,12 @@ func (s TypedStep[R]) AsCaller() TypedStep[R] {
 	return s
 }
 
-// Final returns a copy of s that is marked as the last thing that a method of an edge does, so that its client may
-// decide not to wait for it. Generated methods mark their transaction. The mark has no effect within a function.
+// Final returns a copy of s for a method of an edge that does nothing afterwards but return the result. Its client may
+// then decide not to wait, and a retry gets the original result even if it passes the function another argument.
+// Generated methods mark their transaction. The mark has no effect within a function.
 //
-// If the request has "Prefer: respond-async", [Do] then returns an error as soon as the transaction is in the log. The
-// method must return that error, which the edge turns into the response 202. If s is the method's only write, it also
-// runs under the client's deadline.
+// If the request has "Prefer: respond-async", [Do] returns an error as soon as the transaction is in the log. The
+// method must return that error, which the edge turns into the response 202.
 func (s TypedStep[R]) Final() TypedStep[R] {
 	s.Step.Final = true
 	return s

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -38,7 +39,7 @@ type client struct {
 	edge     uint64
 	client   *txnclient.Client
 	tunnel   *tunnel.Client // nil if all requests go through the log
-	producer *kafka.Aggregator
+	producer *txnclient.Aggregator
 	reader   *kafka.Reader
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
@@ -93,7 +94,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			logger.Error("response", "error", err)
 		}
 	}
-	var owner kafka.Owner
+	var owner txnclient.Owner
 	if cfg.Tunnel != "" {
 		c.nodes = []string{cfg.Tunnel}
 		find := func(addr string) (string, bool) { return addr, true }
@@ -102,28 +103,30 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			return nil, err
 		}
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
-		owner = func(records []record.Record, done func(int, error)) {
-			for i, r := range records {
+		owner = func(batches []protocol.Requests, done func(int, error)) {
+			for i, requests := range batches {
+				r := requests.Record()
 				tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 				direct.Submit(c.ownerOf(tp, false), []*edgev1.TunnelRecord{submit.ToTunnel(r)}, func(_ int, refused bool, err error) {
 					if refused || err != nil {
 						c.ownerOf(tp, true)
 					}
-					done(i, choose(refused, kafka.ErrNotTaken, err))
+					done(i, choose(refused, protocol.ErrNotTaken, err))
 				})
 			}
 		}
 	}
-	c.producer, err = kafka.NewAggregator(log, owner)
+	producer, err := kafka.NewProducer(log)
 	if err != nil {
 		return nil, err
 	}
+	c.producer = txnclient.NewAggregator(producer, owner)
 	c.reader, err = kafka.NewReader(log)
 	if err != nil {
 		return nil, err
 	}
 	c.client, err = txnclient.New(txnclient.Config{
-		Router: router, Sender: c.producer, ReplyPartition: replies.Partition, EdgeID: c.edge,
+		Router: router, Queue: c.producer, ReplyPartition: replies.Partition, EdgeID: c.edge,
 	})
 	if err != nil {
 		return nil, err

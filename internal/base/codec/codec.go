@@ -76,7 +76,8 @@ func appendQuickly(b []byte, m proto.Message) ([]byte, Report, bool) {
 	return out, r, r.flags&(irregular|unordered) == 0
 }
 
-// AppendTrusted is a faster Append for a message whose strings are known to be valid, and whose maps and oneofs are empty.
+// AppendTrusted is a faster Append for a message whose strings are known to be valid, and whose oneofs are empty.
+// It writes the entries of maps in random order.
 func AppendTrusted(b []byte, m Generated) []byte {
 	size := m.SizeVT()
 	b = slices.Grow(b, size)[:len(b)+size]

@@ -36,8 +36,6 @@ type calls struct {
 	observer    observer
 	access      *accessLog
 	failures    failures
-	// cutOff is closed when the server cancels the requests that are still running.
-	cutOff chan struct{}
 }
 
 // dispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.

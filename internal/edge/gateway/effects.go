@@ -8,30 +8,48 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// effects tracks what the write transactions of a request have done. A handwritten method may run several, and returns
-// only one error, which must not claim for the whole request that it had no effect.
+// effects tracks the one transaction of a request that may write. A hand-written method can fail afterwards, and its
+// error must then not claim that the request had no effect.
 type effects struct {
+	begun     atomic.Bool
 	committed atomic.Bool
 	unknown   atomic.Bool
 }
 
-// add notes the result of a transaction, unless it cannot have written.
-func (e *effects) add(ctx context.Context, step txn.Step, err error) {
+// begin returns an error if step would be the request's second write. Otherwise the caller must call end.
+func (e *effects) begin(step txn.Step) error {
+	if step.ReadOnly() {
+		return nil
+	}
+	if second := e.begun.Swap(true); second {
+		return txnclient.ErrSecondWrite(step)
+	}
+	return nil
+}
+
+// end notes the result of a transaction, unless it cannot have written.
+func (e *effects) end(ctx context.Context, step txn.Step, err error) {
 	switch {
 	case step.ReadOnly(), txnctx.Explaining(ctx):
 	case err == nil, errdetail.KeptEffects(txn.AsError(err).Details):
 		e.committed.Store(true)
 	case txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		e.unknown.Store(true)
+	case protocol.MayRunAgain(protocol.ErrorToProto(txn.AsError(err))):
+		// The method may try again. Any other failure is stored as the outcome of the idempotency key, and a method
+		// must behave the same with and without a key.
+		e.begun.Store(false)
 	}
 }
 
-// qualify returns the method's error as an unfinishedError if a transaction has an unknown outcome, or if one has
+// qualify returns the method's error as an unfinishedError if the write has an unknown outcome, or if it has
 // committed and the error invites a retry. ResourceExhausted does even without a delay, because it means "no effect".
 func (e *effects) qualify(err error) error {
 	st := StatusOf(err)
@@ -44,7 +62,7 @@ func (e *effects) qualify(err error) error {
 
 // unrecorded returns the error of a read without the transaction ID, by which a client would take it for the outcome
 // of its idempotency key. A retry may read other instances than the first attempt did, for example if its token names
-// another caller, and then fails before it meets the records of that attempt's writes.
+// another caller, and then fails before it meets the record of that attempt's write.
 func unrecorded(err error) error {
 	if !outcome.IsRecorded(StatusOf(err)) {
 		return err

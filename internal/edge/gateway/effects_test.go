@@ -14,7 +14,7 @@ func TestKeptStepCountsAsEffect(t *testing.T) {
 	busy := txn.Errorf(errcode.ResourceExhausted, "busy")
 	kept := busy.With(errdetail.Kept, "1")
 	var e effects
-	e.add(t.Context(), txn.Step{Command: txn.CommandUpdate}, kept)
+	e.end(t.Context(), txn.Step{Command: txn.CommandUpdate}, kept)
 	if _, ok := errors.AsType[unfinishedError](e.qualify(busy)); !ok {
 		t.Error("the method's own error hides the kept step")
 	}

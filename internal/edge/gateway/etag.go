@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"hash/fnv"
 	"slices"
@@ -162,54 +161,20 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	return p, nil
 }
 
-// require adds the precondition in the request's If-Match and If-None-Match headers to a step. Unless it fails, the caller
-// must pass the outcome of the step to done.
-//
-// If a request runs several transactions, the precondition applies to each of them until one has written, since that
-// write can change the version that the headers refer to. Until then they run one at a time, and if a write fails the
-// precondition, so do all later transactions. The client thus decides about all writes or none.
-func (o *requestOptions) require(step *txn.Step) (done func(error), _ error) {
-	if o.ifMatch == nil && o.ifNoneMatch == nil {
-		return func(error) {}, nil
-	}
-	o.conditional.Lock()
-	if o.satisfied || o.unsatisfied != nil {
-		defer o.conditional.Unlock()
-		return func(error) {}, o.unsatisfied
-	}
-	read := step.ReadOnly()
-	p, err := o.condition(read)
-	if err == nil && p != nil && step.Precondition != nil {
-		err = txn.Errorf(errcode.InvalidArgument, "%s has a precondition of its own, so the request cannot have another", step)
-	}
-	if err != nil {
-		defer o.conditional.Unlock()
-		o.unsatisfied = err
-		return nil, err
-	}
-	step.Precondition = cmp.Or(p, step.Precondition)
-	return func(err error) {
-		defer o.conditional.Unlock()
-		switch {
-		case read:
-		case err == nil:
-			o.satisfied = true
-		case txn.AsError(err).Details[errdetail.Precondition] != "":
-			o.unsatisfied = err
-		}
-	}, nil
-}
-
-// requireNothing returns an error if the request has a condition that no write has met yet. A transaction whose outcome
-// the method does not await cannot check it, and must not precede the one that does.
-func (o *requestOptions) requireNothing() error {
-	o.conditional.Lock()
-	defer o.conditional.Unlock()
-	if o.ifMatch == nil && o.ifNoneMatch == nil || o.satisfied {
+// require adds the precondition in the request's If-Match and If-None-Match headers to a step.
+func (o *requestOptions) require(step *txn.Step) error {
+	if o.effects.committed.Load() { // the request's own write may have changed the version that the headers name
 		return nil
 	}
-	return cmp.Or[error](o.unsatisfied, txn.Errorf(errcode.InvalidArgument,
-		"this method does not wait for its transaction, so it cannot check If-Match or If-None-Match; nothing was done"))
+	p, err := o.condition(step.ReadOnly())
+	if err != nil || p == nil {
+		return err
+	}
+	if step.Precondition != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s has a precondition of its own, so the request cannot have another", step)
+	}
+	step.Precondition = p
+	return nil
 }
 
 // remember records the version of the instance that the transaction addressed, from which the ETag

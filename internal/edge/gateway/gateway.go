@@ -68,7 +68,6 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	if err != nil {
 		return nil, err
 	}
-	c.cutOff = make(chan struct{})
 	document, err := describe(cfg, services)
 	if err != nil {
 		return nil, err
@@ -205,7 +204,6 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	// Requests outlive ctx. They are canceled only when the drain times out.
 	work, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
-	context.AfterFunc(work, func() { close(s.calls.cutOff) })
 	context.AfterFunc(work, s.abortSockets)
 	at, ok := httpListener.Addr().(*net.TCPAddr)
 	s.sockets.origins.local = ok && at.IP.IsLoopback() && s.calls.cfg.open()

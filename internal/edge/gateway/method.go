@@ -43,7 +43,6 @@ type method struct {
 	internal      bool      // clients may not call it
 	tunneled      bool      // other edges may call it
 	readOnly      bool      // it has no side effects
-	manyWrites    bool      // it is hand-written, and may run several transactions that write
 	lasting       bool      // the method is a watch: a stream with no deadline
 	rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
@@ -139,7 +138,6 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
-	m.manyWrites = !m.readOnly && !m.appliesRules && !isGenerated(d)
 	// These are the reads and subscriptions. An application's methods can rely on a caller who has a name.
 	m.visitors = m.endUsers && d.ParentFile().Package() == "rkcy.edge.v1"
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}

@@ -30,7 +30,7 @@ const (
 
 // Runner wraps a txn.Runner for use in request handlers. It applies the request's If-Match,
 // If-None-Match and Prefer headers to each transaction, and reports transaction IDs and instance
-// versions in the response headers.
+// versions in the response headers. It lets a unary method run one transaction that writes.
 type Runner struct{ txn.Runner }
 
 // Unwrap returns the underlying runner.
@@ -43,9 +43,6 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	}
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	result, err := r.run(ctx, o, step)
-	if o != nil {
-		o.effects.add(ctx, step, err)
-	}
 	if err != nil && step.ReadOnly() && txnctx.RequestOf(ctx) != nil {
 		err = unrecorded(err)
 	}
@@ -68,20 +65,20 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 	if o == nil {
 		return r.Runner.Run(ctx, step)
 	}
-	ctx, cancel := o.contextFor(ctx, step)
-	defer cancel()
-	done, err := o.require(&step)
-	if err != nil {
+	if err := o.require(&step); err != nil {
 		return nil, err
 	}
-	defer func() { done(err) }()
+	if err := o.effects.begin(step); err != nil {
+		return nil, err
+	}
+	defer func() { o.effects.end(ctx, step, err) }()
 	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, step) {
 		return o.runAsync(ctx, async, step)
 	}
 	return r.Runner.Run(ctx, step)
 }
 
-// RunFor serves txn.Submit, whose transaction counts as a write of its request like any other.
+// RunFor serves txn.Submit, whose transaction counts as the write of its request.
 func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
 	if err := checkTunneled(ctx, step); err != nil {
 		return nil, txn.ID{}, err
@@ -94,13 +91,15 @@ func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (
 	if o == nil {
 		return async.RunFor(ctx, step, wait)
 	}
-	if err := o.requireNothing(); err != nil {
+	if o.ifMatch != nil || o.ifNoneMatch != nil {
+		return nil, txn.ID{}, txn.Errorf(errcode.InvalidArgument,
+			"this method does not wait for its transaction, so it cannot check If-Match or If-None-Match; nothing was done")
+	}
+	if err := o.effects.begin(step); err != nil {
 		return nil, txn.ID{}, err
 	}
-	ctx, cancel := o.contextFor(ctx, step)
-	defer cancel()
 	result, id, err := async.RunFor(ctx, step, wait)
-	o.effects.add(ctx, step, err)
+	o.effects.end(ctx, step, err)
 	return result, id, err
 }
 
@@ -112,19 +111,11 @@ type requestOptions struct {
 	hasWait              bool
 	wait                 time.Duration
 	effects              effects
-	// method is the context of a hand-written method that may write, and otherwise nil.
-	method *methodContext
 
-	// conditional is locked while a transaction runs under the conditional headers. It guards the next two fields.
-	conditional sync.Mutex
-	satisfied   bool  // a transaction that writes has met the condition
-	unsatisfied error // the error of a transaction that writes and has failed the condition
-
-	mu       sync.Mutex
-	detached bool   // the method has begun to write, so its context no longer ends with the client's
-	version  uint64 // version of the instance that the last transaction addressed; 0 if unknown
-	read     bool   // the last transaction was read-only
-	asyncID  txn.ID // transaction that continues asynchronously, if any
+	mu      sync.Mutex
+	version uint64 // version of the instance that the last transaction addressed; 0 if unknown
+	read    bool   // the last transaction was read-only
+	asyncID txn.ID // transaction that continues asynchronously, if any
 }
 
 type requestOptionsKey struct{}
@@ -144,12 +135,6 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, o.wait)
 		defer cancel()
-	}
-	if m.manyWrites {
-		var release func()
-		o.method, release = c.newMethodContext(ctx)
-		defer release()
-		ctx = o.method
 	}
 	ctx = txnctx.WithRequest(ctx, m.shortName, r.client.name)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)

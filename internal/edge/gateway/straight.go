@@ -203,7 +203,7 @@ func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *statu
 		}
 	} else {
 		var e effects
-		e.add(r.conn.ctx, txn.Step{Access: r.access}, err)
+		e.end(r.conn.ctx, txn.Step{Access: r.access}, err)
 		err = e.qualify(err)
 	}
 	return c.fail(txn.WithCaller(r.conn.ctx, r.client.caller), r, err)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"reflect"
 	"runtime"
 	"slices"
 	"strconv"
@@ -23,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -82,7 +84,7 @@ func newBench(t testing.TB, changes ...func(*Config)) *bench {
 		change(&cfg)
 	}
 	var err error
-	b.client, err = txnclient.New(txnclient.Config{Router: anyPartition{}, Sender: b, Queue: b})
+	b.client, err = txnclient.New(txnclient.Config{Router: anyPartition{}, Queue: b})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,15 +105,15 @@ type anyPartition struct{ txntest.OneTopic }
 
 func (anyPartition) Route(string, string) (string, int32, error) { return "topic", 0, nil }
 
-// Send implements txnclient.Sender.
-func (b *bench) Send(_ context.Context, _ string, _ int32, _, value []byte) error {
+// run is the fake worker.
+func (b *bench) run(request *protocol.Request) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.discard {
 		return nil
 	}
 	record := &rkcyv1.ProcessRecord{}
-	if err := proto.Unmarshal(value, record); err != nil {
+	if err := proto.Unmarshal(request.Record().Value, record); err != nil {
 		return err
 	}
 	b.visits = append(b.visits, record.GetVisit())
@@ -127,8 +129,8 @@ func (b *bench) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 }
 
 // Add implements txnclient.Queue.
-func (b *bench) Add(ctx context.Context, topic string, partition int32, key, value []byte, receipt txnclient.Receipt) {
-	_ = b.Send(ctx, topic, partition, key, value) // Flush reports the error
+func (b *bench) Add(_ context.Context, request *protocol.Request, receipt txnclient.Receipt) {
+	_ = b.run(request) // Flush reports the error
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.added, b.receipts = b.added+1, append(b.receipts, receipt)
@@ -157,6 +159,13 @@ func (b *bench) next() *RequestCtx {
 		b.t.Fatal("no call has finished")
 		return nil
 	}
+}
+
+// tookStraightPath reports whether a finished call was submitted without the context that a method needs.
+func (r *RequestCtx) tookStraightPath() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.cancel == nil && !reflect.ValueOf(r.txn).IsZero()
 }
 
 func encode(t testing.TB, m proto.Message) []byte {
@@ -256,8 +265,8 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			run := func(changes ...func(*Config)) (b *bench, r *RequestCtx, visit *rkcyv1.Visit, text string) {
-				b = newBench(t, append(changes, func(cfg *Config) { cfg.Authenticator = issuer })...)
+			run := func(changes ...func(*Config)) (r *RequestCtx, visit *rkcyv1.Visit, text string) {
+				b := newBench(t, append(changes, func(cfg *Config) { cfg.Authenticator = issuer })...)
 				b.response, b.sendErr = c.response, c.sendErr
 				if c.json {
 					b.conn.codec = frame.JSON
@@ -288,12 +297,12 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 					}
 					tx.Id, tx.Secret, tx.SubmitTimeMs, tx.DeadlineMs, tx.EffectiveTimeMs = nil, make([]byte, len(tx.GetSecret())), 0, 0, 0
 				}
-				return b, r, visit, text
+				return r, visit, text
 			}
-			b, got, gotVisit, gotText := run()
-			handled, want, wantVisit, wantText := run(withHandlers)
-			if (b.added == 0) != c.invalid || (wantVisit == nil) != c.invalid || handled.added != 0 {
-				t.Errorf("%d calls took the straight path, and %d did despite an interceptor", b.added, handled.added)
+			got, gotVisit, gotText := run()
+			want, wantVisit, wantText := run(withHandlers)
+			if got.tookStraightPath() == c.invalid || (wantVisit == nil) != c.invalid || want.tookStraightPath() {
+				t.Errorf("took the straight path: %t, and with an interceptor: %t", got.tookStraightPath(), want.tookStraightPath())
 			}
 			if !proto.Equal(gotVisit, wantVisit) {
 				t.Errorf("submitted %v, want %v", gotVisit, wantVisit)

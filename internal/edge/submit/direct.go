@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -17,17 +17,17 @@ const directTimeout = time.Second
 
 // Owners gives access to the processors that own partitions.
 type Owners struct {
-	// Local submits records to the local processor.
+	// Local submits requests to the local processor.
 	Local Processor
 	// Peers finds and calls the other nodes.
 	Peers Peers
 }
 
-// A Processor runs first visits for an edge, without blocking. It returns the indexes of the records that it does not
-// own. For each other record, it calls done with the result that a kafka.Owner reports and the serialized responses. It
+// A Processor runs first visits for an edge, without blocking. It returns the indexes of the batches that it does not
+// own. For each other batch, it calls done with the result that a txnclient.Owner reports and the replies. It
 // gives up on a worker that serves no request within the timeout.
 type Processor func(
-	edge uint64, records []record.Record, timeout time.Duration, done func(i int, responses [][]byte, err error),
+	edge uint64, batches []protocol.Requests, timeout time.Duration, done func(i int, replies []protocol.Reply, err error),
 ) (foreign []int)
 
 // Peers gives access to the other nodes of the cluster.
@@ -38,13 +38,13 @@ type Peers interface {
 	Tunnel() *tunnel.Client
 }
 
-// submitDirectly implements kafka.Owner. It passes records to the local processor, or else to the nodes that advertise
+// submitDirectly implements txnclient.Owner. It passes batches to the local processor, or else to the nodes that advertise
 // their partitions.
-func (s *Session) submitDirectly(records []record.Record, done func(int, error)) {
-	foreign := s.cfg.Owners.Local(s.cfg.Client.EdgeID, records, directTimeout, func(i int, responses [][]byte, err error) {
+func (s *Session) submitDirectly(batches []protocol.Requests, done func(int, error)) {
+	foreign := s.cfg.Owners.Local(s.cfg.Client.EdgeID, batches, directTimeout, func(i int, replies []protocol.Reply, err error) {
 		done(i, err)
-		for _, response := range responses {
-			s.deliver(response)
+		for _, reply := range replies {
+			s.deliverReply(reply)
 		}
 	})
 	if len(foreign) == 0 {
@@ -52,29 +52,31 @@ func (s *Session) submitDirectly(records []record.Record, done func(int, error))
 	}
 	byNode := map[string][]int{}
 	for _, i := range foreign {
-		if owner, _, ok := s.cfg.Owners.Peers.RemoteOwner(records[i].Topic, records[i].Partition); ok &&
+		if owner, _, ok := s.cfg.Owners.Peers.RemoteOwner(batches[i][0].Topic, batches[i][0].Partition); ok &&
 			owner.Tunnel != "" && s.remote != nil {
 			byNode[owner.ID] = append(byNode[owner.ID], i)
 		} else {
-			done(i, kafka.ErrNotTaken)
+			done(i, protocol.ErrNotTaken)
 		}
 	}
 	for id, indexes := range byNode {
 		list := make([]*edgev1.TunnelRecord, len(indexes))
 		for n, i := range indexes {
-			list[n] = ToTunnel(records[i])
+			list[n] = ToTunnel(batches[i].Record())
 		}
 		s.remote.Submit(id, list, func(n int, refused bool, err error) {
 			if refused {
-				err = kafka.ErrNotTaken
+				err = protocol.ErrNotTaken
 			}
 			done(indexes[n], err)
 		})
 	}
 }
 
-func (s *Session) deliver(response []byte) {
-	if err := s.client.Deliver(response); err != nil {
+func (s *Session) deliver(response []byte) { s.deliverReply(protocol.Reply{Value: response}) }
+
+func (s *Session) deliverReply(reply protocol.Reply) {
+	if err := s.client.DeliverReply(reply); err != nil {
 		s.cfg.Logger.Warn("skipped an invalid response from a processor", "error", err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 // Config configures a Session.
 type Config struct {
 	Log kafka.Config
-	// Client configures the transaction client. The session sets its Sender, Queue and ReplyPartition.
+	// Client configures the transaction client. The session sets its Queue and ReplyPartition.
 	Client txnclient.Config
 	// ResponseTopic is the name of the response topic.
 	ResponseTopic string
@@ -34,7 +34,7 @@ type Config struct {
 type Session struct {
 	cfg       Config
 	client    *txnclient.Client
-	producer  *kafka.Aggregator
+	queue     *txnclient.Aggregator
 	remote    *tunnel.Submitter // nil without a tunnel
 	responses record.TopicPartition
 	ready     chan struct{}
@@ -52,22 +52,27 @@ func Open(cfg Config) (*Session, error) {
 		cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies},
 		ready: make(chan struct{}), next: -1,
 	}
-	var owner kafka.Owner
+	var owner txnclient.Owner
 	if cfg.Owners != nil {
 		owner = s.submitDirectly
 		if client := cfg.Owners.Peers.Tunnel(); client != nil {
 			s.remote = &tunnel.Submitter{Client: client, Edge: cfg.Client.EdgeID, Wait: directTimeout, Deliver: s.deliver}
 		}
 	}
-	var err error
-	s.producer, err = kafka.NewAggregator(cfg.Log, owner)
+	open := kafka.NewProducer
+	if owner != nil && cfg.Log.Pool != nil { // the log may never be needed
+		open = kafka.NewLazyProducer
+	}
+	producer, err := open(cfg.Log)
 	if err != nil {
 		return nil, err
 	}
-	cfg.Client.Sender, cfg.Client.Queue, cfg.Client.ReplyPartition = s.producer, s.producer, replies
+	s.queue = txnclient.NewAggregator(producer, owner)
+	cfg.Client.Queue = s.queue
+	cfg.Client.ReplyPartition = replies
 	s.client, err = txnclient.New(cfg.Client)
 	if err != nil {
-		s.producer.Close()
+		s.queue.Close()
 		return nil, err
 	}
 	return s, nil
@@ -82,7 +87,7 @@ func (s *Session) Ready() <-chan struct{} { return s.ready }
 // Close closes the client and the producer.
 func (s *Session) Close() {
 	s.client.Close()
-	s.producer.Close()
+	s.queue.Close()
 }
 
 // Run delivers responses to the client until ctx is done. After an error it can be called again, and

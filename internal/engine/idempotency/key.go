@@ -31,7 +31,7 @@ func (d Digest) Hash() int64 {
 
 // Timestamp returns the time in a key, as Unix time in milliseconds, if the
 // client's part of the key is a UUIDv7. The edge's prefix "LENGTH:PRINCIPAL:",
-// a tag in braces and the suffix "#N" of a request's later transactions are ignored.
+// a tag in braces and a suffix that begins with "#" are ignored.
 //
 // A key that merely contains a UUIDv7, such as "ship-" followed by an order id,
 // has no timestamp: the id may be much older than the request.

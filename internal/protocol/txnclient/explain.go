@@ -21,15 +21,17 @@ import (
 // explain runs a transaction without committing it, and adds its description to e. A saga stops before its first
 // step. If the transaction is read-only, explain returns its result. Otherwise it returns
 // an error containing all descriptions collected so far, which stops the request.
-func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.Transaction, s *txn.Step) (*txn.Result, error) {
-	t.Explain = true
-	r, err := c.exchange(ctx, t, s, waitMode{})
-	if err != nil {
-		return nil, err
+func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, s txn.Step) (*txn.Result, txn.ID, error) {
+	s.NotBefore = time.Time{}
+	b := newBlockedCall()
+	result, outcome := c.await(ctx, b, s, waitMode{rollBack: true})
+	t, r := b.txn, b.received()
+	if r == nil {
+		return nil, b.id, outcome
 	}
 	calls, err := protocol.ResponseCalls(t, r)
 	if err != nil {
-		return nil, txn.Errorf(errcode.Internal, "%w", err)
+		return nil, b.id, txn.Errorf(errcode.Internal, "%w", err)
 	}
 	var ending string
 	response := &rkcyv1.StepResult{Value: r.GetValue()}
@@ -49,27 +51,19 @@ func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.T
 	defer e.Unlock()
 	e.Plans = append(e.Plans, c.describe(t, calls, response)+ending+"\n")
 	if writes(t) {
-		return nil, plansError(e)
+		return nil, b.id, plansError(e)
 	}
-	return resultOf(txn.ID(t.GetId()), r)
+	return result, b.id, outcome
 }
 
 // DryRun is like Run for a transaction function, but rolls the transaction back instead of committing it.
 func (c *Client) DryRun(ctx context.Context, s txn.Step) (*txn.Result, error) {
-	ctx, cancel, t, err := c.build(ctx, s, true)
-	defer cancel()
-	if err != nil {
-		return nil, err
+	b := newBlockedCall()
+	result, err := c.await(ctx, b, s, waitMode{rollBack: true})
+	if r := b.received(); r.GetError().GetDetails()[errdetail.Plan] != "" { // it would have committed
+		return new(protocol.CommittedOf(r).Result), nil
 	}
-	t.Explain = true
-	r, err := c.exchange(ctx, t, &s, waitMode{})
-	if err != nil {
-		return nil, err
-	}
-	if r.GetError().GetDetails()[errdetail.Plan] != "" {
-		r.Error = nil
-	}
-	return resultOf(txn.ID(t.GetId()), r)
+	return result, err
 }
 
 // plansError returns an error that carries the plans in e. The caller holds e's lock.

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,25 +27,32 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, ke
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "position: %w", err)
 	}
-	call := &Call{id: id, response: make(chan *rkcyv1.Response, 1)}
-	if err := c.enter(call, nil); err != nil {
+	b := newBlockedCall()
+	b.id, b.waiter = id, b
+	if err := c.enter(&b.Call, nil); err != nil {
 		return nil, err
 	}
-	defer c.leave(call)
-	if err := c.cfg.Sender.Send(ctx, topic, partition, id[:], value); err != nil {
-		return nil, err
-	}
-	select {
-	case r := <-call.response:
-		switch at := r.GetPartition(); {
-		case r == nil:
-			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down")
-		case at.GetTopic() != topic || at.GetPartition() != partition:
-			return nil, txn.Errorf(errcode.Aborted,
-				"%s[%d] has been replaced by topic %s, because the Concern was repartitioned; try again", topic, partition, at.GetTopic())
+	defer c.take(id)
+	c.cfg.Queue.Add(ctx, &protocol.Request{Topic: topic, Partition: partition, Key: string(id[:]), Value: value, Size: len(value)}, b)
+	c.Flush()
+	for {
+		select {
+		case err := <-b.sent:
+			if err != nil {
+				return nil, err
+			}
+		case <-b.done:
+			switch at := b.response.GetPartition(); {
+			case b.response == nil:
+				return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down")
+			case at.GetTopic() != topic || at.GetPartition() != partition:
+				return nil, txn.Errorf(errcode.Aborted,
+					"%s[%d] has been replaced by topic %s, because the Concern was repartitioned; try again",
+					topic, partition, at.GetTopic())
+			}
+			return b.response, nil
+		case <-ctx.Done():
+			return nil, txn.Errorf(errcode.Unavailable, "%s[%d] did not respond in time: %w", topic, partition, ctx.Err())
 		}
-		return r, nil
-	case <-ctx.Done():
-		return nil, txn.Errorf(errcode.Unavailable, "%s[%d] did not respond in time: %w", topic, partition, ctx.Err())
 	}
 }

@@ -2,15 +2,13 @@ package txnclient_test
 
 import (
 	"context"
-	"fmt"
-	"sync"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
@@ -145,7 +143,7 @@ func TestRetryReplaysReads(t *testing.T) {
 	}
 }
 
-func TestRetryWithAnExtraWriteStops(t *testing.T) {
+func TestRetryWithAnotherWriteStops(t *testing.T) {
 	k := newBank(t)
 	first, err := k.Run(k.request("K"), credit("a", 1).Step)
 	if err != nil {
@@ -155,16 +153,6 @@ func TestRetryWithAnExtraWriteStops(t *testing.T) {
 	if id := k.diverged(k.credit(retry, "b", 1)); id != first.ID.String() {
 		t.Errorf("the error names %s, want %v", id, first.ID)
 	}
-	k.diverged(k.credit(retry, "a", 1)) // the handler has ignored the error
-	k.want(1, 0)
-}
-
-func TestRetryWithAnExtraWriteOfTheSameCommandStops(t *testing.T) {
-	k := newBank(t)
-	k.ok(k.credit(k.request("K"), "a", 1))
-	retry := k.request("K")
-	k.ok(k.credit(retry, "a", 5)) // a different payload is tolerated, since it could be a new timestamp
-	k.diverged(k.credit(retry, "a", 1))
 	k.want(1, 0)
 }
 
@@ -178,7 +166,8 @@ func TestRetryWithGeneratedValues(t *testing.T) {
 			original = key
 		}
 		for _, got := range []*account.Account{
-			created, k.ok(k.credit(ctx, key, int64(7+i))), k.ok(txn.Do(ctx, k, account.AccountRead(key))),
+			created, k.ok(k.credit(k.request("credit"), original, int64(7+i))),
+			k.ok(txn.Do(ctx, k, account.AccountRead(created.GetId()))),
 		} {
 			if got.GetId() != original || got.GetBalance() > 7 {
 				t.Errorf("execution %d got %v, want account %s", i, got, original)
@@ -187,17 +176,6 @@ func TestRetryWithGeneratedValues(t *testing.T) {
 	}
 	if n := len(k.Instances(account.AccountConcern)); n != 3 {
 		t.Errorf("%d accounts, want 3", n)
-	}
-}
-
-func TestRetryCompletesAnInterruptedRequest(t *testing.T) {
-	k := newBank(t)
-	k.ok(k.credit(k.request("K"), "a", 1))
-	for range 2 {
-		retry := k.request("K")
-		k.ok(k.credit(retry, "a", 1))
-		k.ok(k.credit(retry, "a", 1))
-		k.want(2, 0)
 	}
 }
 
@@ -212,62 +190,7 @@ func TestRetryOfAHandlerThatRetried(t *testing.T) {
 	k.want(flaky, 0)
 }
 
-func TestRetryOfAHandlerThatFellBack(t *testing.T) {
-	k := newBank(t)
-	first := k.request("K")
-	k.down.Store(true)
-	k.unavailable(k.credit(first, "a", flaky))
-	k.ok(k.credit(first, "a", 1))
-	k.down.Store(false)
-	k.diverged(k.credit(k.request("K"), "a", flaky))
-	if got := k.ok(k.credit(k.request("K"), "a", 1)); got.GetBalance() != 1 {
-		t.Errorf("a retry that falls back at once got %v, want the original result", got)
-	}
-	k.want(1, 0)
-}
-
-// The request tries other instances until one has the expected version.
-func TestRetryOfAnOptimisticLoop(t *testing.T) {
-	k := newBank(t)
-	take := func(ctx context.Context, key string, version uint64) (*txn.Result, error) {
-		return k.Run(ctx, credit(key, 1).Require(&txn.Precondition{Versions: []uint64{version}}).Step)
-	}
-	lost := func(_ *txn.Result, err error) {
-		t.Helper()
-		if err == nil || txn.AsError(err).Details[errdetail.Precondition] == "" {
-			t.Fatalf("got %v, want a failed precondition", err)
-		}
-	}
-	first := k.request("K")
-	lost(take(first, "a", 9))
-	taken, err := take(first, "b", 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	same := k.request("K")
-	lost(take(same, "b", 2))
-	if r, err := take(same, "b", 2); err != nil || r.ID != taken.ID {
-		t.Errorf("got %v, %v; want transaction %v", r, err, taken.ID)
-	}
-	other := k.request("K")
-	lost(take(other, "a", 1))
-	if id := k.diverged(take(other, "a", 1)); id != taken.ID.String() {
-		t.Errorf("the error names %s, want %v", id, taken.ID)
-	}
-	k.want(0, 1)
-}
-
-func TestKeysDoNotCollideWithPositions(t *testing.T) {
-	k := newBank(t)
-	for _, key := range []string{"K", "K#1", "K#2", "K#2#1", "K#"} {
-		ctx := k.request(key)
-		k.ok(k.credit(ctx, "a", 1))
-		k.ok(k.credit(ctx, "a", 1))
-	}
-	k.want(10, 0)
-}
-
-func TestReusedKeyStopsAllWrites(t *testing.T) {
+func TestReusedKeyIsRejected(t *testing.T) {
 	k := newBank(t)
 	k.ok(k.credit(k.request("K"), "a", 1))
 	ctx, err := txn.WithIdempotency(t.Context(), "K", []byte("another request"))
@@ -280,69 +203,6 @@ func TestReusedKeyStopsAllWrites(t *testing.T) {
 		}
 	}
 	k.want(1, 0)
-}
-
-func TestRetryWithSubmit(t *testing.T) {
-	for _, delay := range []time.Duration{0, time.Hour} {
-		t.Run(fmt.Sprint(delay), func(t *testing.T) {
-			k := newBank(t)
-			submit := func(ctx context.Context, key string) {
-				t.Helper()
-				if _, err := k.submit(ctx, key, delay); err != nil {
-					t.Fatal(err)
-				}
-			}
-			for range 2 {
-				ctx := k.request("same")
-				submit(ctx, "a")
-				submit(ctx, "b")
-			}
-			submit(k.request("other"), "a")
-			retry := k.request("other")
-			submit(retry, "b")
-			k.diverged(k.submit(retry, "a", delay))
-			k.Advance(2 * time.Hour)
-			k.want(2, 1)
-		})
-	}
-}
-
-// After a transaction fails with an unknown outcome, the next Submit uses the same idempotency
-// record, which the failed transaction may have created. In that case the Submit must not be
-// reported as accepted.
-func TestSubmitAfterAFailureIsVerified(t *testing.T) {
-	k := newBank(t)
-	first := k.request("K")
-	k.down.Store(true)
-	k.unavailable(k.credit(first, "a", flaky))
-	k.down.Store(false)
-	k.ok(k.credit(k.request("K"), "a", flaky))
-	k.diverged(k.submit(first, "b", 0))
-	k.want(flaky, 0)
-}
-
-func TestRetryWithConcurrentWrites(t *testing.T) {
-	for _, branches := range []bool{false, true} {
-		k := newBank(t)
-		for range 20 {
-			request := k.request("K")
-			var wg sync.WaitGroup
-			for _, key := range []string{"a", "b"} {
-				wg.Go(func() {
-					ctx := request
-					if branches {
-						ctx = txnctx.WithBranch(ctx, key)
-					}
-					got, err := k.credit(ctx, key, 1)
-					if err == nil && got.GetId() != key || err != nil && (branches || txn.CodeOf(err) != errcode.AlreadyExists) {
-						t.Errorf("branches %v: the credit to %s returned %v, %v", branches, key, got, err)
-					}
-				})
-			}
-			wg.Wait()
-		}
-		k.want(1, 1)
-	}
 }
 
 // creditOf returns a function that credits one account.
@@ -392,54 +252,6 @@ func TestRetryAfterUpgradeOfFunction(t *testing.T) {
 	k.want(1, 0)
 }
 
-// A retry reads a key that a function has generated from the original response, and can then use it.
-func TestRetryUsesKeyFromFunction(t *testing.T) {
-	k := newBank(t)
-	k.body = func(tx txn.Tx, _ *account.Amount) (*account.Account, error) {
-		return account.Accounts(tx).Create(&account.Account{Id: tx.NewKey()}).Get()
-	}
-	for i := range 3 {
-		ctx := k.request("K")
-		if got := k.ok(k.credit(ctx, k.ok(k.call(ctx, 0)).GetId(), int64(7+i))); got.GetBalance() != 7 {
-			t.Errorf("execution %d got %v", i, got)
-		}
-	}
-	if n := len(k.Instances(account.AccountConcern)); n != 3 {
-		t.Errorf("%d accounts, want 3", n)
-	}
-}
-
-// A retry does not mistake one of the instances that a transaction has created for another.
-func TestRetryTellsCreatedInstancesApart(t *testing.T) {
-	k := newBank(t)
-	k.body = func(tx txn.Tx, _ *account.Amount) (*account.Account, error) {
-		account.Accounts(tx).Create(&account.Account{Id: "c"})
-		return account.Accounts(tx).Create(&account.Account{Id: "d"}).Get()
-	}
-	first, retry := k.request("K"), k.request("K")
-	k.ok(k.call(first, 0))
-	k.ok(txn.Do(first, k, account.AccountRead("c")))
-	k.ok(k.credit(first, "c", 1))
-	k.ok(k.call(retry, 0))
-	if got := k.ok(txn.Do(retry, k, account.AccountRead("d"))); got.GetId() != "d" {
-		t.Errorf("the read of d returned %v", got)
-	}
-	k.diverged(k.credit(retry, "d", 1))
-	k.diverged(k.credit(retry, "c", 1))
-}
-
-// Two creates have the same shape, so a retry that swaps them is detected only by the second.
-func TestRetryWithSwappedCreatesStops(t *testing.T) {
-	k := newBank(t)
-	create := func(ctx context.Context, key string) (*account.Account, error) {
-		return txn.Do(ctx, k, account.AccountCreate(&account.Account{Id: key}))
-	}
-	k.ok(create(k.request("K"), "c"))
-	retry := k.request("K")
-	k.ok(create(retry, "d"))
-	k.diverged(create(retry, "c"))
-}
-
 func TestRetryWithFunctionOnAnotherInstanceStops(t *testing.T) {
 	k := newBank(t)
 	k.body = func(tx txn.Tx, in *account.Amount) (*account.Account, error) {
@@ -448,7 +260,6 @@ func TestRetryWithFunctionOnAnotherInstanceStops(t *testing.T) {
 	k.ok(k.call(k.request("K"), 2))
 	retry := k.request("K")
 	k.diverged(k.call(retry, 1))
-	k.diverged(k.call(retry, 2))
 	k.want(2, 0)
 }
 
@@ -477,24 +288,40 @@ func TestRetryOfFinalFunctionGetsOriginalResponse(t *testing.T) {
 	k.want(1, 0)
 }
 
-// A hand-written method can call a generated one, and so write again after a transaction that is marked as final.
-func TestRetryWritesNothingAfterFinalFunctionWithAnotherArgument(t *testing.T) {
-	for _, waits := range []bool{true, false} {
+func TestSecondWriteWithSameKeyIsRefused(t *testing.T) {
+	k := newBank(t)
+	ctx := k.request("K")
+	k.ok(k.credit(ctx, "a", 1))
+	_, otherPayload := k.credit(ctx, "a", 2)
+	_, otherInstance := k.credit(ctx, "b", 1)
+	_, later := k.submit(ctx, "a", time.Hour)
+	for _, err := range []error{otherPayload, otherInstance, later} {
+		if txn.CodeOf(err) != errcode.Internal || !strings.Contains(err.Error(), "saga") {
+			t.Errorf("got %v, want an error that points to sagas", err)
+		}
+	}
+	k.ok(k.credit(ctx, "a", 1)) // a retry
+	k.Advance(2 * time.Hour)
+	k.want(1, 0)
+}
+
+func TestKeysDoNotCollideWithSuffixes(t *testing.T) {
+	k := newBank(t)
+	for _, key := range []string{"K", "K#1", "K#1#1", "K#"} {
+		k.ok(k.credit(k.request(key), "a", 1))
+	}
+	k.want(4, 0)
+}
+
+func TestRetryWithSubmit(t *testing.T) {
+	for _, delay := range []time.Duration{0, time.Hour} {
 		k := newBank(t)
-		k.body = creditOf("a")
-		start := func(n int64) context.Context {
-			ctx, step := k.request("K"), txn.Invoke[*account.Account](txn.Function{Name: "bank.Call"}, &account.Amount{Value: n}).Final()
-			if waits {
-				k.ok(txn.Do(ctx, k, step))
-			} else if _, err := txn.Submit(ctx, k, step); err != nil {
+		for _, key := range []string{"a", "a", "b"} {
+			if _, err := k.submit(k.request("K"), key, delay); err != nil {
 				t.Fatal(err)
 			}
-			return ctx
 		}
-		start(1)
-		k.diverged(k.credit(start(2), "b", -2))
+		k.Advance(2 * time.Hour)
 		k.want(1, 0)
-		k.ok(k.credit(start(1), "b", -1))
-		k.want(1, -1)
 	}
 }

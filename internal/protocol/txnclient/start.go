@@ -1,36 +1,26 @@
 package txnclient
 
 import (
-	"container/heap"
+	"bytes"
 	"context"
 	"crypto/rand"
+	"strconv"
 	"time"
+	"unicode/utf8"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file submits transactions for callers that do not block. See docs/design/edge.md#the-path-of-a-call.
-
-// Queue is the counterpart of Sender for callers that do not block. kafka.Aggregator implements it.
-type Queue interface {
-	// Add queues a copy of a record. ctx only carries the trace.
-	Add(ctx context.Context, topic string, partition int32, key, value []byte, receipt Receipt)
-	// Flush starts to send the queued records.
-	Flush()
-}
-
-// A Receipt is called once for its record, with the error that Sender.Send would return. It must not block.
-type Receipt = interface{ Sent(err error) }
-
-// Request is a request that consists of one transaction.
+// Request describes a transaction to submit.
 type Request struct {
-	// Step must not be delayed, and must write if Key is set.
 	Step txn.Step
 	// If Step.Payload is nil, Payload is the payload, as protocol.EncodePayload would return it, and PayloadType
 	// is its type.
@@ -41,9 +31,14 @@ type Request struct {
 	// Method and From are the arguments of txnctx.WithRequest.
 	Method, From string
 	Caller       txn.Caller
-	// Key is a valid idempotency key, or "".
+	// Key is a valid idempotency key, or "". If it is set, Step must write.
 	Key         string
 	Fingerprint [txnctx.FingerprintBytes]byte
+
+	// Run and its variants watch a context, and set these fields in place of Deadline and Key.
+	timeout time.Duration
+	keyed   *txnctx.Request
+	mode    waitMode
 }
 
 // A Waiter receives the outcome of a transaction, as Client.Run would return it. It is called once, on any
@@ -57,19 +52,20 @@ type Call struct {
 	client *Client
 	id     txn.ID
 	claims []claim
-	// response receives the response for a caller that blocks, who also removes the call. If it is nil, whoever
-	// removes the call from Client.waiting must call waiter.
-	response chan *rkcyv1.Response
-	waiter   Waiter
-	deadline time.Time
-	index    int // in Client.deadlines
-	// signature is the signature of the transaction if keyed is true.
-	signature [txnctx.SignatureBytes]byte
-	keyed     bool
+	// Whoever removes the call from Client.waiting must call waiter.
+	waiter Waiter
+	// blocked is the enclosing struct if the caller blocks, and otherwise nil.
+	blocked  *blockedCall
+	deadline time.Time // zero if the caller blocks
+	index    int       // in Client.deadlines
+	// signature is zero unless the transaction writes and has an idempotency key.
+	signature txnctx.Signature
 }
 
-// scratch is the memory in which Start builds a first visit.
-type scratch struct {
+// firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
+// read it after the call has finished.
+type firstVisit struct {
+	protocol.Request
 	visit       rkcyv1.Visit
 	txn         rkcyv1.Transaction
 	step        rkcyv1.Step
@@ -79,151 +75,166 @@ type scratch struct {
 	id          txn.ID
 	secret      [secretBytes]byte
 	fingerprint [txnctx.FingerprintBytes]byte
-	key, value  []byte
+	signature   txnctx.Signature
 }
 
-// maxScratchBytes is the size above which the buffer of a scratch is not reused.
-const maxScratchBytes = 64 << 10
-
-func (c *Client) release(s *scratch) {
-	if cap(s.value) <= maxScratchBytes {
-		*s = scratch{key: s.key[:0], value: s.value[:0]}
-		c.scratch.Put(s)
-	}
-}
-
-// Start is like Run, but only queues the transaction, which the next Flush sends. Unless Start returns an error, w
-// receives the outcome, possibly before Start returns. ctx only carries the trace. Start does not keep r, and requires
-// Config.Queue.
+// Start queues a transaction, which the next Flush sends. Unless Start returns an error, w receives the outcome, possibly
+// before Start returns. ctx carries the trace. The caller may change r and what it refers to afterwards.
 func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) error {
-	timeout := time.Until(r.Deadline)
+	f := &firstVisit{id: txn.NewID()}
+	if err := c.build(ctx, f, r); err != nil {
+		return err
+	}
+	if err := f.setKey(r); err != nil {
+		return err
+	}
+	inFlight := c.InFlight()
+	f.replyTo.Busy = inFlight >= c.cfg.Capacity/2
+	if err := c.route(f, r.Step.PartitionKey); err != nil {
+		return err
+	}
+
+	*call = Call{client: c, id: f.id, waiter: w, blocked: call.blocked, deadline: r.Deadline, signature: f.signature}
+	if r.mode.rollBack {
+		call.blocked.txn = f.txn.CloneVT()
+	}
+	if !r.mode.never {
+		call.claims = c.claimsOf(&r.Step, r.PayloadType, f.step.GetPayload(), inFlight)
+		if err := c.enter(call, &r.Step); err != nil {
+			return err
+		}
+	}
+	c.cfg.Queue.Add(ctx, &f.Request, call)
+	return nil
+}
+
+// build fills in the transaction of f.
+func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
+	timeout := r.timeout
+	if !r.Deadline.IsZero() {
+		timeout = timeoutWithin(time.Until(r.Deadline))
+	}
 	if timeout <= 0 {
 		return notSubmitted(context.DeadlineExceeded)
 	}
-	s := c.scratch.Get().(*scratch) //nolint:forcetypeassert // the pool holds no other type
-	defer c.release(s)
-	s.id, s.fingerprint = txn.NewID(), r.Fingerprint
-	t, now := &s.txn, c.cfg.Now()
-	t.Id, t.Call, t.ReplyTo = s.id[:], &s.step, &s.replyTo
-	if err := protocol.InitTransaction(t, r.Step, now, now.Add(timeoutWithin(timeout))); err != nil {
+	t := &f.txn
+	t.Id = f.id[:]
+	t.Call = &f.step
+	now := c.cfg.Now()
+	if err := protocol.InitTransaction(t, r.Step, now, now.Add(timeout)); err != nil {
 		return err
 	}
+	// The request may outlive its call, so it must share no memory with the caller.
+	f.step.Precondition = f.step.GetPrecondition().CloneVT()
 	if r.Step.Payload == nil {
-		s.step.Payload = r.Payload
+		f.step.Payload = bytes.Clone(r.Payload)
 	}
 	if r.Step.Function != "" {
-		t.Secret = s.secret[:]
-		_, _ = rand.Read(s.secret[:]) // never fails
+		t.Secret = f.secret[:]
+		_, _ = rand.Read(f.secret[:]) // never fails
 	}
+	t.Accepted = !r.mode.awaitsOutcome()
+	t.Explain = r.mode.rollBack
+	t.ReplyTo = &f.replyTo
+	f.replyTo.Partition = c.cfg.ReplyPartition
+	f.replyTo.Edge = c.cfg.EdgeID
+
 	t.Request, t.Caller = r.Method, r.From
-	c.address(ctx, t, r.Caller)
-	if r.Key != "" {
-		t.Idempotency, s.idempotency.Coordinator = &s.idempotency, &s.coordinator
-		var err error
-		call.signature, err = txnctx.OnlyWrite(&s.idempotency, t, txnctx.Caller(r.Caller), r.Key, s.fingerprint[:])
-		if err != nil {
-			return txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
-		}
-		s.idempotency.Signature, call.keyed = call.signature[:], true
+	protocol.SetCaller(t, r.Caller)
+	t.Headers = txnctx.TraceHeaders(ctx)
+	f.Headers = txnctx.RecordHeaders(t.GetHeaders())
+	setSpanTxnID(ctx, f.id)
+	return nil
+}
+
+// setKey adds the idempotency key of r, if it has one, to the transaction.
+func (f *firstVisit) setKey(r *Request) error {
+	if r.Key == "" && r.keyed == nil {
+		return nil
 	}
-	inFlight := c.InFlight()
-	s.replyTo.Busy = inFlight >= c.cfg.Capacity/2
-	first, err := c.firstRecord(&s.visit, t, r.Step.PartitionKey, s.value)
+	f.txn.Idempotency = &f.idempotency
+	f.idempotency.Coordinator = &f.coordinator
+	if r.keyed == nil {
+		f.fingerprint = r.Fingerprint
+		txnctx.NewKey(txnctx.Caller(r.Caller), r.Key, f.fingerprint[:]).AssignWrite(&f.txn)
+	} else if ok := r.keyed.Assign(&f.txn); !ok {
+		return ErrSecondWrite(r.Step)
+	}
+	if writes(&f.txn) {
+		f.signature = txnctx.SignatureOf(&f.step, r.Step.Final)
+		f.idempotency.Signature = f.signature[:]
+	}
+	return nil
+}
+
+// route makes f the request that starts its transaction, and checks that it can be encoded. With an idempotency key, it
+// goes to the key's coordinator partition.
+func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
+	t := &f.txn
+	protocol.InitFirstVisit(&f.visit, t, partitionKey, c.cfg.Router)
+	f.visit.CutNumber = c.cutNumber.Load()
+	concern, key := protocol.Destination(&f.visit, c.cfg.Router)
+	f.Topic, f.Partition, err = c.cfg.Router.Route(concern, key)
 	if err != nil {
 		return err
 	}
-	s.key, s.value = append(s.key, first.key...), first.value
-	call.client, call.id, call.waiter, call.deadline = c, s.id, w, r.Deadline
-	call.claims = c.claimsOf(&r.Step, r.PayloadType, s.step.GetPayload(), inFlight)
-	if err := c.enter(call, &r.Step); err != nil {
-		return err
+	f.coordinator.Topic, f.coordinator.Partition = f.Topic, f.Partition
+	f.Key = key
+	f.Visit = &f.visit
+
+	// A worker in this process decodes nothing, and would copy invalid text into records that nobody could read.
+	for _, text := range [...]string{
+		t.GetRequest(), t.GetCaller(), t.GetCallerName(), t.GetCallerTenant(), f.idempotency.GetKey(),
+		t.GetHeaders()[txnctx.HeaderTracestate],
+	} {
+		if !utf8.ValidString(text) {
+			return txn.Errorf(errcode.InvalidArgument, "%q, which describes the request or its caller, is not valid UTF-8", text)
+		}
 	}
-	c.cfg.Queue.Add(ctx, first.topic, first.partition, s.key, s.value, call)
+	f.Size = protowire.SizeTag(1) + protowire.SizeBytes(f.visit.SizeVT()) // as ProcessRecord.visit
+	if limit := c.cfg.RecordBytes() / 2; f.Size > limit {
+		return txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", f.Size, limit).
+			With(errdetail.LimitBytes, strconv.Itoa(limit))
+	}
 	return nil
 }
+
+// writes reports whether a transaction may have an effect.
+func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ }
 
 // Flush sends the transactions that Start has queued.
 func (c *Client) Flush() { c.cfg.Queue.Flush() }
 
 // Sent implements Receipt.
 func (call *Call) Sent(err error) {
-	if err != nil && call.client.leave(call) {
-		call.waiter.Finished(txn.Result{}, sendError(call.id, err))
+	if call.blocked != nil {
+		call.blocked.sent <- err
+	} else if err != nil {
+		call.fail(sendError(call.id, err))
 	}
 }
 
 // Abandon finishes a call that Start has accepted with an unknown outcome, unless it has already finished. cause is
 // context.Canceled or context.DeadlineExceeded.
-func (call *Call) Abandon(cause error) {
-	if call.client.leave(call) {
-		call.waiter.Finished(txn.Result{}, unknownOutcome(cause, call.id))
+func (call *Call) Abandon(cause error) { call.fail(unknownOutcome(cause, call.id)) }
+
+// fail finishes a call with err, unless it has already finished.
+func (call *Call) fail(err error) {
+	if waiting := call.client.take(call.id); waiting != nil {
+		call.waiter.Finished(txn.Result{}, err)
 	}
 }
 
-// respond passes a response to the waiter of a call that has been removed.
-func (call *Call) respond(r *rkcyv1.Response) {
-	if call.keyed && len(r.GetOriginalTxnId()) > 0 && !protocol.MayRunAgain(r.GetError()) && !txnctx.SameTransaction(call.signature[:], r) {
-		call.waiter.Finished(txn.Result{}, mismatchError(r))
-		return
+// outcomeOf returns the result or the error in the response to a call.
+func (call *Call) outcomeOf(r *rkcyv1.Response) (txn.Result, error) {
+	signed := call.signature != txnctx.Signature{}
+	// After a transient failure the key is free again, so it does not matter which transaction has failed.
+	replayed := len(r.GetOriginalTxnId()) > 0 && !protocol.MayRunAgain(r.GetError())
+	if signed && replayed && !bytes.Equal(call.signature[:], r.GetSignature()) {
+		return txn.Result{}, errDiverged(r)
 	}
-	call.waiter.Finished(outcomeOf(call.id, r))
-}
-
-// deadlines is a heap of the calls that do not block, the earliest deadline first.
-type deadlines []*Call
-
-func (d deadlines) Len() int           { return len(d) }
-func (d deadlines) Less(i, j int) bool { return d[i].deadline.Before(d[j].deadline) }
-
-func (d deadlines) Swap(i, j int) {
-	d[i], d[j] = d[j], d[i]
-	d[i].index, d[j].index = i, j
-}
-
-func (d *deadlines) Push(v any) {
-	call := v.(*Call) //nolint:forcetypeassert // the heap holds no other type
-	call.index, *d = len(*d), append(*d, call)
-}
-
-func (d *deadlines) Pop() any {
-	last := len(*d) - 1
-	call := (*d)[last]
-	(*d)[last], *d = nil, (*d)[:last]
-	return call
-}
-
-// watch adds a call to c.deadlines. The caller holds c.mu.
-func (c *Client) watch(call *Call) {
-	heap.Push(&c.deadlines, call)
-	if c.alarmAt.IsZero() || call.deadline.Before(c.alarmAt) {
-		c.setAlarm(call.deadline)
+	if r.GetError() != nil {
+		return txn.Result{}, protocol.ErrorFromProto(r.GetError()).With(errdetail.TxnID, call.id.String())
 	}
-}
-
-// setAlarm makes expire run at the given time. The caller holds c.mu.
-func (c *Client) setAlarm(at time.Time) {
-	c.alarmAt = at
-	if c.alarm == nil {
-		c.alarm = time.AfterFunc(time.Until(at), c.expire)
-		return
-	}
-	c.alarm.Reset(time.Until(at))
-}
-
-// expire finishes the calls whose deadline has passed.
-func (c *Client) expire() {
-	var late []*Call
-	c.mu.Lock()
-	for now := time.Now(); len(c.deadlines) > 0 && !c.deadlines[0].deadline.After(now); {
-		late = append(late, c.deadlines[0])
-		c.remove(c.deadlines[0])
-	}
-	c.alarmAt = (time.Time{})
-	if len(c.deadlines) > 0 {
-		c.setAlarm(c.deadlines[0].deadline)
-	}
-	c.mu.Unlock()
-	for _, call := range late {
-		call.waiter.Finished(txn.Result{}, unknownOutcome(context.DeadlineExceeded, call.id))
-	}
+	return protocol.CommittedOf(r).Result, nil
 }

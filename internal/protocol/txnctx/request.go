@@ -5,8 +5,6 @@ package txnctx
 import (
 	"context"
 	"sync"
-
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 type originKey struct{}
@@ -42,11 +40,10 @@ func CallerOf(ctx context.Context) Caller {
 	return c
 }
 
-// SetOrigin copies the method and caller given to WithRequest into t.
-func SetOrigin(ctx context.Context, t *rkcyv1.Transaction) {
-	if r, ok := ctx.Value(originKey{}).(origin); ok {
-		t.Request, t.Caller = r.method, r.caller
-	}
+// OriginOf returns the method and the caller given to WithRequest.
+func OriginOf(ctx context.Context) (method, caller string) {
+	r, _ := ctx.Value(originKey{}).(origin)
+	return r.method, r.caller
 }
 
 type explanationKey struct{}

@@ -5,6 +5,8 @@ import (
 
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Names of the headers that carry a trace in transactions and log records. Their values follow the
@@ -23,6 +25,16 @@ func TraceHeaders(ctx context.Context) map[string]string {
 	headers := propagation.MapCarrier{}
 	propagation.TraceContext{}.Inject(ctx, headers)
 	return headers
+}
+
+// RecordHeaders converts the result of TraceHeaders for a log record.
+func RecordHeaders(carried map[string]string) (out []record.Header) {
+	for _, name := range [...]string{HeaderTraceparent, HeaderTracestate} {
+		if v := carried[name]; v != "" {
+			out = append(out, record.Header{Key: name, Value: []byte(v)})
+		}
+	}
+	return out
 }
 
 // Trace parses the trace headers. The result is invalid if they are empty, malformed or not

@@ -1336,14 +1336,10 @@ type Idempotency struct {
 	Fingerprint []byte `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	// The partition that stores the key's idempotency record.
 	Coordinator *Participant `protobuf:"bytes,3,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
-	// Hashes of the call of a transaction that writes. The coordinator
+	// Hash of the call of a transaction that writes. The coordinator
 	// partition stores the signature in the idempotency record. On a retry, the client compares the
 	// two signatures to check that it has built the same transaction as the original.
 	Signature []byte `protobuf:"bytes,8,opt,name=signature,proto3" json:"signature,omitempty"`
-	// If true, the request only looks up the key: the response contains the ID and the signature of
-	// the transaction that first used it. The transaction does not run, and no idempotency record is
-	// created.
-	Probe bool `protobuf:"varint,9,opt,name=probe,proto3" json:"probe,omitempty"`
 	// Set if the request is the redrive of a dead letter.
 	Redrive       *RedriveAttempt `protobuf:"bytes,10,opt,name=redrive,proto3" json:"redrive,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1406,13 +1402,6 @@ func (x *Idempotency) GetSignature() []byte {
 		return x.Signature
 	}
 	return nil
-}
-
-func (x *Idempotency) GetProbe() bool {
-	if x != nil {
-		return x.Probe
-	}
-	return false
 }
 
 func (x *Idempotency) GetRedrive() *RedriveAttempt {
@@ -5528,13 +5517,12 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"CallChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03txn\x18\x02 \x01(\fR\x03txn\"\xe0\x01\n" +
+	"\x03txn\x18\x02 \x01(\fR\x03txn\"\xca\x01\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x126\n" +
 	"\vcoordinator\x18\x03 \x01(\v2\x14.rkcy.v1.ParticipantR\vcoordinator\x12\x1c\n" +
-	"\tsignature\x18\b \x01(\fR\tsignature\x12\x14\n" +
-	"\x05probe\x18\t \x01(\bR\x05probe\x121\n" +
+	"\tsignature\x18\b \x01(\fR\tsignature\x121\n" +
 	"\aredrive\x18\n" +
 	" \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aredrive\"C\n" +
 	"\x0eRedriveAttempt\x12\x16\n" +

@@ -320,7 +320,6 @@ func (m *Idempotency) CloneVT() *Idempotency {
 	r := new(Idempotency)
 	r.Key = m.Key
 	r.Coordinator = m.Coordinator.CloneVT()
-	r.Probe = m.Probe
 	r.Redrive = m.Redrive.CloneVT()
 	if rhs := m.Fingerprint; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
@@ -2239,9 +2238,6 @@ func (this *Idempotency) EqualVT(that *Idempotency) bool {
 		return false
 	}
 	if string(this.Signature) != string(that.Signature) {
-		return false
-	}
-	if this.Probe != that.Probe {
 		return false
 	}
 	if !this.Redrive.EqualVT(that.Redrive) {
@@ -5495,16 +5491,6 @@ func (m *Idempotency) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
 		i--
 		dAtA[i] = 0x52
-	}
-	if m.Probe {
-		i--
-		if m.Probe {
-			dAtA[i] = 1
-		} else {
-			dAtA[i] = 0
-		}
-		i--
-		dAtA[i] = 0x48
 	}
 	if len(m.Signature) > 0 {
 		i -= len(m.Signature)
@@ -9554,9 +9540,6 @@ func (m *Idempotency) SizeVT() (n int) {
 	l = len(m.Signature)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
-	}
-	if m.Probe {
-		n += 2
 	}
 	if m.Redrive != nil {
 		l = m.Redrive.SizeVT()
@@ -13858,26 +13841,6 @@ func (m *Idempotency) UnmarshalVT(dAtA []byte) error {
 				m.Signature = []byte{}
 			}
 			iNdEx = postIndex
-		case 9:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Probe", wireType)
-			}
-			var v int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			m.Probe = bool(v != 0)
 		case 10:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Redrive", wireType)

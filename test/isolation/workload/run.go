@@ -186,11 +186,12 @@ func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client
 
 // connect returns a transaction client and a function that closes it.
 func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func(), error) {
-	producer, err := kafka.NewAggregator(cfg.Stream, nil)
+	log, err := kafka.NewProducer(cfg.Stream)
 	if err != nil {
 		return nil, nil, err
 	}
-	client, err := txnclient.New(txnclient.Config{Router: s, Sender: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout})
+	producer := txnclient.NewAggregator(log, nil)
+	client, err := txnclient.New(txnclient.Config{Router: s, Queue: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout})
 	if err != nil {
 		producer.Close()
 		return nil, nil, err
