@@ -256,3 +256,30 @@ func TestWriterMatchesRuntime(t *testing.T) {
 		}
 	}
 }
+
+func TestReaderAgreesWithRuntimeOnShortFields(t *testing.T) {
+	for i := range 1 << 16 {
+		raw := []byte{byte(i >> 8), byte(i), 1, 2, 3}
+		field, wire, n := protowire.ConsumeField(raw)
+		r := codec.Reader{Rest: raw, Data: raw, Number: 1}
+		if ok := r.Next(); ok != (n > 0) {
+			t.Fatalf("%x: Next returned %t", raw, ok)
+		}
+		if n < 0 {
+			continue
+		}
+		_, _, start := protowire.ConsumeTag(raw)
+		var data []byte
+		var number uint64
+		switch wire {
+		case protowire.BytesType:
+			data, _ = protowire.ConsumeBytes(raw[start:])
+		case protowire.VarintType:
+			number, _ = protowire.ConsumeVarint(raw[start:])
+		default:
+		}
+		if r.Field != field || r.Number != number || !bytes.Equal(r.Data, data) || cap(r.Data) != len(data) || len(r.Rest) != len(raw)-n {
+			t.Fatalf("%x: got %+v", raw, r)
+		}
+	}
+}

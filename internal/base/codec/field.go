@@ -102,6 +102,18 @@ func (r *Reader) Next() bool {
 	if len(r.Rest) == 0 {
 		return false
 	}
+	// In most fields, the tag is one byte, and so is the length or the number. Field number 0 is invalid.
+	if b := r.Rest; len(b) >= 2 && b[0]|b[1] < 0x80 && b[0]>>3 != 0 {
+		r.Field = protowire.Number(b[0] >> 3)
+		switch wire, end := protowire.Type(b[0]&7), 2+int(b[1]); {
+		case wire == protowire.VarintType:
+			r.Data, r.Number, r.Rest = nil, uint64(b[1]), b[2:]
+			return true
+		case wire == protowire.BytesType && end <= len(b):
+			r.Data, r.Number, r.Rest = b[2:end:end], 0, b[end:]
+			return true
+		}
+	}
 	field, wire, n := protowire.ConsumeTag(r.Rest)
 	r.Field, r.Data, r.Number = field, nil, 0
 	if n > 0 {

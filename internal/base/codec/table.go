@@ -21,6 +21,8 @@ type table struct {
 	flags    flags // apply to every message of the type
 	mapEntry bool
 	schema   uint32 // see Schema; set only by tableOf
+	// reachesAny is true if a message of the type can contain an Any. Only the results of tableOf have it.
+	reachesAny bool
 }
 
 const maxDense = 256
@@ -103,6 +105,7 @@ func tableOf(md protoreflect.MessageDescriptor) *table {
 		types := map[protoreflect.MessageDescriptor]*table{}
 		t := newTable(md, types)
 		for md := range types {
+			t.reachesAny = t.reachesAny || md.FullName() == anyName
 			for i := range md.Fields().Len() {
 				t.schema += uint32(xxhash.Sum64String(fmt.Sprint(md.FullName(), " ", md.Fields().Get(i).Number()))) //nolint:gosec // a hash
 			}
