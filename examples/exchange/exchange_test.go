@@ -304,7 +304,7 @@ func TestOverdueOrderDoesNotTrade(t *testing.T) {
 	v.has("bert", "HE3", 10)
 }
 
-func TestOrderSweepsLargeBook(t *testing.T) {
+func TestLargeBookIsSweptInBoundedSteps(t *testing.T) {
 	const n = 1200
 	v := newVenue(t, fakeBank{}, 1_000_000, n)
 	var cost int64
@@ -314,13 +314,28 @@ func TestOrderSweepsLargeBook(t *testing.T) {
 		v.place(users[i%3], order).Ok()
 		cost += order.Price
 	}
-	v.place("dirk", buy(n, 200)).Ok()
+	for left := int64(n); left > 0; left -= logic.MaxMatches {
+		order, _ := v.place("dirk", buy(left, 200)).Ok().Result()
+		if order.Quantity != logic.MaxMatches || order.Remaining != 0 {
+			t.Fatalf("an order for %d has become %v, want %d filled and the rest canceled", left, order, logic.MaxMatches)
+		}
+	}
 	v.Advance(time.Hour)
 	v.has("dirk", "HE3", 2*n)
 	v.has("dirk", usd, 1_000_000-cost)
 	if orders, trades := len(v.Instances(pb.OrderConcern)), len(v.Instances(pb.TradeConcern)); orders != 0 || trades != n {
 		t.Errorf("there are %d orders and %d trades", orders, trades)
 	}
+}
+
+func TestOwnOrdersCountAsMatches(t *testing.T) {
+	v := newVenue(t, fakeBank{}, 1000, 10)
+	for range logic.MaxMatches + 1 {
+		v.place("anna", buy(1, 1)).Ok()
+	}
+	v.place("anna", sell(10, 1)).Ok()
+	v.has("anna", usd, 999)
+	v.has("anna", "HE3", 10)
 }
 
 func TestBadRequestsChangeNothing(t *testing.T) {

@@ -20,6 +20,9 @@ const (
 	Dollars = "USD"
 	// Limit is the highest price, quantity or deposit. The product of two such numbers cannot overflow.
 	Limit = 1_000_000_000
+	// MaxMatches is the number of orders that one order can meet. Users fill the book, so without a bound they would
+	// decide how long a transaction keeps all others waiting.
+	MaxMatches = 100
 )
 
 // Concerns returns the Concerns of an exchange that pays withdrawals through the given bank.
@@ -79,10 +82,19 @@ func match(tx txn.Tx, taker *pb.Order) error {
 	if taker.Side == pb.Side_SELL {
 		book = orders.Bids(taker.Market).AtLeast(taker.Price)
 	}
+	matches := 0
 	for maker, err := range book.All() {
 		if err != nil {
 			return err
 		}
+		// Cancel the rest, which would cross the book. An error would leave a wall of tiny orders in place forever.
+		if matches == MaxMatches {
+			release(tx, taker)
+			taker.Quantity -= taker.Remaining
+			taker.Remaining = 0
+			break
+		}
+		matches++
 		// Users cannot trade with themselves, nor with an order whose expiry is overdue.
 		if maker.Owner != taker.Owner && (maker.Expires == nil || maker.Expires.AsTime().After(tx.Now())) {
 			trade := &pb.Trade{

@@ -594,7 +594,7 @@ func (x *Order) GetExpires() *timestamppb.Timestamp {
 	return nil
 }
 
-// Trade records a match. Only its two parties see who they are.
+// Trade records a match. Only its two parties see the names in it.
 type Trade struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`

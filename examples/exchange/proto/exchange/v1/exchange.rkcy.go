@@ -591,7 +591,7 @@ func OrderMapping() storage.Mapping {
 
 // TradeConcern is the name of the Concern whose instances are of type Trade.
 //
-// Trade records a match. Only its two parties see who they are.
+// Trade records a match. Only its two parties see the names in it.
 const TradeConcern = "trade"
 
 // TradeCreate returns a step that creates in. Its result is the new instance.
