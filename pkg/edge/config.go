@@ -32,7 +32,8 @@ type Config struct {
 	// GRPCAddr is the host:port on which to serve gRPC. Default 127.0.0.1:0.
 	GRPCAddr string
 	// MaxRequestBytes limits the size of an HTTP body, a frame or a serialized gRPC
-	// request. It also applies after decompression. Default 1 MiB.
+	// request. It also applies after decompression. Default 1 MiB. A higher value raises the limits of a response
+	// (16 MiB) and of all unsent responses (128 MiB) in proportion.
 	MaxRequestBytes int
 	// MaxInFlight limits concurrent requests across all protocols. Further requests fail with
 	// RESOURCE_EXHAUSTED. Default 4096.
@@ -71,7 +72,8 @@ type Config struct {
 	// MaxWatchesPerConnection limits the open watches on one connection. Default 100.
 	MaxWatchesPerConnection int
 	// SlowReader limits how long a send may block because the client is not reading. After that
-	// time, the server ends the watch. Default 30 s.
+	// time, the server ends the watch. If a gRPC message is still unsent WebSocket.WriteTimeout later, the server closes
+	// the connection, unless it comes from one of TrustedProxies. Default 30 s.
 	SlowReader time.Duration
 	// Keepalive configures pings and connection lifetimes for HTTP and gRPC.
 	Keepalive KeepaliveConfig

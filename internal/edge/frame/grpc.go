@@ -24,13 +24,16 @@ type Raw []byte
 // frame of just over 32 KiB.
 var buffers = mem.NewTieredBufferPool(4<<10, 16<<10, 64<<10)
 
+// Copy returns the frame in a buffer for gRPC.
+func (r Raw) Copy() mem.Buffer { return mem.Copy(r, buffers) }
+
 // GRPCCodec lets a gRPC stream send and receive a *Raw. It passes other messages to the codec that it wraps.
 type GRPCCodec struct{ encoding.CodecV2 }
 
 // Marshal implements encoding.CodecV2. It copies a frame, so the sender can reuse its buffer.
 func (c GRPCCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if raw, ok := v.(*Raw); ok {
-		return mem.BufferSlice{mem.Copy(*raw, buffers)}, nil
+		return mem.BufferSlice{raw.Copy()}, nil
 	}
 	return c.CodecV2.Marshal(v)
 }

@@ -35,6 +35,7 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 	}
 	defer c.limit.callers.leave(c.limit.pool, own)
 	r := &RequestCtx{conn: enclosedConn(ctx), start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(), Key: e.GetIdempotencyKey()}
+	r.conn.discards = true
 	r.conn.protocol, r.conn.codec, r.conn.header = caller.Kind, frame.Proto, nil
 	if asJSON {
 		r.conn.codec = frame.JSON

@@ -51,15 +51,10 @@ func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 
 // Marshal implements encoding.CodecV2.
 func (c serverCodec) Marshal(v any) (mem.BufferSlice, error) {
-	if raw, ok := v.(*rawMessage); ok {
-		return mem.BufferSlice{mem.SliceBuffer(*raw)}, nil
+	if u, ok := v.(*unsent); ok {
+		return mem.BufferSlice{u}, nil
 	}
-	p, ok := v.(*Prepared)
-	if !ok {
-		return c.CodecV2.Marshal(v)
-	}
-	raw, err := p.encoded(frame.Proto)
-	return mem.BufferSlice{mem.SliceBuffer(raw)}, err
+	return c.CodecV2.Marshal(v)
 }
 
 func explain(data mem.BufferSlice, v any, err error) *status.Status {

@@ -118,7 +118,9 @@ func (s *connectStream) SendMsg(m any) error {
 	if err := s.ctx.Err(); err != nil {
 		return err
 	}
-	return s.send(&connectResponse{m})
+	return s.server.web.memory.send(s.ctx, s.call.codec(), m, func(data []byte) error {
+		return s.send(&connectResponse{(*rawMessage)(&data)})
+	})
 }
 
 // send sends the response headers, unless they were already sent, and then m, unless it is nil.

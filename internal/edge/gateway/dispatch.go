@@ -31,6 +31,7 @@ type calls struct {
 	errorMapper errorMapper
 	identity    *identity
 	limit       *limiter
+	memory      *memory
 	watches     *watches
 	proxies     proxies
 	observer    observer
@@ -220,6 +221,10 @@ func (c *calls) admit(r *RequestCtx) *status.Status {
 		}
 		r.permit = own
 	}
+	r.held = c.memory.holdFor(cmp.Or(r.conn.reader, r.client))
+	if st := r.held.addRequest(len(r.Body)); st != nil {
+		return st
+	}
 	c.limit.begin()
 	r.running = true
 	// An end user gets at most the default timeout, because a request holds a permit, and its transaction may hold locks.
@@ -238,9 +243,16 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 		c.limit.callers.budgetOf(r.client.account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
 	}
 	r.Body = nil // a send queue may keep r, but must not keep its whole frame
+	if st == nil {
+		st = r.holdResponse()
+	}
 	r.Status = st
 	if st != nil {
 		r.Response = nil
+		r.held.release()
+	}
+	if r.held.bytes > 0 && r.conn.written != nil {
+		context.AfterFunc(r.conn.written, r.held.release)
 	}
 	if r.permit != nil {
 		c.limit.callers.leave(c.limit.pool, r.permit)
@@ -284,9 +296,13 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 		timeout = min(beforeClient(time.Until(at)), maxTimeout)
 	}
 	r := &RequestCtx{conn: c.remoteConn(stream.Context()), method: m, deadline: time.Now().Add(timeout), finished: make(chan struct{})}
+	defer r.held.release()
 	if c.enter(r) {
+		setClient(stream, r.client)
 		if err := stream.RecvMsg((*rawMessage)(&r.Body)); err != nil {
 			c.finish(r, StatusOf(err))
+		} else if st := r.held.addRequest(len(r.Body)); st != nil {
+			c.finish(r, st)
 		} else if !c.awaitStraight(r) {
 			c.runHandler(r)
 		}
@@ -308,6 +324,7 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 func (c *calls) serveWeb(ctx context.Context, request *http.Request, m *method, codec frame.Codec, decode func(any) error) *RequestCtx {
 	conn := c.httpConn(ctx, "", codec, request, nil)
 	conn.header, conn.enclosed = metadataOf(request.Header, true), true
+	conn.written = request.Context()
 	r := &RequestCtx{conn: conn, method: m, decode: decode, finished: make(chan struct{})}
 	r.deadline, _ = ctx.Deadline()
 	if !c.enter(r) || c.awaitStraight(r) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -71,7 +72,11 @@ var retryDetails = []string{errdetail.TxnID, errdetail.ErrorID, errdetail.RetryA
 func (f errorMapper) endUserStatus(ctx context.Context, st *status.Status) *status.Status {
 	if !access.WithholdsMessage(TxnCode(st.Code()), outcome.Info(st).GetMetadata()) {
 		//nolint:forcetypeassert // Filter keeps the type
-		return status.FromProto(f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status))
+		visible := f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status)
+		if len(visible.GetMessage()) > smallBytes { // it quotes the request, and errors are sent regardless of memory
+			visible.Message = strings.ToValidUTF8(visible.GetMessage()[:smallBytes], "") + "…"
+		}
+		return status.FromProto(visible)
 	}
 	message := "internal error"
 	if st.Code() == codes.Unavailable {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
@@ -53,6 +54,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules},
 		limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
 	}
+	c.memory = newMemory(cfg.MaxRequestBytes, cfg.Logger)
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
 	c.identity.visitors = cfg.Rules.AdmitVisitors()
 	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
@@ -87,7 +89,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
 	}
 	s.sockets.work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
-	s.grpc = newGRPC(cfg, s.endWithServer, c.methods)
+	s.grpc = newGRPC(cfg, s.endWithServer, c)
 	defer func() {
 		if err != nil {
 			s.Close()
@@ -113,7 +115,8 @@ func (s *Gateway) register(list []Service) error {
 		}
 		service.Register(services)
 	}
-	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, streams: &pool{
+	partial := newMemory(s.calls.cfg.MaxRequestBytes, slog.New(slog.DiscardHandler))
+	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, partial: partial, streams: &pool{
 		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections,
 		full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"the edge or the caller has reached its limit on shared streams; use plain calls, or try again later")),
@@ -168,7 +171,7 @@ func (c Config) maxStreams() uint32 {
 	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
 }
 
-func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {
+func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, c *calls) *grpc.Server {
 	options := append(slices.Clone(cfg.GRPCOptions),
 		grpc.MaxConcurrentStreams(cfg.maxStreams()),
 		grpc.ForceServerCodecV2(newCodec()),
@@ -185,13 +188,16 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		grpc.ChainStreamInterceptor(outer),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			name, _ := grpc.MethodFromServerStream(stream)
-			return methods.unknown(name, true).Err()
+			return c.methods.unknown(name, true).Err()
 		}),
 	)
+	security := insecure.NewCredentials()
 	if cfg.TLS != nil {
-		options = append(options, grpc.Creds(credentials.NewTLS(cfg.TLS)))
+		security = credentials.NewTLS(cfg.TLS)
 	}
-	return grpc.NewServer(options...)
+	// A watch ends after SlowReader, and its client then needs some time to read why.
+	tracking := trackingCredentials{security, c.memory, c.proxies, cfg.SlowReader + cfg.WebSocket.WriteTimeout}
+	return grpc.NewServer(append(options, grpc.Creds(tracking))...)
 }
 
 // ServeHTTP implements http.Handler.
@@ -345,6 +351,8 @@ type Status struct {
 	WebSockets int
 	// Watches is the number of open watches.
 	Watches int
+	// HeldBytes is the memory for unsent responses, and for the requests of end users.
+	HeldBytes int
 	// Shed counts the requests rejected because Config.MaxInFlight was reached.
 	Shed uint64
 	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
@@ -366,5 +374,6 @@ func (s *Gateway) Status() Status {
 		Shed: l.pool.shed, Limited: maps.Clone(l.callers.rejected),
 	}
 	s.calls.failures.report(&out)
+	out.HeldBytes = s.calls.memory.inUse()
 	return out
 }

@@ -55,6 +55,7 @@ func (c *calls) serveStream(conn *ConnCtx, m *method, stream grpc.ServerStream, 
 		_ = stream.SetHeader(toMetadata(r.ResponseHeader)) // fails only if the call has ended
 	}
 	if admitted {
+		setClient(stream, r.client)
 		c.finish(r, c.callStream(r, stream, handler))
 	}
 	return r.Status.Err()

@@ -28,7 +28,11 @@ func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.St
 	if st != nil {
 		return st.Err()
 	}
-	watch := &builtinStream{ServerStream: stream}
+	remote := newRemoteStream(stream)
+	if !info.IsClientStream {
+		remote.receiveTimeout = s.calls.cfg.DefaultTimeout
+	}
+	watch := &builtinStream{ServerStream: remote}
 	done := make(chan error, 1)
 	s.calls.limit.begin()
 	go func() {

@@ -150,6 +150,14 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 		return
 	}
 	_ = control.SetReadDeadline(time.Time{})
+	if len(body) > smallBytes {
+		held := g.memory.holdFor(clientOf(r.Context(), r.RemoteAddr))
+		defer held.release()
+		if st := held.addRequest(len(body)); st != nil {
+			fail(w, st)
+			return
+		}
+	}
 	next(received{body, timeout})
 }
 
@@ -163,9 +171,12 @@ func (g *httpHandler) readBody(w http.ResponseWriter, r *http.Request) ([]byte, 
 	if r.ContentLength > limit {
 		return nil, tooLarge(limit)
 	}
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
+	body, err := g.memory.readAll(clientOf(r.Context(), r.RemoteAddr), http.MaxBytesReader(w, r.Body, limit))
 	if err == nil {
 		return body, nil
+	}
+	if st, ok := status.FromError(err); ok {
+		return nil, st
 	}
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, tooLarge(limit)

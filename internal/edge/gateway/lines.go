@@ -51,7 +51,7 @@ func (g *httpHandler) serveWatch(w http.ResponseWriter, r *http.Request, m *meth
 func (g *httpHandler) serveLines(ctx context.Context, w http.ResponseWriter, r *http.Request, m *method, decode func(any) error) {
 	out := &lineStream{
 		localStream: newLocalStream(ctx, httpOrigin("http", frame.JSON, r), metadataOf(r.Header, true), m, decode),
-		w:           w, control: http.NewResponseController(w), sendTimeout: g.cfg.SlowReader,
+		w:           w, control: http.NewResponseController(w), sendTimeout: g.cfg.SlowReader, memory: g.memory,
 	}
 	// Clear the server's request deadlines, because a stream can be silent for a long time. They
 	// would end an HTTP/2 stream when they expire, and an HTTP/1.1 stream at its next write.
@@ -85,6 +85,7 @@ type lineStream struct {
 	w           http.ResponseWriter
 	control     *http.ResponseController
 	sendTimeout time.Duration
+	memory      *memory
 	begun       bool
 	failed      bool
 }
@@ -126,14 +127,12 @@ func (l *lineStream) SendMsg(m any) error {
 	if err := l.ctx.Err(); err != nil {
 		return err
 	}
-	text, err := encodeAny(frame.JSON, m)
-	if err != nil {
-		return err
-	}
-	if err := l.begin(); err != nil {
-		return err
-	}
-	return l.line("result", text)
+	return l.memory.send(l.ctx, frame.JSON, m, func(text []byte) error {
+		if err := l.begin(); err != nil {
+			return err
+		}
+		return l.line("result", text)
+	})
 }
 
 func (l *lineStream) line(name string, text []byte) error {

@@ -114,7 +114,10 @@ func (r *registrar) serve(server *grpc.Server, receiveTimeout time.Duration) {
 			streams.Streams = append(streams.Streams, grpc.StreamDesc{
 				StreamName: m.name[len(desc.ServiceName)+2:], ServerStreams: m.info.IsServerStream, ClientStreams: m.info.IsClientStream,
 				Handler: func(srv any, stream grpc.ServerStream) error {
-					call := &remoteStream{ServerStream: stream, ctx: stream.Context()}
+					if isBuiltin(m.name) { // endWithServer has wrapped the stream
+						return m.overGRPC(srv, stream)
+					}
+					call := newRemoteStream(stream)
 					if !m.info.IsClientStream { // a client stream may be silent for any length of time
 						call.receiveTimeout = receiveTimeout
 					}

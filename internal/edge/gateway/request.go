@@ -40,6 +40,13 @@ type ConnCtx struct {
 	// client makes the calls that have no credentials of their own. If it is nil, they are authenticated with those
 	// in header.
 	client *client
+	// reader, if not nil, has opened a shared connection. It decides when responses are read, so all calls count toward
+	// its memory.
+	reader *client
+	// written, if not nil, ends when the response of an HTTP request has been written.
+	written context.Context //nolint:containedctx // a call can finish after its request has ended
+	// discards is true if nobody reads the responses.
+	discards bool
 	// web is true if the calls arrive over HTTP or on a WebSocket.
 	web bool
 	// enclosed is true if the call is part of a request that already holds a permit.
@@ -140,6 +147,9 @@ type RequestCtx struct {
 	span            trace.Span // nil if the call has no trace
 	permit          *caller    // nil if the call holds none
 	running         bool       // the limiter counts the call
+	// held is the memory of an admitted call. Once it has finished, the protocol releases that of Response.
+	held     hold
+	reserved int // the sum of the calls of Reserve
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
 	// txn and access describe the transaction of a call on the straight path.

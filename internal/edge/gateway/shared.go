@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -36,13 +37,15 @@ func (s *sockets) muxConfig(conn *ConnCtx, takeWatch func(*mux.Call) bool) mux.C
 		clear(d.Requests)
 		d.Requests = d.Requests[:0]
 	}
-	ws := s.cfg.WebSocket
+	ws, outbox := s.cfg.WebSocket, s.memory.holdFor(conn.reader)
 	return mux.Config{
 		Codec: conn.codec, Dispatch: dispatch, Draining: s.draining, Stopping: s.stopping,
 		Status: func(code codes.Code, message string) *status.Status { return newStatus(code, "", nil, "%s", message) },
 		// Permits limit the calls that run. This limit is for those that wait for the authenticator.
 		MaxCalls: int(s.cfg.maxStreams()) + frame.MaxItems, Full: s.limit.pool.full,
 		OutboxBytes: ws.OutboxBytes, WriteTimeout: ws.WriteTimeout, IdleTimeout: ws.IdleTimeout,
+		// Rounding down saves a lock for most responses.
+		Unsent: func(bytes int) { outbox.set(bytes - bytes%smallBytes) },
 	}
 }
 
@@ -55,6 +58,7 @@ func respond(r *RequestCtx) {
 	call, _ := r.Tag.(*mux.Call)
 	r.Tag = nil // it refers to the frame; see finish
 	call.Respond(&frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header})
+	r.held.release() // the outbox counts its copy
 }
 
 // excessCalls is the number of calls beyond the edge's permits that a client may have on a stream. It bounds the queue
@@ -66,6 +70,9 @@ type callService struct {
 	edgev1.UnimplementedCallServiceServer
 	*sockets
 	streams *pool
+	// partial has room for one frame on each stream of an end user, because gRPC buffers an incomplete frame without
+	// telling us. A client whose stream is refused makes plain calls.
+	partial *memory
 }
 
 // Stream implements edgev1.CallServiceServer.
@@ -83,6 +90,15 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 	conn.ctx = metadata.NewIncomingContext(ctx, conn.header) // the authenticator gets this context
 	if s.mayVouchForOpener(conn.header) {
 		_ = stream.SetHeader(metadata.Pairs(frame.SameCredentialsKey, "true")) // fails only if the stream has ended
+	}
+	conn.reader = opener
+	if generated, ok := stream.(*grpc.GenericServerStream[edgev1.ClientFrame, edgev1.ServerFrame]); ok {
+		setClient(generated.ServerStream, opener)
+	}
+	room := s.partial.holdFor(opener)
+	defer room.release()
+	if opener.caller.EndUser && room.grow(s.cfg.MaxRequestBytes+receiveWindow) != nil {
+		return s.streams.full.Err()
 	}
 	own, st := s.enter(s.streams, opener.account, s.limit.callers.hold)
 	if st != nil {

@@ -123,6 +123,7 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	client := &socket{server: c, ws: ws, conn: c.httpConn(ctx, "websocket", codec, r, respond), origin: httpOrigin("websocket", codec, r)}
+	client.conn.reader = client.conn.client
 	go c.serve(ctx, cancel, client, own)
 }
 

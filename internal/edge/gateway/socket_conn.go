@@ -54,7 +54,14 @@ func (s *socket) kind() websocket.MessageType {
 
 // Read implements mux.Transport.
 func (s *socket) Read() ([]byte, error) {
-	kind, data, err := s.ws.Read(s.conn.ctx) // unlike Abort, the context also interrupts a closing handshake
+	kind, message, err := s.ws.Reader(s.conn.ctx) // unlike Abort, the context also interrupts a closing handshake
+	if err != nil {
+		return nil, err
+	}
+	data, err := s.server.memory.readAll(s.conn.reader, message)
+	if status.Code(err) == codes.ResourceExhausted { // the requests in the frame are unknown, so none can be rejected
+		_ = s.ws.Close(websocket.StatusTryAgainLater, "the requests and unread responses exceed the caller's share of memory")
+	}
 	if err == nil && kind != s.kind() {
 		return nil, fmt.Errorf("%w: a %v message is not valid with the subprotocol %s", mux.ErrBadFrame, kind, s.conn.codec)
 	}
@@ -133,9 +140,14 @@ func (s *socket) takeWatch(call *mux.Call) bool {
 			ctx, stop = context.WithTimeout(ctx, call.Timeout)
 			defer stop()
 		}
-		decode := func(v any) error { return decodeBody(s.conn.codec, m, call.Body, v) }
+		decode := func(v any) error {
+			body := call.Body
+			call.Body = nil // the call lives as long as the watch
+			return decodeBody(s.conn.codec, m, body, v)
+		}
 		response := &frame.Response{}
-		if err := m.inProcess(m.impl, &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Watch()}); err != nil {
+		stream := &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Watch(), s.server.memory}
+		if err := m.inProcess(m.impl, stream); err != nil {
 			response.Status = complete(status.Convert(err))
 		}
 		call.Respond(response)
@@ -161,15 +173,12 @@ func (s *socket) watchMetadata(call *mux.Call) (metadata.MD, *status.Status) {
 // partStream sends the messages of a watch as parts. Only the watch's handler uses it.
 type partStream struct {
 	*localStream
-	codec frame.Codec
-	watch *mux.Watch
+	codec  frame.Codec
+	watch  *mux.Watch
+	memory *memory
 }
 
 // SendMsg implements grpc.ServerStream. It blocks until the previous part has left the outbox.
 func (s *partStream) SendMsg(m any) error {
-	body, err := encodeAny(s.codec, m)
-	if err != nil {
-		return err
-	}
-	return s.watch.Send(s.Context(), body)
+	return s.memory.send(s.ctx, s.codec, m, func(body []byte) error { return s.watch.Send(s.ctx, body) })
 }

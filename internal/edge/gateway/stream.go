@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -9,9 +10,13 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
 // setContext replaces the context of a call. Only the edge's own interceptors may use it, because
@@ -29,6 +34,65 @@ type remoteStream struct {
 	// receiveTimeout limits the wait for the request message; 0 means no limit. gRPC calls the
 	// handler as soon as the headers arrive, and would otherwise wait indefinitely.
 	receiveTimeout time.Duration
+	conn           *trackedConn
+	// who is the client toward whose memory the messages count.
+	who *client
+}
+
+// slowUpload is the time after which an end user's incomplete request counts as one of the maximum size.
+const slowUpload = time.Second
+
+func newRemoteStream(stream grpc.ServerStream) *remoteStream {
+	ctx := stream.Context()
+	// gRPC would answer a compressed request with a compressed copy of the response, which we could not count.
+	if in, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ RecvCompress() string }); ok && in.RecvCompress() != "" {
+		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // every client supports it
+	}
+	p, _ := peer.FromContext(ctx)
+	addr, _ := p.LocalAddr.(trackedAddr)
+	return &remoteStream{ServerStream: stream, ctx: ctx, conn: addr.conn, who: addr.conn.stranger}
+}
+
+// setClient names the client of a call that may have arrived over gRPC.
+func setClient(stream grpc.ServerStream, who *client) {
+	if s, ok := stream.(*remoteStream); ok {
+		s.who = who
+	}
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s *remoteStream) SendMsg(m any) error {
+	switch m := m.(type) { // the responses in these two have passed the limits when their calls finished
+	case *rawMessage:
+		return s.send(s.conn.track(s.who, mem.SliceBuffer(*m)))
+	case *frame.Raw:
+		return s.send(s.conn.track(s.who, m.Copy()))
+	}
+	data, err := encodeAny(frame.Proto, m)
+	if err != nil {
+		return err
+	}
+	held := s.conn.memory.holdFor(s.who)
+	st := held.setResponse(len(data))
+	if st == nil && s.who == s.conn.stranger { // no admission has limited the number of its small messages
+		st = held.grow(0)
+	}
+	defer held.release()
+	if st != nil {
+		return st.Err()
+	}
+	u := s.conn.track(s.who, mem.SliceBuffer(data))
+	held.release() // send can block, and must not count the message twice meanwhile
+	return s.send(u)
+}
+
+func (s *remoteStream) send(u *unsent) error {
+	err := s.ServerStream.SendMsg(u)
+	// gRPC drops a message without freeing it if the stream was reset just before.
+	if err != nil || s.ServerStream.Context().Err() != nil {
+		u.forget()
+	}
+	return err
 }
 
 func (s *remoteStream) setContext(ctx context.Context) { s.ctx = ctx }
@@ -45,10 +109,27 @@ func (s *remoteStream) RecvMsg(v any) error {
 	return r.decodeErr
 }
 
-func (s *remoteStream) receive(r *request) error {
+func (s *remoteStream) receive(r *request) (err error) {
 	// WriteStatus is not part of gRPC's public interface, but it is the only way to interrupt
 	// RecvMsg without a goroutine per request.
 	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(interface{ WriteStatus(*status.Status) error })
+	// gRPC buffers a partial request, and does not tell us its size.
+	if ok && s.receiveTimeout > 0 && s.who.caller.EndUser {
+		held, refusal := s.conn.memory.holdFor(s.who), make(chan error, 1)
+		slow := time.AfterFunc(slowUpload, func() {
+			st := held.grow(s.conn.memory.maxRequest)
+			if st != nil {
+				_ = stream.WriteStatus(st)
+			}
+			refusal <- st.Err()
+		})
+		defer func() {
+			if !slow.Stop() {
+				err = cmp.Or(<-refusal, err) // a refused request must not run, even if it has arrived since
+				held.release()
+			}
+		}()
+	}
 	deadline, bounded := s.ServerStream.Context().Deadline() // gRPC itself ends the wait then
 	if !ok || s.receiveTimeout == 0 || bounded && time.Until(deadline) <= s.receiveTimeout {
 		return s.ServerStream.RecvMsg(r)
@@ -57,7 +138,7 @@ func (s *remoteStream) receive(r *request) error {
 		return newStatus(codes.InvalidArgument, "", nil, "the request did not arrive in time")
 	}
 	late := time.AfterFunc(s.receiveTimeout, func() { _ = stream.WriteStatus(tooLate()) })
-	err := s.ServerStream.RecvMsg(r)
+	err = s.ServerStream.RecvMsg(r)
 	if !late.Stop() {
 		return tooLate().Err() // even if the message has arrived, the status was already sent
 	}

@@ -1,6 +1,7 @@
 package mux
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -59,6 +60,8 @@ type Config struct {
 	OutboxBytes  int
 	WriteTimeout time.Duration
 	IdleTimeout  time.Duration
+	// Unsent is told the size of the frames that are queued or being written, and last 0. Its calls do not overlap.
+	Unsent func(bytes int)
 }
 
 // Conn serves one connection with two goroutines, however many calls are running.
@@ -79,6 +82,7 @@ type Conn struct {
 	mu       sync.Mutex
 	pending  map[string]*Call
 	outbox   outbox
+	writing  int           // the size of the frame that the writer has taken from the outbox
 	space    chan struct{} // closed when the outbox shrinks; nil if there are no waiters
 	draining bool
 	end      error // set once; nothing is sent after that
@@ -131,6 +135,7 @@ func (c *Conn) Close(reason error) {
 func (c *Conn) close(reason error) {
 	if c.end == nil {
 		c.end, c.outbox = reason, outbox{}
+		c.reportUnsent()
 		c.freed()
 		c.wakeWriter()
 	}
@@ -179,6 +184,9 @@ func (c *Conn) take(data []byte) error {
 	}
 	calls := c.calls[:0]
 	for _, e := range envelopes {
+		if len(data) > 2*frameBytes { // a small, slow call must not keep a large frame in memory
+			e = bytes.Clone(e)
+		}
 		call := &Call{conn: c}
 		call.Request, err = c.decoder.Request(e)
 		if st := c.register(call, err); st != nil {

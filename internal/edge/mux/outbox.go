@@ -56,6 +56,7 @@ func (c *Conn) respond(id string, r *frame.Response) {
 	waiting := o.bytes
 	o.bytes += len(data) - len(last.data)
 	last.data = data
+	c.reportUnsent()
 	if o.bytes > c.cfg.OutboxBytes && waiting > 0 { // a single response may exceed the limit
 		c.close(ErrSlowReader)
 	}
@@ -77,6 +78,7 @@ func (call *Call) Accept(txnID string) {
 func (c *Conn) queue(f outgoing) {
 	c.outbox.frames = append(c.outbox.frames, f)
 	c.outbox.bytes += len(f.data)
+	c.reportUnsent()
 	if f.watch != nil {
 		c.outbox.partBytes += len(f.data)
 	}
@@ -152,6 +154,9 @@ func (c *Conn) freed() {
 	}
 }
 
+// reportUnsent calls Config.Unsent. c.mu must be held.
+func (c *Conn) reportUnsent() { c.cfg.Unsent(c.outbox.bytes + c.writing) }
+
 func (c *Conn) wakeWriter() {
 	select {
 	case c.wake <- struct{}{}:
@@ -213,6 +218,8 @@ func isClosed(c <-chan struct{}) bool {
 func (c *Conn) next(written []byte) ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	defer c.reportUnsent()
+	c.writing = 0
 	o := &c.outbox
 	if c.draining && len(c.pending) == 0 && len(o.frames) == 0 {
 		c.close(ErrDrained)
@@ -231,6 +238,7 @@ func (c *Conn) next(written []byte) ([]byte, error) {
 		o.frames = o.frames[1:]
 	}
 	o.bytes -= len(f.data)
+	c.writing = len(f.data)
 	if f.watch != nil {
 		o.partBytes -= len(f.data)
 		f.watch.queued = false

@@ -3,6 +3,8 @@ package reads
 import (
 	"context"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,7 +39,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	if caller.EndUser {
 		out.MissingSqlIndex = ""
 	}
-	return out, nil
+	return out, gateway.Reserve(ctx, codec.Size(out))
 }
 
 func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.ListResponse, error) {

@@ -21,7 +21,9 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
@@ -36,6 +38,9 @@ import (
 
 // maxLogReads limits the concurrent read transactions of one request.
 const maxLogReads = 16
+
+// userKeysAtOnce is the number of instances that an end user's request fetches before their size is checked.
+const userKeysAtOnce = 32
 
 // Config configures a Service. All fields are required.
 type Config struct {
@@ -81,21 +86,9 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 	if err := s.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return nil, err
 	}
-	out, err := s.read(ctx, in)
-	if err != nil || !caller.EndUser {
-		return out, s.withhold(ctx, in.GetConcern(), err)
-	}
-	for i, result := range out.GetResults() {
-		out.Results[i] = s.visible(ctx, in.GetConcern(), result)
-	}
-	return out, nil
-}
-
-// read is like Read, but applies no visibility rule.
-func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
 	read, err := s.parseRead(in)
 	if err != nil {
-		return nil, err
+		return nil, s.withhold(ctx, in.GetConcern(), err)
 	}
 	// The keys are paid for in advance, because the caller's other reads were admitted together with this one.
 	account := budget.From(ctx)
@@ -103,10 +96,49 @@ func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 		return nil, err
 	}
 	account.Charge(time.Duration(len(read.Keys)) * budget.KeyPrice)
+	// A repeated key is read once, but counts toward the size of the response each time.
+	places := make(map[string][]int, len(in.GetKeys()))
+	var keys []string
+	for i, key := range in.GetKeys() {
+		if places[key] == nil {
+			keys = append(keys, key)
+		}
+		places[key] = append(places[key], i)
+	}
+	atOnce := len(keys)
+	if caller.EndUser {
+		atOnce = userKeysAtOnce
+	}
+	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
+	for some := range slices.Chunk(keys, atOnce) {
+		read.Keys = some
+		part, err := s.read(ctx, in, read)
+		if err != nil {
+			return nil, s.withhold(ctx, in.GetConcern(), err)
+		}
+		size := 0
+		for _, result := range part.GetResults() {
+			if caller.EndUser { // first, or the limit would reveal the size of what is hidden
+				result = s.visible(ctx, in.GetConcern(), result)
+			}
+			for _, i := range places[result.GetKey()] {
+				out.Results[i] = result
+				size += codec.Size(result)
+			}
+		}
+		if err := gateway.Reserve(ctx, size); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// read returns the results for read.Keys, without applying a visibility rule.
+func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest, read tunnel.Read) (*edgev1.ReadResponse, error) {
 	// Every result starts with ThroughLog set, which marks its key as not yet read. A successful
 	// direct read clears the flag.
-	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
-	for i, key := range in.GetKeys() {
+	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(read.Keys))}
+	for i, key := range read.Keys {
 		out.Results[i] = &edgev1.ReadResult{Key: key, ThroughLog: true}
 	}
 	if read.Session || in.GetConsistency() == edgev1.Consistency_CONSISTENCY_EVENTUAL {

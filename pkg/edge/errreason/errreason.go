@@ -8,8 +8,8 @@ const (
 	Role         = "ROLE_REQUIRED"       // the caller's role is too low
 	Internal     = "INTERNAL_METHOD"     // the method is marked internal
 	Origin       = "FOREIGN_ORIGIN"      // the Origin or Host header is not allowed
-	TooLarge     = "REQUEST_TOO_LARGE"   // the request exceeds a size limit; do not retry
-	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached MaxInFlight
+	TooLarge     = "REQUEST_TOO_LARGE"   // the request or its response exceeds a size limit; do not retry
+	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached MaxInFlight, or the caller its share of the memory
 	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate, its budget or its share of the edge's capacity
 	NotRun       = "NOT_RUN"             // a request in the file of the batch command was not sent
 	Precondition = "PRECONDITION_FAILED" // If-Match or If-None-Match was not satisfied

@@ -1,0 +1,155 @@
+package gateway
+
+import (
+	"math"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/mem"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// gRPC's SendMsg only queues a message. If the client grants no flow-control window, the message stays queued for the
+// life of the connection, even after its call has ended or timed out. This file counts such messages, and closes their
+// connection in the end, because gRPC gives a server no way to reset a single stream.
+
+// streamBytes estimates the state of a gRPC stream, which lives as long as its last message.
+const streamBytes = 4 << 10
+
+// trackingCredentials makes each connection of a gRPC server a trackedConn. Wrapping the listener would keep gRPC from
+// setting the socket's options.
+type trackingCredentials struct {
+	credentials.TransportCredentials
+	memory  *memory
+	proxies proxies
+	timeout time.Duration
+}
+
+// ServerHandshake implements credentials.TransportCredentials.
+func (t trackingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := t.TransportCredentials.ServerHandshake(raw)
+	if err != nil {
+		return nil, nil, err
+	}
+	timeout := t.timeout
+	// Many users share the connection of a proxy, so none must be able to close it. The proxy resets stalled streams.
+	if at, err := netip.ParseAddrPort(raw.RemoteAddr().String()); err == nil && t.proxies.trust(at.Addr().Unmap()) {
+		timeout = math.MaxInt64
+	}
+	address := accountFor(auth.Principal{}, raw.RemoteAddr().String())
+	return &trackedConn{
+		Conn: conn, memory: t.memory, timeout: timeout, unsent: map[*unsent]time.Time{},
+		stranger: &client{account: account{name: "unauthenticated " + address.name}, caller: txn.Caller{EndUser: true}},
+	}, info, nil
+}
+
+// trackedConn is a gRPC connection that knows its unsent messages.
+type trackedConn struct {
+	net.Conn
+	memory  *memory
+	timeout time.Duration
+	// stranger is the client of the calls that need no credentials, such as reflection. It has an end user's share.
+	stranger *client
+
+	// mu guards the fields below, and the holds of the messages.
+	mu sync.Mutex
+	// unsent maps each message to the time at which it was queued. It is nil once the connection is closed.
+	unsent map[*unsent]time.Time
+	// check calls expire. It is nil if no call is due.
+	check *time.Timer
+}
+
+// trackedAddr leads from the peer.Peer of a call to its connection.
+type trackedAddr struct {
+	net.Addr
+	conn *trackedConn
+}
+
+// LocalAddr implements net.Conn.
+func (c *trackedConn) LocalAddr() net.Addr { return trackedAddr{c.Conn.LocalAddr(), c} }
+
+// Close implements net.Conn. gRPC leaves the messages of a closed connection to the garbage collector.
+func (c *trackedConn) Close() error {
+	c.mu.Lock()
+	for u := range c.unsent {
+		u.held.release()
+	}
+	c.unsent = nil
+	if c.check != nil {
+		c.check.Stop()
+	}
+	c.mu.Unlock()
+	return c.Conn.Close()
+}
+
+// track returns a buffer that counts toward the client's memory until gRPC frees it.
+func (c *trackedConn) track(who *client, data mem.Buffer) *unsent {
+	u := &unsent{Buffer: data, conn: c, held: c.memory.holdFor(who)}
+	u.refs.Store(1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.unsent == nil {
+		return u
+	}
+	u.held.set(streamBytes + data.Len())
+	c.unsent[u] = time.Now()
+	if c.check == nil {
+		c.check = time.AfterFunc(c.timeout, c.expire)
+	}
+	return u
+}
+
+// expire closes the connection if its oldest message has timed out, and otherwise schedules the next check.
+func (c *trackedConn) expire() {
+	c.mu.Lock()
+	var oldest *unsent
+	var age time.Duration
+	for u, queued := range c.unsent {
+		if waited := time.Since(queued); waited >= age {
+			oldest, age = u, waited
+		}
+	}
+	c.check = nil
+	if oldest != nil && age < c.timeout {
+		c.check = time.AfterFunc(c.timeout-age, c.expire)
+	}
+	c.mu.Unlock()
+	if age >= c.timeout {
+		c.memory.logger.Warn("closing a gRPC connection whose client does not read a response",
+			"caller", oldest.held.who.account.name, "address", c.RemoteAddr().String(), "timeout", c.timeout)
+		_ = c.Close()
+	}
+}
+
+// unsent is an encoded message, which the codec passes through. gRPC frees it once it is written, or its stream is reset.
+type unsent struct {
+	mem.Buffer
+	conn *trackedConn
+	held hold
+	refs atomic.Int32
+}
+
+// Ref implements mem.Buffer.
+func (u *unsent) Ref() { u.refs.Add(1) }
+
+// Free implements mem.Buffer.
+func (u *unsent) Free() {
+	if u.refs.Add(-1) == 0 {
+		u.Buffer.Free()
+		u.forget()
+	}
+}
+
+// forget stops counting the message.
+func (u *unsent) forget() {
+	u.conn.mu.Lock()
+	defer u.conn.mu.Unlock()
+	u.held.release()
+	delete(u.conn.unsent, u)
+}

@@ -1,0 +1,191 @@
+package edge_test
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+// unreadBytes exceeds an end user's share of the memory, and the buffers of a socket.
+const unreadBytes = 12 << 20
+
+// sized is an edge whose responses have as many bytes as the text of the request says.
+type sized struct {
+	*notes
+	ran atomic.Int64
+}
+
+func startSized(t *testing.T, cfg edge.Config) *sized {
+	t.Helper()
+	s := &sized{}
+	respond := func(text string) proto.Message {
+		s.ran.Add(1)
+		n, _ := strconv.Atoi(text)
+		out := page("").ProtoReflect()
+		out.Set(out.Descriptor().Fields().ByName("text"), protoreflect.ValueOfString(strings.Repeat("y", n)))
+		return out.Interface()
+	}
+	cfg.Callers = []*platformv1.CallerLimit{{Caller: new("user:*")}}
+	cfg.Interceptors = append(cfg.Interceptors, func(_ context.Context, in any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+		return respond(textOf(in.(proto.Message))), nil
+	})
+	cfg.StreamInterceptors = append(cfg.StreamInterceptors,
+		func(_ any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
+			return stream.SendMsg(respond(strconv.Itoa(unreadBytes)))
+		})
+	s.notes = startNotes(t, cfg)
+	return s
+}
+
+// startUnread starts a gRPC call on a new connection, and does not read its response. It sends in unless that is nil.
+func (s *sized) startUnread(ctx context.Context, token, method string, in any, options ...grpc.CallOption) (disconnect func() error) {
+	s.t.Helper()
+	conn, err := grpc.NewClient(s.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(64<<10))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { _ = conn.Close() })
+	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+	desc := &grpc.StreamDesc{ClientStreams: method == edgev1.CallService_Stream_FullMethodName}
+	stream, err := conn.NewStream(ctx, desc, method, options...)
+	if err == nil && in != nil {
+		err = stream.SendMsg(in)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return conn.Close
+}
+
+// sendUnread sends an HTTP request, except for some missing bytes, and does not read its response.
+func (s *sized) sendUnread(token, line, contentType, body string, missing int) (disconnect func() error) {
+	conn := open(s.t.(*testing.T), s.HTTPAddr())
+	fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %s\r\nContent-Type: %s\r\nContent-Length: %d\r\n\r\n%s",
+		line, token, contentType, len(body)+missing, body)
+	return conn.Close
+}
+
+func (s *sized) awaitHeld(t *testing.T, least, most int) {
+	t.Helper()
+	testkit.Eventually(t, "the memory is counted", func() error {
+		if held := s.Status().HeldBytes; held < least || held > most {
+			return fmt.Errorf("the edge holds %d bytes, want %d to %d", held, least, most)
+		}
+		return nil
+	})
+}
+
+func TestUnreadResponsesLimitOnlyTheirCaller(t *testing.T) {
+	s := startSized(t, edge.Config{WebSocket: edge.WebSocketConfig{WriteTimeout: time.Minute}})
+	mallory, ann := s.token(auth.Principal{Name: "mallory"}), s.token(auth.Principal{Name: "ann"})
+	large, body := page(strconv.Itoa(unreadBytes)), fmt.Sprintf(`{"text":"%d"}`, unreadBytes)
+	// The call in a frame counts toward the user who does not read the connection.
+	framed := envelope(t, frame.Proto, "1", openNotes, large)
+	framed.Headers = map[string]string{"authorization": "Bearer " + ann}
+	onSocket := func(e *edgev1.Envelope) func() error {
+		ws, _, err := s.open(frame.Proto, "Authorization", "Bearer "+mallory) //nolint:bodyclose // websocket.Dial closes it
+		if err != nil {
+			t.Fatal(err)
+		}
+		ws.send(request(e))
+		return ws.CloseNow
+	}
+	ctx := t.Context()
+	for name, attack := range map[string]func() (disconnect func() error){
+		"gRPC": func() func() error { return s.startUnread(ctx, mallory, openNotes, large) },
+		"gRPC and gzip": func() func() error {
+			return s.startUnread(ctx, mallory, openNotes, large, grpc.UseCompressor(gzip.Name))
+		},
+		"gRPC watch": func() func() error { return s.startUnread(ctx, mallory, followNotes, nil) },
+		"shared stream": func() func() error {
+			return s.startUnread(ctx, mallory, edgev1.CallService_Stream_FullMethodName, request(framed))
+		},
+		"canceled gRPC": func() func() error {
+			ctx, cancel := context.WithCancel(ctx)
+			s.startUnread(ctx, mallory, openNotes, large)
+			return func() error { cancel(); return nil }
+		},
+		"HTTP":            func() func() error { return s.sendUnread(mallory, "POST /v1/notes:open", "application/json", body, 0) },
+		"HTTP watch":      func() func() error { return s.sendUnread(mallory, "GET /v1/notes/x:follow", "application/json", "", 0) },
+		"Connect":         func() func() error { return s.sendUnread(mallory, "POST "+openNotes, "application/json", body, 0) },
+		"gRPC-Web watch":  func() func() error { return s.sendUnread(mallory, "POST "+followNotes, "application/grpc-web", "", 0) },
+		"WebSocket":       func() func() error { return onSocket(framed) },
+		"WebSocket watch": func() func() error { return onSocket(envelope(t, frame.Proto, "1", followNotes, page(""))) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			disconnect := attack()
+			defer s.awaitHeld(t, 0, 0)
+			defer disconnect()
+			s.awaitHeld(t, unreadBytes, unreadBytes+1<<20)
+			before := s.ran.Load()
+			err := s.clients.As(mallory).GRPC().Invoke(ctx, openNotes, page("1"), page(""))
+			if reasonIn(err) != errreason.Overloaded || s.ran.Load() != before {
+				t.Errorf("the caller's next call was not rejected before it ran: %v", err)
+			}
+			for _, size := range []string{"0", "1000000"} {
+				if err := s.clients.As(ann).GRPC().Invoke(ctx, openNotes, page(size), page("")); err != nil {
+					t.Errorf("another user's call for %s bytes: %v", size, err)
+				}
+			}
+		})
+	}
+}
+
+func TestUnreadGRPCResponseTimesOut(t *testing.T) {
+	var log logs
+	const timeout = 50 * time.Millisecond
+	s := startSized(t, edge.Config{SlowReader: timeout, WebSocket: edge.WebSocketConfig{WriteTimeout: timeout}, Logger: log.logger()})
+	s.startUnread(t.Context(), s.token(auth.Principal{Name: "mallory"}), openNotes, page("1000000"))
+	testkit.Until(t, "the log names the caller", func() bool { return strings.Contains(log.String(), `a response" caller=user:mallory`) })
+	s.awaitHeld(t, 0, 0)
+}
+
+func TestIncompleteRequestsAreCounted(t *testing.T) {
+	s := startSized(t, edge.Config{})
+	mallory := s.token(auth.Principal{Name: "mallory"})
+	disconnect := s.sendUnread(mallory, "POST /v1/notes:open", "application/json", strings.Repeat(" ", 1_000_000), 1)
+	s.awaitHeld(t, 1_000_000, 4<<20)
+	disconnect()
+	s.awaitHeld(t, 0, 0)
+	disconnect = s.startUnread(t.Context(), mallory, openNotes, nil)
+	s.awaitHeld(t, 1<<20, 1<<20)
+	disconnect()
+	s.awaitHeld(t, 0, 0)
+}
+
+func TestResponseSizeLimit(t *testing.T) {
+	s := startSized(t, edge.Config{})
+	s.each(t, s.token(auth.Principal{Name: "root", Role: auth.Admin}), func(t *testing.T, conn grpc.ClientConnInterface) {
+		for method, writes := range map[string]bool{closedNotes: false, openNotes: true} {
+			err := conn.Invoke(t.Context(), method, page(strconv.Itoa(16<<20)), page(""))
+			st := status.Convert(err)
+			if st.Code() != codes.ResourceExhausted || reasonIn(err) != errreason.TooLarge || outcome.IsUnknown(st) != writes {
+				t.Errorf("%s: %v, %v; want REQUEST_TOO_LARGE, with an unknown outcome only for a write", method, err, st.Details())
+			}
+		}
+	})
+	s.awaitHeld(t, 0, 0)
+}
