@@ -25,6 +25,7 @@ func scenarios() []scenario {
 		{"database", database},
 		{"outages", outages},
 		{"hostile", hostile},
+		{"attacks", attacks},
 		{"disk-full", diskFull},
 		{"fail-over", failOver},
 		{"memory", memory},

@@ -239,8 +239,9 @@ var all = []slice{
 	{"faults-networks", "networks fail, and records arrive late or twice", faults("all", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", faults("all", unguarded)},
 	{"faults-alerts", "status and the alerts report lasting outages, and ignore hostile clients", faults("embedded", alerts)},
+	{"faults-attacks", "one end user, and then 50, attack every method of the examples", faults("embedded", attacks)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", []call{
-		chaos("all").only(chaosTests).skip(subtests(leaders, processes, members, functions, brokers, networks, unguarded, alerts)),
+		chaos("all").only(chaosTests).skip(subtests(leaders, processes, members, functions, brokers, networks, unguarded, alerts, attacks)),
 	}},
 	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/integration").only(drills).skip(releases)}},
 	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/integration").only(releases)}},
@@ -271,6 +272,7 @@ const (
 	networks  = "late-append|networks|duplicates"
 	unguarded = "unguarded"
 	alerts    = "outages|hostile"
+	attacks   = "attacks"
 )
 
 // subtests returns the expression that matches the named fault scenarios.

@@ -1,0 +1,261 @@
+package faults
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+const (
+	// bystander is the end user who must not notice a single attacker.
+	bystander = "ann"
+	// rowTimeout limits the time from a request to its row in the database, during any attack.
+	rowTimeout = 30 * time.Second
+)
+
+// containerMiB has the memory limits of deploy/kubernetes, by role. GOMEMLIMIT is three quarters of each.
+var containerMiB = map[string]int{"edge": 512, "process": 1024, "storage": 512}
+
+// attacks is the scenario in which one end user, and then 50, attack the examples, which have their default settings.
+// With one attacker, another user must lose no request. With 50, each process must stay within the memory of its
+// container, and rows must keep reaching the database.
+func attacks(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the scenario reads the memory of processes from /proc")
+	}
+	for _, e := range []struct {
+		name string
+		open func(*testing.T) (*besieged, []attack)
+	}{{"rpg", besiegeGame}, {"exchange", besiegeExchange}, {"shop", besiegeShop}} {
+		t.Run(e.name, func(t *testing.T) {
+			b, list := e.open(t)
+			for _, users := range []int{1, 50} {
+				for _, a := range list {
+					t.Run(fmt.Sprint(a.name, "-", users), func(t *testing.T) { b.withstand(t, a, users) })
+				}
+			}
+		})
+	}
+}
+
+// attack is what each attacker does.
+type attack struct {
+	name string
+	// prepare creates what a new user needs, and returns the requests that it repeats.
+	prepare func(user string) ([]shot, error)
+	send    sender
+}
+
+// besieged is an example that runs with one process for each role.
+type besieged struct {
+	at      struct{ HTTP, GRPC string }
+	running map[string]*process
+	tokens  *devtoken.Issuer
+	staff   *client.Client
+	db      *pgx.Conn
+	// write creates an instance of concern for the bystander, and returns its key. Its row goes to table.
+	write          func(context.Context, grpc.ClientConnInterface) (key string, err error)
+	concern, table string
+}
+
+// besiege starts an example.
+func besiege(t *testing.T, example string, env ...string) *besieged {
+	t.Helper()
+	dir, kafka, dsn := t.TempDir(), broker(t), devpostgres.Test(t).NewDatabase(t)
+	name := example + "-" + strings.ToLower(rand.Text()[:8])
+	(&arena{t: t, directKafka: kafka, site: site{Name: name}}).deleteTopicsAfterwards()
+	program, file, keyFile := childproc.Build(t, "examples/"+example), filepath.Join(dir, "platform.yaml"), filepath.Join(dir, "key")
+	text, err := os.ReadFile("../../examples/" + example + "/platform.yaml")
+	noError(t, err)
+	noError(t, os.WriteFile(file, bytes.Replace(text, []byte("name: "+example), []byte("name: "+name), 1), 0o600))
+	command := func(args ...string) *exec.Cmd {
+		cmd := exec.Command(program, append(args, "-f", file)...)
+		cmd.Env = append(append(os.Environ(), env...), "RKCY_KAFKA_BOOTSTRAP="+kafka, "RKCY_POSTGRES_DSN="+dsn, "GOGC=")
+		return cmd
+	}
+	for _, args := range [][]string{{"platform", "update"}, {"db", "migrate"}} {
+		if out, err := command(args...).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %v\n%s", args, err, out)
+		}
+	}
+	b := &besieged{running: map[string]*process{}}
+	b.tokens, err = devtoken.LoadOrCreate(keyFile)
+	noError(t, err)
+	for role, mib := range containerMiB {
+		args := []string{"run", "--role", role, "--ready-file", filepath.Join(dir, role)}
+		if role == "edge" {
+			args = append(args, "--dev-key", keyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
+		}
+		cmd := command(args...)
+		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%dMiB", mib*3/4))
+		b.running[role] = start(t, role, cmd, nil)
+	}
+	for role := range containerMiB {
+		testkit.Eventually(t, role+" is ready", func() error {
+			text, err := os.ReadFile(filepath.Join(dir, role))
+			if err != nil || role != "edge" {
+				return err
+			}
+			return json.Unmarshal(text, &b.at)
+		})
+	}
+	b.staff, err = client.New(client.Config{Addrs: []string{b.at.GRPC}})
+	noError(t, err)
+	t.Cleanup(b.staff.Close)
+	b.db, err = pgx.Connect(t.Context(), dsn)
+	noError(t, err)
+	t.Cleanup(func() { b.db.Close(context.Background()) })
+	return b
+}
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// inParallel calls f with the numbers below n, and returns its first error.
+func inParallel(n int, f func(i int) error) error {
+	var g errgroup.Group
+	g.SetLimit(100)
+	for i := range n {
+		g.Go(func() error { return f(i) })
+	}
+	return g.Wait()
+}
+
+// connectAs returns a client for an end user. It does not retry, so the scenario sees every failure.
+func (b *besieged) connectAs(user string) (*client.Client, error) {
+	token := sync.OnceValues(func() (string, error) { return b.tokens.Token(auth.Principal{Name: user}) })
+	return client.New(client.Config{Addrs: []string{b.at.GRPC}, Token: token, Attempts: 1})
+}
+
+// withstand runs an attack. The attackers are new users, so each starts with all that its limits allow.
+func (b *besieged) withstand(t *testing.T, a attack, users int) {
+	attackers, results := make([]*attacker, users), &attackResults{count: map[string]int{}}
+	noError(t, inParallel(users, func(i int) (err error) {
+		attackers[i], err = b.newAttacker(fmt.Sprint(a.name, "-", users, "-", i), a, results)
+		return err
+	}))
+	user, err := b.connectAs(bystander)
+	noError(t, err)
+	defer user.Close()
+	noError(t, b.visit(t.Context(), user))
+
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	for i, who := range attackers {
+		running.Go(func() { who.run(ctx, i, users) })
+	}
+	var visits, lost int
+	var slowest, lag time.Duration
+	running.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(250 * time.Millisecond) {
+			began := time.Now()
+			err := b.visit(t.Context(), user)
+			visits++
+			slowest = max(slowest, time.Since(began))
+			if err != nil {
+				lost++
+			}
+			if err != nil && users == 1 {
+				t.Errorf("another user has lost a request: %v", err)
+			}
+		}
+	})
+	during(t, *duration, func() {
+		began := time.Now()
+		if err := b.writeRow(ctx); err != nil {
+			t.Errorf("no row has reached the database within %v: %v", rowTimeout, err)
+		}
+		lag = max(lag, time.Since(began))
+	})
+	stop()
+	running.Wait()
+
+	peaks := map[string]int{}
+	for role, limit := range containerMiB {
+		peaks[role] = takePeakMiB(t, b.running[role])
+		if peaks[role] > limit {
+			t.Errorf("the role %s has used %d MiB, but its container has %d", role, peaks[role], limit)
+		}
+	}
+	if n := results.count; len(n) == 0 || n["Unauthenticated"]+n["Internal"] > 0 {
+		t.Errorf("the attack has missed the edge, or has caused internal errors: %v", results.internal)
+	}
+	t.Logf("%d of %d visits failed, slowest %v; rows within %v; MiB %v; attackers got %v",
+		lost, visits, slowest.Round(time.Millisecond), lag.Round(time.Millisecond), peaks, results.count)
+}
+
+// visit writes an instance, and then reads and lists it.
+func (b *besieged) visit(ctx context.Context, user *client.Client) error {
+	key, err := b.write(ctx, user)
+	if err != nil {
+		return fmt.Errorf("write: %w", err)
+	}
+	reads := edgev1.NewReadServiceClient(user)
+	read, err := reads.Read(ctx, &edgev1.ReadRequest{Concern: b.concern, Keys: []string{key}})
+	if err != nil || read.GetResults()[0].GetVersion() == 0 {
+		return fmt.Errorf("read: %v, %w", read, err)
+	}
+	page, err := reads.List(ctx, &edgev1.ListRequest{
+		Concern: b.concern, Filter: fmt.Sprintf("id = %q", key), Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+	})
+	if len(page.GetInstances()) != 1 {
+		return fmt.Errorf("list: %v, %w", page, err)
+	}
+	return nil
+}
+
+// writeRow writes an instance as staff, and waits for its row.
+func (b *besieged) writeRow(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, rowTimeout)
+	defer cancel()
+	key, err := b.write(ctx, b.staff)
+	for found := false; err == nil && !found; {
+		time.Sleep(100 * time.Millisecond)
+		err = b.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+b.table+" WHERE id = $1)", key).Scan(&found)
+	}
+	return err
+}
+
+var peakMemory = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
+
+// takePeakMiB returns the most resident memory that a process has had since the last call.
+func takePeakMiB(t *testing.T, p *process) int {
+	t.Helper()
+	dir := fmt.Sprint("/proc/", p.cmd.Process.Pid)
+	text, err := os.ReadFile(dir + "/status")
+	match := peakMemory.FindSubmatch(text)
+	if match == nil {
+		t.Fatalf("%s has exited: %v\n%s", p.name, err, p.log(4<<10))
+	}
+	_ = os.WriteFile(dir+"/clear_refs", []byte("5"), 0) // without the reset, later attacks report this peak again
+	kib, _ := strconv.Atoi(string(match[1]))
+	return kib >> 10
+}

@@ -1,0 +1,238 @@
+package faults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/coder/websocket"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// paddingBytes leaves just enough of the limit of a request for its other fields.
+const paddingBytes = 950_000
+
+// shot is a request of an attacker.
+type shot struct {
+	method  string
+	message proto.Message
+	// padding is appended to the encoded message, and so replaces or extends a field. Shots share it.
+	padding []byte
+}
+
+// shotCodec sends a shot without copying its padding, and discards responses, which leaves the CPU to the platform.
+type shotCodec struct{}
+
+func (shotCodec) Name() string                         { return "proto" }
+func (shotCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
+
+func (shotCodec) Marshal(v any) (mem.BufferSlice, error) {
+	s := v.(shot)
+	body, err := proto.Marshal(s.message)
+	return mem.BufferSlice{mem.SliceBuffer(body), mem.SliceBuffer(s.padding)}, err
+}
+
+// paddings returns an encoding for each field of a message that can be large, in which it fills a request.
+func paddings(md protoreflect.MessageDescriptor) (all [][]byte) {
+	field := func(n protowire.Number, value []byte) []byte {
+		return protowire.AppendBytes(protowire.AppendTag(nil, n, protowire.BytesType), value)
+	}
+	for i := range md.Fields().Len() {
+		fd := md.Fields().Get(i)
+		switch text := fd.Kind() == protoreflect.StringKind; {
+		case fd.IsMap():
+			var entries []byte
+			for key := 0; len(entries) < paddingBytes; key++ {
+				entries = append(entries, field(fd.Number(), field(1, []byte(strconv.Itoa(key))))...)
+			}
+			all = append(all, entries)
+			continue
+		case text:
+			for _, filler := range []string{" ", ",", "\x01"} { // one is skipped, one splits lists, and one grows when quoted
+				all = append(all, field(fd.Number(), []byte(strings.Repeat(filler, paddingBytes))))
+			}
+		case fd.Message() != nil:
+			for _, inner := range paddings(fd.Message()) {
+				all = append(all, field(fd.Number(), inner))
+			}
+		}
+		if fd.IsList() { // an empty element takes two bytes on the wire, and many more in memory
+			all = append(all, slices.Repeat(field(fd.Number(), nil), paddingBytes/2))
+		}
+	}
+	return all
+}
+
+// attackResults counts the attackers' requests by their code.
+type attackResults struct {
+	mu       sync.Mutex
+	count    map[string]int
+	internal error // the last error with the code Internal
+}
+
+func (r *attackResults) add(method string, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.count[status.Code(err).String()]++
+	if status.Code(err) == codes.Internal {
+		r.internal = fmt.Errorf("%s: %w", method, err)
+	}
+}
+
+// attacker is a hostile end user. It ignores rejections and their delays.
+type attacker struct {
+	httpAddr, bearer string
+	conn             *grpc.ClientConn
+	shots            []shot
+	send             sender
+	results          *attackResults
+}
+
+// sender sends a request. Whatever it leaves open ends with ctx.
+type sender func(ctx context.Context, a *attacker, s shot) error
+
+func (b *besieged) newAttacker(user string, plan attack, results *attackResults) (*attacker, error) {
+	token, err := b.tokens.Token(auth.Principal{Name: user})
+	if err != nil {
+		return nil, err
+	}
+	a := &attacker{httpAddr: b.at.HTTP, bearer: "Bearer " + token, send: plan.send, results: results}
+	if a.shots, err = plan.prepare(user); err != nil {
+		return nil, err
+	}
+	a.conn, err = grpc.NewClient(b.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(64<<10),
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(shotCodec{}), grpc.MaxCallRecvMsgSize(1<<30)))
+	return a, err
+}
+
+// run attacks until ctx ends. A single attacker sends as much as the limits on requests allow. Several send a tenth of
+// that each, because they share the machine with their target.
+func (a *attacker) run(ctx context.Context, index, attackers int) {
+	defer a.conn.Close()
+	burst, interval := 200, 10*time.Millisecond
+	if attackers > 1 {
+		burst, interval = burst/10, interval*10
+	}
+	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", a.bearer)
+	order := source(uint64(index)).Perm(len(a.shots))
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	for i := 0; ctx.Err() == nil; i++ {
+		s := a.shots[order[i%len(order)]]
+		sending.Go(func() { a.results.add(s.method, a.send(ctx, a, s)) })
+		if i >= burst {
+			time.Sleep(interval)
+		}
+	}
+}
+
+func (a *attacker) start(ctx context.Context, s shot) (grpc.ClientStream, error) {
+	stream, err := a.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.method)
+	if err != nil {
+		return nil, err
+	}
+	return stream, stream.SendMsg(s)
+}
+
+// readingAll makes a plain gRPC call, and reads all its responses.
+func readingAll(ctx context.Context, a *attacker, s shot) error {
+	stream, err := a.start(ctx, s)
+	for err == nil {
+		err = stream.RecvMsg(nil)
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// leavingEarly gives up while the work is under way, which frees its permit.
+func leavingEarly(ctx context.Context, a *attacker, s shot) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Millisecond+rand.N(100*time.Millisecond))
+	defer cancel()
+	return readingAll(ctx, a, s)
+}
+
+// unreadGRPC makes a plain gRPC call, and reads only its headers.
+func unreadGRPC(ctx context.Context, a *attacker, s shot) error {
+	stream, err := a.start(ctx, s)
+	if err != nil {
+		return err
+	}
+	if header, _ := stream.Header(); header == nil { // the call has failed
+		return stream.RecvMsg(nil)
+	}
+	return nil
+}
+
+// unreadFrame sends a frame with ten calls on a new shared stream or WebSocket, and never reads.
+func unreadFrame(ctx context.Context, a *attacker, s shot) error {
+	body, _ := proto.Marshal(s.message)
+	calls := &edgev1.ClientFrame{}
+	for i := range 10 {
+		calls.Requests = append(calls.Requests, &edgev1.Envelope{
+			RequestId: strconv.Itoa(i), Method: s.method, Body: body, Headers: map[string]string{"authorization": a.bearer},
+		})
+	}
+	if rand.N(2) == 0 {
+		return unreadGRPC(ctx, a, shot{method: edgev1.CallService_Stream_FullMethodName, message: calls})
+	}
+	ws, _, err := websocket.Dial(ctx, "ws://"+a.httpAddr+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // Dial closes it
+		Subprotocols: []string{frame.SubprotocolProto}, HTTPHeader: http.Header{"Authorization": {a.bearer}},
+	})
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { ws.CloseNow() })
+	data, _ := proto.Marshal(calls)
+	return ws.Write(ctx, websocket.MessageBinary, data)
+}
+
+// unreadJSON makes a Connect call on a new connection, and never reads.
+func unreadJSON(ctx context.Context, a *attacker, s shot) error {
+	body, _ := protojson.Marshal(s.message)
+	return a.post(ctx, s.method, body, len(body))
+}
+
+var incompleteBody = make([]byte, paddingBytes)
+
+// unfinishedUpload sends all of a large HTTP request but its last byte.
+func unfinishedUpload(ctx context.Context, a *attacker, s shot) error {
+	return a.post(ctx, s.method, incompleteBody, len(incompleteBody)+1)
+}
+
+func (a *attacker) post(ctx context.Context, path string, body []byte, length int) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", a.httpAddr)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+	fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: localhost\r\nAuthorization: %s\r\n", path, a.bearer)
+	fmt.Fprintf(conn, "Content-Type: application/json\r\nContent-Length: %d\r\n\r\n", length)
+	_, err = conn.Write(body)
+	return err
+}
