@@ -3,6 +3,7 @@ package edge_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -18,14 +19,21 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	readservice "github.com/rocketcycle/rocketcycle/internal/edge/reads"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // unreadBytes exceeds an end user's share of the memory, and the buffers of a socket.
@@ -47,7 +55,7 @@ func startSized(t *testing.T, cfg edge.Config) *sized {
 		out.Set(out.Descriptor().Fields().ByName("text"), protoreflect.ValueOfString(strings.Repeat("y", n)))
 		return out.Interface()
 	}
-	cfg.Callers = []*platformv1.CallerLimit{{Caller: new("user:*")}}
+	cfg.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(0))}}
 	cfg.Interceptors = append(cfg.Interceptors, func(_ context.Context, in any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 		return respond(textOf(in.(proto.Message))), nil
 	})
@@ -159,7 +167,7 @@ func TestUnreadGRPCResponseTimesOut(t *testing.T) {
 	const timeout = 50 * time.Millisecond
 	s := startSized(t, edge.Config{SlowReader: timeout, WebSocket: edge.WebSocketConfig{WriteTimeout: timeout}, Logger: log.logger()})
 	s.startUnread(t.Context(), s.token(auth.Principal{Name: "mallory"}), openNotes, page("1000000"))
-	testkit.Until(t, "the log names the caller", func() bool { return strings.Contains(log.String(), `a response" caller=user:mallory`) })
+	testkit.Until(t, "the log names the caller", func() bool { return strings.Contains(log.String(), "caller=user:mallory address=") })
 	s.awaitHeld(t, 0, 0)
 }
 
@@ -188,4 +196,48 @@ func TestResponseSizeLimit(t *testing.T) {
 		}
 	})
 	s.awaitHeld(t, 0, 0)
+}
+
+func TestReadIsLimitedByWhatItsCallerSees(t *testing.T) {
+	rules, err := access.NewRules(rpgv1.NewOffer(nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	offer, _ := proto.Marshal(&rpgv1.Offer{Sender: "ann", Recipient: strings.Repeat("x", 16_000)})
+	var fetched atomic.Int64
+	service := readservice.New(readservice.Config{
+		Types: map[string]string{"offer": "rpg.v1.Offer"}, Rules: rules, MaxKeys: 1000,
+		Local: func(_ context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
+			fetched.Add(int64(len(r.Keys)))
+			return slices.Repeat([]tunnel.Answer{{Instance: &rkcyv1.Instance{Value: offer, Version: 1}}}, len(r.Keys)), nil
+		},
+	})
+	n := &notes{issuer: devtoken.New()}
+	n.running = startServices(t, edge.Config{Authenticator: n.issuer},
+		gateway.Service{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, service) }})
+	var distinct []string
+	for i := range 1000 {
+		distinct = append(distinct, strconv.Itoa(i))
+	}
+	repeated := slices.Repeat([]string{"k"}, 1000)
+	for _, c := range []struct {
+		user       string
+		keys       []string
+		fits       bool
+		maxFetched int64
+	}{
+		{"ann", slices.Repeat(distinct[:50], 2), true, 50},
+		{"ann", repeated, false, 1},
+		{"ann", distinct, false, 300},
+		{"bob", repeated, true, 1}, // an error would reveal the offer
+	} {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+n.token(auth.Principal{Name: c.user}))
+		out, err := edgev1.NewReadServiceClient(n.conn()).Read(ctx,
+			&edgev1.ReadRequest{Concern: "offer", Keys: c.keys, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL})
+		answered := slices.EqualFunc(out.GetResults(), c.keys, func(r *edgev1.ReadResult, key string) bool { return r.GetKey() == key })
+		refused := reasonIn(err) == errreason.TooLarge
+		if got := fetched.Swap(0); answered != c.fits || refused == c.fits || got > c.maxFetched {
+			t.Errorf("%s, %d keys: %d results, %d instances fetched, %v", c.user, len(c.keys), len(out.GetResults()), got, err)
+		}
+	}
 }

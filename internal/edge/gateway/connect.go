@@ -168,7 +168,7 @@ func (s *connectServer) handle(c *connectCall) {
 // asynchronously.
 func (s *connectServer) unary(ctx context.Context, in *connect.Request[connectRequest]) (*connect.Response[connectResponse], error) {
 	c := connectCallOf(ctx)
-	call := s.web.serveWeb(ctx, c.request, c.method, c.codec(), func(v any) error { return s.decode(c.method, in.Msg, v) })
+	call := s.web.serveWeb(ctx, c.request, c.method, c.codec(), in.Msg.body, func(v any) error { return s.decode(c.method, in.Msg, v) })
 	setReturned(c.Header(), toMetadata(call.ResponseHeader))
 	if st := call.Status; st != nil {
 		if c.request.Method == http.MethodGet && reasonOf(st) == errreason.NotModified {

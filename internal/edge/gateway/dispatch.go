@@ -222,7 +222,7 @@ func (c *calls) admit(r *RequestCtx) *status.Status {
 		r.permit = own
 	}
 	r.held = c.memory.holdFor(cmp.Or(r.conn.reader, r.client))
-	if st := r.held.addRequest(len(r.Body)); st != nil {
+	if st := r.held.addRequest(r.method, r.conn.codec, r.Body); st != nil {
 		return st
 	}
 	c.limit.begin()
@@ -301,7 +301,7 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 		setClient(stream, r.client)
 		if err := stream.RecvMsg((*rawMessage)(&r.Body)); err != nil {
 			c.finish(r, StatusOf(err))
-		} else if st := r.held.addRequest(len(r.Body)); st != nil {
+		} else if st := r.held.addRequest(m, frame.Proto, r.Body); st != nil {
 			c.finish(r, st)
 		} else if !c.awaitStraight(r) {
 			c.runHandler(r)
@@ -321,11 +321,13 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 
 // serveWeb serves the unary call of an HTTP request that holds a permit, and returns its results. ctx must have a
 // deadline. If the method has not returned when ctx ends, serveWeb gives up after the grace period.
-func (c *calls) serveWeb(ctx context.Context, request *http.Request, m *method, codec frame.Codec, decode func(any) error) *RequestCtx {
+func (c *calls) serveWeb(
+	ctx context.Context, request *http.Request, m *method, codec frame.Codec, body []byte, decode func(any) error,
+) *RequestCtx {
 	conn := c.httpConn(ctx, "", codec, request, nil)
 	conn.header, conn.enclosed = metadataOf(request.Header, true), true
 	conn.written = request.Context()
-	r := &RequestCtx{conn: conn, method: m, decode: decode, finished: make(chan struct{})}
+	r := &RequestCtx{conn: conn, method: m, Body: body, decode: decode, finished: make(chan struct{})}
 	r.deadline, _ = ctx.Deadline()
 	if !c.enter(r) || c.awaitStraight(r) {
 		return r

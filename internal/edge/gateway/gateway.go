@@ -54,7 +54,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules},
 		limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
 	}
-	c.memory = newMemory(cfg.MaxRequestBytes, cfg.Logger)
+	c.memory = newMemory("requests and unread responses", cfg.MaxRequestBytes, cfg.Logger)
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
 	c.identity.visitors = cfg.Rules.AdmitVisitors()
 	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
@@ -115,7 +115,7 @@ func (s *Gateway) register(list []Service) error {
 		}
 		service.Register(services)
 	}
-	partial := newMemory(s.calls.cfg.MaxRequestBytes, slog.New(slog.DiscardHandler))
+	partial := newMemory("shared streams", s.calls.cfg.MaxRequestBytes, slog.New(slog.DiscardHandler))
 	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, partial: partial, streams: &pool{
 		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections,
 		full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,

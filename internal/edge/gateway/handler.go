@@ -30,7 +30,7 @@ func (c *calls) prepare(m *method) {
 	if m.lasting {
 		around = append(around, c.watches.intercept)
 	}
-	around = append(around, c.identity.endWithCredentials, paceStream)
+	around = append(around, c.holdUntilStarted, c.identity.endWithCredentials, paceStream)
 	if !m.appliesRules {
 		around = append(around, c.filterStream)
 	}

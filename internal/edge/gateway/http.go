@@ -138,7 +138,7 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.cfg.DefaultTimeout)))
 	_ = control.SetWriteDeadline(time.Now().Add(timeout + writeGrace)) // applies until the next request
 	body, st := g.readBody(w, r)
-	g.limit.callers.budgetOf(who).Charge(budget.Bytes(len(r.RequestURI) + len(body)))
+	g.limit.callers.budgetOf(who).Charge(budget.Bytes(len(r.RequestURI))) // calls.finish charges for the body
 	if st != nil {
 		w.Header().Set("Connection", "close")
 		fail(w, st)
@@ -150,14 +150,6 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 		return
 	}
 	_ = control.SetReadDeadline(time.Time{})
-	if len(body) > smallBytes {
-		held := g.memory.holdFor(clientOf(r.Context(), r.RemoteAddr))
-		defer held.release()
-		if st := held.addRequest(len(body)); st != nil {
-			fail(w, st)
-			return
-		}
-	}
 	next(received{body, timeout})
 }
 

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"context"
-	"io"
 	"log/slog"
 	"strconv"
 	"sync"
@@ -45,14 +44,13 @@ type memory struct {
 	by   map[account]int
 }
 
-func newMemory(maxRequest int, logger *slog.Logger) *memory {
+func newMemory(what string, maxRequest int, logger *slog.Logger) *memory {
 	unit := max(maxRequest, defaults.RequestBytes)
 	return &memory{
 		limit: memoryRatio * unit, maxRequest: maxRequest, maxResponse: responseRatio * unit, by: map[account]int{},
-		logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second},
+		logger: logger.With("memory", what), warn: rate.Sometimes{Interval: 10 * time.Second},
 		full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
-			"the caller's requests and unread responses exceed its share of the edge's memory; "+
-				"read all responses, make fewer large calls at once, and try again later")),
+			"the caller's %s exceed its share of the edge's memory; try again later, with fewer or smaller ones", what)),
 	}
 }
 
@@ -93,7 +91,7 @@ func (h *hold) grow(n int) *status.Status {
 		return nil
 	}
 	m.warn.Do(func() {
-		m.logger.Warn("rejecting calls that exceed their caller's share of the memory for requests and responses",
+		m.logger.Warn("rejecting calls that exceed their caller's share of the memory",
 			"caller", h.who.account.name, "caller_bytes", others, "wanted_bytes", size, "free_bytes", free)
 	})
 	return m.full
@@ -123,13 +121,13 @@ func (h *hold) record(size int) {
 	h.bytes = size
 }
 
-// addRequest adds n bytes of an end user's request. Even an empty request fails if that user has too many unread
-// responses, which stops it before it has any effect.
-func (h *hold) addRequest(n int) *status.Status {
-	if !h.who.caller.EndUser {
-		return nil
+// resize changes the size. It fails like grow, but shrinking always succeeds.
+func (h *hold) resize(size int) *status.Status {
+	if size > h.bytes {
+		return h.grow(size - h.bytes)
 	}
-	return h.grow(copies * n)
+	h.set(size)
+	return nil
 }
 
 // setResponse replaces what is held with a response of n bytes, or returns the status to send instead.
@@ -137,14 +135,11 @@ func (h *hold) setResponse(n int) *status.Status {
 	switch {
 	case n <= smallBytes:
 		h.release()
+		return nil
 	case n > h.memory.maxResponse:
 		return responseTooLarge(h.memory.maxResponse)
-	case n > h.bytes:
-		return h.grow(n - h.bytes)
-	default:
-		h.set(n)
 	}
-	return nil
+	return h.resize(n)
 }
 
 func responseTooLarge(limit int) *status.Status {
@@ -198,27 +193,20 @@ func (m *memory) send(ctx context.Context, codec frame.Codec, message any, write
 	return write(data)
 }
 
-// readAll reads a request, and holds its memory until it is complete. A client may withhold the last byte.
-func (m *memory) readAll(who *client, from io.Reader) ([]byte, error) {
-	r := heldReader{from: from, held: m.holdFor(who)}
-	defer r.held.release()
-	return io.ReadAll(&r)
-}
+// Quota is a memory for what other packages keep on behalf of end users. It is safe for concurrent use.
+type Quota struct{ memory *memory }
 
-type heldReader struct {
-	from io.Reader
-	held hold
-	read int
-}
+// NewQuota returns a Quota of 128 MiB. what names its contents.
+func NewQuota(what string, logger *slog.Logger) Quota { return Quota{newMemory(what, 0, logger)} }
 
-// Read implements io.Reader.
-func (r *heldReader) Read(p []byte) (int, error) {
-	n, err := r.from.Read(p)
-	r.read += n
-	if r.read > smallBytes {
-		if st := r.held.addRequest(n); st != nil {
-			return 0, st.Err()
+// Hold returns a function that sets the size of something that is kept for the caller in ctx, and fails if that would
+// grow beyond the caller's share. Its calls must not overlap, and the last must pass 0.
+func (q Quota) Hold(ctx context.Context) (resize func(bytes int) error) {
+	held := q.memory.holdFor(clientOf(ctx, connectionOf(ctx)))
+	return func(bytes int) error {
+		if !held.who.caller.EndUser {
+			return nil
 		}
+		return held.resize(bytes).Err()
 	}
-	return n, err
 }

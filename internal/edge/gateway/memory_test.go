@@ -2,14 +2,17 @@ package gateway
 
 import (
 	"log/slog"
+	"slices"
 	"strconv"
 	"testing"
 
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 func TestGreedyUsersLeaveMemoryForOthers(t *testing.T) {
-	m := newMemory(0, slog.New(slog.DiscardHandler))
+	m := newMemory("responses", 0, slog.New(slog.DiscardHandler))
 	user := func(name string) *client {
 		return &client{account: account{name: name}, caller: txn.Caller{EndUser: true}}
 	}
@@ -32,5 +35,20 @@ func TestGreedyUsersLeaveMemoryForOthers(t *testing.T) {
 	}
 	if m.inUse() != 0 || len(m.by) != 0 {
 		t.Errorf("%d bytes of %d callers remain", m.inUse(), len(m.by))
+	}
+}
+
+func TestRequestCountsByItsDecodedSize(t *testing.T) {
+	const items = 10_000
+	in := &rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{Items: slices.Repeat([]*rpgv1.Item{{}}, items)}}
+	for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
+		body, err := encodeBody(codec, in)
+		if err != nil {
+			t.Fatal(err)
+		}
+		h := newMemory("requests", 0, slog.New(slog.DiscardHandler)).holdFor(&client{caller: txn.Caller{EndUser: true}})
+		if st := h.addRequest(&method{input: in.ProtoReflect().Type()}, codec, body); st != nil || h.bytes < items*valueBytes {
+			t.Errorf("%v: %d empty items count as %d bytes (%v)", codec, items, h.bytes, st)
+		}
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc/codes"
@@ -164,18 +163,18 @@ func (g *httpHandler) route(m *method, rule *httprule.Rule) runtime.HandlerFunc 
 				g.serveLines(ctx, w, r, m, read(r, path, in.body))
 			})
 		default:
-			g.bounded(w, r, func(in received) { g.serveMethod(w, r, m, rule, in.timeout, read(r, path, in.body)) })
+			g.bounded(w, r, func(in received) { g.serveMethod(w, r, m, rule, in, read(r, path, in.body)) })
 		}
 	}
 }
 
 // serveMethod calls a unary method and writes its response.
 func (g *httpHandler) serveMethod(
-	w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, timeout time.Duration, decode func(any) error,
+	w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, in received, decode func(any) error,
 ) {
-	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
 	defer cancel()
-	call := g.serveWeb(ctx, r, m, frame.JSON, decode)
+	call := g.serveWeb(ctx, r, m, frame.JSON, in.body, decode)
 	setReturned(w.Header(), toMetadata(call.ResponseHeader))
 	safe := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch st := call.Status; {

@@ -140,13 +140,17 @@ func (s *socket) takeWatch(call *mux.Call) bool {
 			ctx, stop = context.WithTimeout(ctx, call.Timeout)
 			defer stop()
 		}
+		var stream *partStream
 		decode := func(v any) error {
 			body := call.Body
 			call.Body = nil // the call lives as long as the watch
+			if err := holdRequest(stream.ctx, s.conn.codec, body); err != nil {
+				return err
+			}
 			return decodeBody(s.conn.codec, m, body, v)
 		}
 		response := &frame.Response{}
-		stream := &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Watch(), s.server.memory}
+		stream = &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Watch(), s.server.memory}
 		if err := m.inProcess(m.impl, stream); err != nil {
 			response.Status = complete(status.Convert(err))
 		}

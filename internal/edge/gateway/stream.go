@@ -102,6 +102,16 @@ func (s *remoteStream) Context() context.Context { return s.ctx }
 
 // RecvMsg implements grpc.ServerStream.
 func (s *remoteStream) RecvMsg(v any) error {
+	if s.ctx.Value(startingKey{}) != nil {
+		var body rawMessage
+		if err := s.receive(&request{target: &body}); err != nil {
+			return err
+		}
+		if err := holdRequest(s.ctx, frame.Proto, body); err != nil {
+			return err
+		}
+		return decodeBody(frame.Proto, nil, body, v)
+	}
 	r := &request{target: v}
 	if err := s.receive(r); err != nil {
 		return err

@@ -161,3 +161,5 @@ func (t *timedStream) SendMsg(m any) error {
 	defer timer.Stop()
 	return t.ServerStream.SendMsg(m)
 }
+
+func (t *timedStream) setContext(ctx context.Context) { setContext(t.ServerStream, ctx) }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
@@ -61,6 +62,7 @@ type Config struct {
 type Hub struct {
 	cfg   Config
 	feeds *changefeed.Set
+	quota gateway.Quota
 	// running waits for the goroutines of all trackers.
 	running sync.WaitGroup
 
@@ -78,7 +80,7 @@ func New(cfg Config, feeds *changefeed.Set) *Hub {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Hub{cfg: cfg, feeds: feeds, trackers: map[string]*tracker{}}
+	return &Hub{cfg: cfg, feeds: feeds, quota: gateway.NewQuota("live lists", cfg.Logger), trackers: map[string]*tracker{}}
 }
 
 // Close ends all lists, and releases their feeds.

@@ -359,6 +359,24 @@ func TestListResumesAfterRepartitioning(t *testing.T) {
 	})
 }
 
+func TestListsOfEndUserAreLimitedInBytes(t *testing.T) {
+	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
+		w.put("a", of("ann", strings.Repeat("x", 3<<20)))
+		w.apply()
+		var last *client
+		for _, limit := range []uint32{1, 1, 1, 2, 3} { // equal lists count once
+			last = w.client(user("ann"), "").first(limit, "").subscribe(h)
+			last.expect("[a]")
+		}
+		c := w.client(user("ann"), "").first(4, "").subscribe(h)
+		if err := c.failure(); status.Code(err) != codes.ResourceExhausted {
+			t.Fatalf("a fourth list of 3 MiB: %v", err)
+		}
+		last.disconnect()
+		c.subscribe(h).expect("[a]")
+	})
+}
+
 func TestListIsLimitedByItsVisibleRows(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
 		wantTooLarge := func(c *client) {

@@ -174,6 +174,10 @@ func (t *tracker) settle(w *window) {
 		t.load(w)
 	default:
 		t.index.truncate(w, max(n, 1))
+		if err := w.resize(w.bytes()); err != nil {
+			t.endWindow(w, err)
+			return
+		}
 		w.publish()
 	}
 }

@@ -311,6 +311,7 @@ func (t *tracker) open(ctx context.Context, fresh *window) (*window, *state, err
 	}
 	defer done()
 	fresh.creator = budget.From(ctx)
+	fresh.resize = t.hub.quota.Hold(ctx)
 	w, s, current := t.join(fresh)
 	if current {
 		return w, s, nil
@@ -361,6 +362,7 @@ func (t *tracker) endWindow(w *window, err error) {
 	}
 	delete(t.windows, w.query)
 	t.index.remove(w)
+	_ = w.resize(0) // shrinking cannot fail
 	w.cancel()
 	w.replace(&state{err: err})
 }

@@ -24,6 +24,8 @@ const (
 	// maxRows and maxBytes are the limits of one list.
 	maxRows  = 1000
 	maxBytes = 4 << 20
+	// entryBytes estimates the memory of an entry, apart from the encoded size of its row.
+	entryBytes = 400
 	// minReserve is the number of rows that a window keeps beyond its limit, in addition to a quarter of that limit.
 	minReserve = 32
 	// updatesPerCore limits the updates per second that one window sends, after a burst of burstUpdates. Writing one
@@ -65,6 +67,8 @@ type window struct {
 	// The tracker's mutex guards the remaining fields.
 
 	subscribers int
+	// resize counts the entries toward the memory of the first subscriber. Further subscribers add none.
+	resize func(bytes int) error
 	// entries holds all members up to and including bound, as of the tracker's cut. If bound is nil, there are no others.
 	entries []entry
 	bound   pgtype.SortKey
@@ -139,6 +143,14 @@ func (w *window) fitting() (n int, exceeded bool) {
 		}
 	}
 	return len(w.entries), false
+}
+
+// bytes estimates the memory of the entries, as if no other window shared their rows.
+func (w *window) bytes() (n int) {
+	for _, e := range w.entries {
+		n += entryBytes + e.size
+	}
+	return n
 }
 
 // publish makes the first entries the window's state.

@@ -27,6 +27,9 @@ import (
 // pageBytes is the size above which a page ends early.
 const pageBytes = 2 << 20
 
+// maxOrderBytes limits ListRequest.OrderBy.
+const maxOrderBytes = 1 << 10
+
 // lister runs the queries that clients ask for: lists, the scans of live lists, and the application's SQL.
 type lister struct {
 	db      *pgxpool.Pool
@@ -232,6 +235,9 @@ func and(a, b string) string {
 }
 
 func (q *listQuery) parseOrder(text string) (err error) {
+	if len(text) > maxOrderBytes { // a live list keeps the text
+		return errOrder(fmt.Errorf("it has %d bytes; at most %d are allowed", len(text), maxOrderBytes))
+	}
 	var key []*rkcyv1.Column
 	for _, c := range q.mapping.KeyColumns() {
 		key = append(key, &rkcyv1.Column{Name: c.Name, Type: c.Type})

@@ -151,6 +151,7 @@ func TestListRejectsInvalidRequests(t *testing.T) {
 		"values of words have no order":            {Filter: "words = b"},
 		"the field is not a list of scalars":       {Filter: "user:x"},
 		"nests deeper":                             {Filter: strings.Repeat("(", 60) + "a"},
+		"at most 1024 are allowed":                 {OrderBy: strings.Repeat(" ", 2000)},
 		"at most 8192 are allowed":                 {Filter: strings.Repeat("x", 9000)},
 		"no column can hold":                       {Filter: "user = \"a\x00*\""},
 		"order_by: Thing has no field \"x\"":       {OrderBy: "x"},
