@@ -17,7 +17,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
@@ -89,7 +88,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
 	}
 	s.sockets.work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
-	s.grpc = newGRPC(cfg, s.endWithServer, c)
+	s.grpc = newGRPC(cfg, s.endWithServer, c.methods)
 	defer func() {
 		if err != nil {
 			s.Close()
@@ -171,7 +170,7 @@ func (c Config) maxStreams() uint32 {
 	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
 }
 
-func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, c *calls) *grpc.Server {
+func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {
 	options := append(slices.Clone(cfg.GRPCOptions),
 		grpc.MaxConcurrentStreams(cfg.maxStreams()),
 		grpc.ForceServerCodecV2(newCodec()),
@@ -188,22 +187,19 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, c *calls) *grpc.Ser
 		grpc.ChainStreamInterceptor(outer),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			name, _ := grpc.MethodFromServerStream(stream)
-			return c.methods.unknown(name, true).Err()
+			return methods.unknown(name, true).Err()
 		}),
 	)
-	security := insecure.NewCredentials()
 	if cfg.TLS != nil {
-		security = credentials.NewTLS(cfg.TLS)
+		options = append(options, grpc.Creds(credentials.NewTLS(cfg.TLS)))
 	}
-	// A watch ends after SlowReader, and its client then needs some time to read why.
-	tracking := trackingCredentials{security, c.memory, c.proxies, cfg.SlowReader + cfg.WebSocket.WriteTimeout}
-	return grpc.NewServer(append(options, grpc.Creds(tracking))...)
+	return grpc.NewServer(options...)
 }
 
 // ServeHTTP implements http.Handler.
 func (s *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.web.ServeHTTP(w, r) }
 
-// Serve serves both listeners until ctx ends or one of them fails, and then drains. It closes the
+// Serve serves two TCP listeners until ctx ends or one of them fails, and then drains. It closes the
 // listeners. It returns an error if a listener failed or requests were aborted. Serve may be called
 // only once.
 func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.Listener) error {
@@ -230,14 +226,14 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	// The group's context ends when one of the servers fails.
 	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
-		err := s.grpc.Serve(layerListener{grpcListener})
+		err := s.grpc.Serve(layerListener{Listener: grpcListener, track: s.calls.trackConn})
 		if !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
 		}
 		return nil
 	})
 	group.Go(func() error {
-		if err := s.serveWeb(web, layerListener{httpListener}); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.serveWeb(web, layerListener{Listener: httpListener}); !errors.Is(err, http.ErrServerClosed) {
 			return err
 		}
 		return nil

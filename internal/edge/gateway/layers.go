@@ -85,7 +85,11 @@ func (m *message) release() {
 
 // layerListener gives each TCP connection a layer. The layer travels in the connection's local address, which both
 // net/http and gRPC put into the context of each call. gRPC's own hook, a stats.Handler, would allocate for every message.
-type layerListener struct{ net.Listener }
+type layerListener struct {
+	net.Listener
+	// track, if not nil, sets layerAddr.tracked.
+	track func(context.Context, net.Conn) *trackedConn
+}
 
 // Accept implements net.Listener.
 func (l layerListener) Accept() (net.Conn, error) {
@@ -96,6 +100,9 @@ func (l layerListener) Accept() (net.Conn, error) {
 	}
 	c := &layerConn{TCPConn: tcp, addr: layerAddr{Addr: tcp.LocalAddr()}}
 	c.addr.Lifetime, c.end = context.WithCancel(context.Background()) //nolint:gosec // Close calls it
+	if l.track != nil {
+		c.addr.tracked = l.track(c.addr.Lifetime, c)
+	}
 	return c, nil
 }
 
@@ -108,6 +115,7 @@ type layerConn struct {
 type layerAddr struct {
 	net.Addr
 	Layer
+	tracked *trackedConn // nil on the HTTP port
 }
 
 // LocalAddr implements net.Conn.

@@ -48,9 +48,8 @@ func newRemoteStream(stream grpc.ServerStream) *remoteStream {
 	if in, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ RecvCompress() string }); ok && in.RecvCompress() != "" {
 		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // every client supports it
 	}
-	p, _ := peer.FromContext(ctx)
-	addr, _ := p.LocalAddr.(trackedAddr)
-	return &remoteStream{ServerStream: stream, ctx: ctx, conn: addr.conn, who: addr.conn.stranger}
+	addr, _ := localAddr(ctx).(*layerAddr)
+	return &remoteStream{ServerStream: stream, ctx: ctx, conn: addr.tracked, who: addr.tracked.stranger}
 }
 
 // setClient names the client of a call that may have arrived over gRPC.

@@ -71,6 +71,7 @@ func (s *Gateway) ServeTunnel(stream grpc.ServerStream) error {
 	}
 	defer s.sockets.leave(c.limit.pool, permit)
 	defer context.AfterFunc(s.sockets.work, r.Cancel)()
+	defer r.held.release()
 	if c.enter(r) {
 		c.runHandler(r)
 	}

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"math"
 	"net"
 	"net/netip"
@@ -8,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/mem"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -22,36 +22,9 @@ import (
 // streamBytes estimates the state of a gRPC stream, which lives as long as its last message.
 const streamBytes = 4 << 10
 
-// trackingCredentials makes each connection of a gRPC server a trackedConn. Wrapping the listener would keep gRPC from
-// setting the socket's options.
-type trackingCredentials struct {
-	credentials.TransportCredentials
-	memory  *memory
-	proxies proxies
-	timeout time.Duration
-}
-
-// ServerHandshake implements credentials.TransportCredentials.
-func (t trackingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := t.TransportCredentials.ServerHandshake(raw)
-	if err != nil {
-		return nil, nil, err
-	}
-	timeout := t.timeout
-	// Many users share the connection of a proxy, so none must be able to close it. The proxy resets stalled streams.
-	if at, err := netip.ParseAddrPort(raw.RemoteAddr().String()); err == nil && t.proxies.trust(at.Addr().Unmap()) {
-		timeout = math.MaxInt64
-	}
-	address := accountFor(auth.Principal{}, raw.RemoteAddr().String())
-	return &trackedConn{
-		Conn: conn, memory: t.memory, timeout: timeout, unsent: map[*unsent]time.Time{},
-		stranger: &client{account: account{name: "unauthenticated " + address.name}, caller: txn.Caller{EndUser: true}},
-	}, info, nil
-}
-
-// trackedConn is a gRPC connection that knows its unsent messages.
+// trackedConn knows the unsent messages of a gRPC connection.
 type trackedConn struct {
-	net.Conn
+	socket  net.Conn
 	memory  *memory
 	timeout time.Duration
 	// stranger is the client of the calls that need no credentials, such as reflection. It has an end user's share.
@@ -65,18 +38,28 @@ type trackedConn struct {
 	check *time.Timer
 }
 
-// trackedAddr leads from the peer.Peer of a call to its connection.
-type trackedAddr struct {
-	net.Addr
-	conn *trackedConn
+// trackConn starts to track a connection until its lifetime ends.
+func (c *calls) trackConn(lifetime context.Context, socket net.Conn) *trackedConn {
+	from := socket.RemoteAddr().String()
+	address := accountFor(auth.Principal{}, from)
+	t := &trackedConn{
+		socket: socket, memory: c.memory, unsent: map[*unsent]time.Time{},
+		stranger: &client{account: account{name: "unauthenticated " + address.name}, caller: txn.Caller{EndUser: true}},
+		// A watch ends after SlowReader, and its client then needs some time to read why.
+		timeout: c.cfg.SlowReader + c.cfg.WebSocket.WriteTimeout,
+	}
+	// Many users share the connection of a proxy, so none must be able to close it. The proxy resets stalled streams.
+	if at, err := netip.ParseAddrPort(from); err == nil && c.proxies.trust(at.Addr().Unmap()) {
+		t.timeout = math.MaxInt64
+	}
+	context.AfterFunc(lifetime, t.forgetAll)
+	return t
 }
 
-// LocalAddr implements net.Conn.
-func (c *trackedConn) LocalAddr() net.Addr { return trackedAddr{c.Conn.LocalAddr(), c} }
-
-// Close implements net.Conn. gRPC leaves the messages of a closed connection to the garbage collector.
-func (c *trackedConn) Close() error {
+// forgetAll stops counting. gRPC leaves the messages of a closed connection to the garbage collector.
+func (c *trackedConn) forgetAll() {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	for u := range c.unsent {
 		u.held.release()
 	}
@@ -84,8 +67,6 @@ func (c *trackedConn) Close() error {
 	if c.check != nil {
 		c.check.Stop()
 	}
-	c.mu.Unlock()
-	return c.Conn.Close()
 }
 
 // track returns a buffer that counts toward the client's memory until gRPC frees it.
@@ -122,8 +103,8 @@ func (c *trackedConn) expire() {
 	c.mu.Unlock()
 	if age >= c.timeout {
 		c.memory.logger.Warn("closing a gRPC connection whose client does not read a response",
-			"caller", oldest.held.who.account.name, "address", c.RemoteAddr().String(), "timeout", c.timeout)
-		_ = c.Close()
+			"caller", oldest.held.who.account.name, "address", c.socket.RemoteAddr().String(), "timeout", c.timeout)
+		_ = c.socket.Close()
 	}
 }
 
