@@ -88,7 +88,7 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 type MethodOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Clients cannot call the method: every public protocol rejects it. Use it for a function that only
-	// sagas call, such as a compensation.
+	// sagas call, such as a compensation, or for a hand-written method that other edges call.
 	Internal bool `protobuf:"varint,1,opt,name=internal,proto3" json:"internal,omitempty"`
 	// The method is a watch: a server stream that stays open indefinitely. It counts against the
 	// limit on watches instead of the limit on requests, and has no deadline unless the client sets
