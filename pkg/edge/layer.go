@@ -16,7 +16,7 @@ func ServerFrom(ctx context.Context) *Server {
 
 // Layer is one of the three contexts of a call: its connection, its message or its request. It is done when that has
 // ended, so context.AfterFunc can clean up after it. It keeps the values of the context from which it was obtained, so
-// work that outlasts a request still has that request's caller.
+// work that outlasts a request still has that request's caller, and shares its one write.
 type Layer interface {
 	context.Context
 	// State holds whatever the application wants to share among the calls within the layer. A proxy or a backend can send
