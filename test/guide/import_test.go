@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/fstest"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
@@ -173,8 +174,9 @@ func TestImportedShop(t *testing.T) {
 	}
 	defer target.Close()
 	p := platformtest.Start(t, platformtest.Config{DSN: dsn, Application: platform.Application{
-		Name:      "shop",
-		Functions: []txn.Function{purchase},
+		Name:       "shop",
+		Functions:  []txn.Function{purchase},
+		Migrations: fstest.MapFS{}, // the tables exist
 		Concerns: []platform.Concern{
 			shop.NewStock(shopStocks{}),
 			shop.NewWallet(shopWallets{}),
