@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 )
 
@@ -172,7 +173,12 @@ func (c tunnelConn) Invoke(ctx context.Context, method string, in, out any, opts
 		ctx, cancel = context.WithTimeout(ctx, c.server.cfg.DefaultTimeout)
 		defer cancel()
 	}
-	return client.Call(ctx, c.member, method, in, out, opts...)
+	own := ServerFrom(ctx) == c.server && c.member == edgeparts.Of(c.server).ID
+	ctx, err := gateway.TunnelContext(ctx, method, own)
+	if err != nil {
+		return gateway.StatusOf(err).Err()
+	}
+	return client.Call(ctx, c.member, in, out, opts...)
 }
 
 // NewStream implements grpc.ClientConnInterface.

@@ -15,6 +15,7 @@ import (
 
 	presencev1 "github.com/rocketcycle/rocketcycle/examples/presence/proto/presence/v1"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -116,6 +117,50 @@ func TestStoppingServerLeavesAndFinishesTunnelCalls(t *testing.T) {
 	<-second.done
 	if second.result != nil {
 		t.Error(second.result)
+	}
+}
+
+// relaying is a service whose public method calls its own server through the tunnel, after before has returned.
+type relaying struct {
+	tunneled
+	before func()
+}
+
+func (s relaying) Find(ctx context.Context, _ *presencev1.User) (*presencev1.Presence, error) {
+	s.before()
+	server := edge.ServerFrom(ctx)
+	_, err := findHere(ctx, server.Tunnel(server.Self().ID))
+	return &presencev1.Presence{}, err
+}
+
+func TestAcceptedRequestCanCallItsOwnServer(t *testing.T) {
+	for state, maxInFlight := range map[string]int{"full": 1, "draining": 100} {
+		entered, proceed, result := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+		impl := relaying{tunneled{do: func(context.Context) (string, error) { return "", nil }}, func() {
+			close(entered)
+			<-proceed
+		}}
+		s := startServices(t, edge.Config{
+			Cluster: &edge.ClusterConfig{Name: "one"}, Tunnel: &edge.TunnelConfig{}, MaxInFlight: maxInFlight, DrainTimeout: testkit.Timeout,
+		}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { presencev1.RegisterPresenceServiceServer(r, impl) }})
+		client := presencev1.NewPresenceServiceClient(s.dial())
+		go func() {
+			_, err := client.Find(t.Context(), &presencev1.User{})
+			result <- err
+		}()
+		<-entered
+		if state == "draining" {
+			s.stop()
+			testkit.Until(t, "the server leaves", func() bool { return len(edgeparts.Of(s.Server).Peers.Nodes()) == 0 })
+		}
+		testkit.Until(t, "the server refuses a call that is not part of a request", func() bool {
+			_, err := findHere(t.Context(), s.Tunnel(s.Self().ID))
+			return err != nil
+		})
+		close(proceed)
+		if err := <-result; err != nil {
+			t.Errorf("the server is %s: %v", state, err)
+		}
 	}
 }
 

@@ -32,11 +32,15 @@ type tunnelCall struct {
 	Principal *auth.Principal // nil if the client was not authenticated
 	Caller    txn.Caller
 	From      string
+	// Enclosed is true if a running request calls its own edge. That request has a permit, and the drain waits for it.
+	Enclosed bool
 }
 
-// TunnelContext returns the context with which to call a method of another edge on behalf of the client in ctx.
-func TunnelContext(ctx context.Context, method string) (context.Context, error) {
+// TunnelContext returns the context with which to call a method of an edge on behalf of the client in ctx. own
+// is true if that is the edge from which ctx comes.
+func TunnelContext(ctx context.Context, method string, own bool) (context.Context, error) {
 	call := tunnelCall{Method: method, Caller: access.CallerFrom(ctx), From: connectionOf(ctx)}
+	call.Enclosed = own && LayersFrom(ctx).Request.Lifetime.Err() == nil
 	if p, ok := auth.PrincipalFrom(ctx); ok {
 		call.Principal = &p
 	}
@@ -64,12 +68,14 @@ func (s *Gateway) ServeTunnel(stream grpc.ServerStream) error {
 			"this edge does not serve %.200q in the tunnel; the method must be hand-written, unary and marked internal", call.Method).Err()
 	}
 	r := &RequestCtx{conn: call.conn(ctx), method: m, decode: stream.RecvMsg}
-	// Like a WebSocket, the call is unknown to the gateway's servers, but the drain must wait for it.
-	permit, st := s.sockets.enter(c.limit.pool, r.conn.client.account, c.limit.callers.enter)
-	if st != nil {
-		return st.Err()
+	if !call.Enclosed {
+		// Like a WebSocket, the call is unknown to the gateway's servers, but the drain must wait for it.
+		permit, st := s.sockets.enter(c.limit.pool, r.conn.client.account, c.limit.callers.enter)
+		if st != nil {
+			return st.Err()
+		}
+		defer s.sockets.leave(c.limit.pool, permit)
 	}
-	defer s.sockets.leave(c.limit.pool, permit)
 	defer context.AfterFunc(s.sockets.work, r.Cancel)()
 	defer r.held.release()
 	if c.enter(r) {

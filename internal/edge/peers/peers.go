@@ -82,6 +82,9 @@ func (p *Peers) openTunnel(self Identity) (err error) {
 		p.server.AddGateway(self.Gateway)
 	}
 	find := func(id string) (string, bool) {
+		if id == self.ID { // a node that drains has left the cluster, but its requests may still call it
+			return p.cluster.Self().Tunnel, true
+		}
 		node, ok := p.cluster.Find(id)
 		return node.Tunnel, ok && node.Tunnel != ""
 	}

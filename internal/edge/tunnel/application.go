@@ -25,13 +25,9 @@ func (s *Server) AddGateway(g *gateway.Gateway) {
 	}, nil)
 }
 
-// Call calls a method of the application at another edge. Its error is a gRPC status. A timeout causes no backoff,
-// because an end user may have chosen the deadline.
-func (c *Client) Call(ctx context.Context, id, method string, in, out any, opts ...grpc.CallOption) error {
-	ctx, err := gateway.TunnelContext(ctx, method)
-	if err != nil {
-		return gateway.StatusOf(err).Err()
-	}
+// Call calls the method of the application that gateway.TunnelContext has put into ctx. Its error is a gRPC status. A
+// timeout causes no backoff, because an end user may have chosen the deadline.
+func (c *Client) Call(ctx context.Context, id string, in, out any, opts ...grpc.CallOption) error {
 	p, err := c.beginCall(id)
 	if err != nil {
 		return gateway.StatusOf(err).Err()

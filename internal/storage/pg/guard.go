@@ -114,7 +114,7 @@ func queryNames(ctx context.Context, db querier, query string, names []string) (
 }
 
 // InstallGuards makes PostgreSQL reject writes by other programs to the tables that are not imported.
-// Migrations may still write. The caller must own the tables. InstallGuards is idempotent.
+// Migrations may still insert. The caller must own the tables. InstallGuards is idempotent.
 func InstallGuards(ctx context.Context, t *Target) error {
 	_, create := ownGuards(t.cfg.Mappings)
 	missing, err := Unguarded(ctx, t)
