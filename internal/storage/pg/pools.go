@@ -46,11 +46,13 @@ func openPools(cfg Config) (p pools, err error) {
 		c.ConnConfig.DescriptionCacheCapacity = statements
 		return pgxpool.NewWithConfig(context.Background(), c) // fails only for an invalid size
 	}
-	if p.pool, err = open(cfg.MaxConns, statementCacheSize); err != nil {
+	p.pool, err = open(cfg.MaxConns, statementCacheSize)
+	if err != nil {
 		return p, err
 	}
 	base.ConnConfig.Tracer = meter{} // callers pay only for the remaining pools
-	if p.queries, err = open(queryConns, queryStatements); err != nil {
+	p.queries, err = open(queryConns, queryStatements)
+	if err != nil {
 		return p, err
 	}
 	p.history, err = open(historyConns, queryStatements)
