@@ -184,9 +184,9 @@ func (s *Concern) missing(key string) error {
 	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.Definition.Name, key)
 }
 
-// decodePayload unmarshals the payload of a step. part and command are used in error messages.
+// decodePayload unmarshals the payload of a step into an empty message. part and command are used in error messages.
 func decodePayload(raw []byte, part, command string, into proto.Message) error {
-	if err := codec.UnmarshalUntrusted(raw, into); err != nil {
+	if err := codec.MergeUntrusted(raw, into); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w",
 			part, command, into.ProtoReflect().Descriptor().FullName(), err)
 	}

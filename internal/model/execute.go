@@ -103,7 +103,7 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 	if p.restricted {
 		after, result, err = s.runRestricted(ctx, call.Visit, c, w, p)
 	} else {
-		after, result, err = s.call(ctx, call.Visit, c, w.Current, w.Decoded, call.Step.GetPayload())
+		after, result, err = s.call(ctx, call.Visit, c, w, w.Decoded, call.Step.GetPayload())
 	}
 	if err != nil {
 		return txn.AsError(err)

@@ -1,10 +1,13 @@
 package model
 
 import (
+	"bytes"
+
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -14,12 +17,15 @@ import (
 
 // A change that a handler makes is either stored or fails the command. It is never dropped silently.
 
-// call runs a command on instance, the decoded value of stored. It returns the instance to store, and the result.
+// call runs a command on instance, the decoded value of w.Current. It returns the instance to store, and the result.
 func (s *Concern) call(
-	ctx concern.Context, v *rkcyv1.Visit, c *Command, stored *rkcyv1.Instance, instance proto.Message, payload []byte,
+	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *seam.Copy, instance proto.Message, payload []byte,
 ) (after, result proto.Message, err error) {
+	stored := w.Current
+	needsScan := instance != nil && !c.readOnly && !bytes.Equal(stored.GetValue(), w.WithoutUnknown)
+	mayHaveUnknown := needsScan && codec.ScanAs(instance, stored.GetValue()).Unknown()
 	var unknown protoreflect.RawFields
-	if instance != nil {
+	if mayHaveUnknown {
 		unknown = instance.ProtoReflect().GetUnknown()
 	}
 	after, result, err = c.run(ctx, instance, payload)
@@ -35,7 +41,7 @@ func (s *Concern) call(
 	if after == instance && len(unknown) > 0 { // the handler may have reset the message
 		after.ProtoReflect().SetUnknown(unknown)
 	}
-	if err == nil && instance != nil && codec.Scan(instance.ProtoReflect().Descriptor(), stored.GetValue()).Unknown() {
+	if err == nil && mayHaveUnknown {
 		// keepUnknown writes to nested messages, which the handler may also put into other instances.
 		private := codec.Clone(after)
 		err = keepUnknown(s, stored, private, after != instance && cannotKnow(v, c, instance))

@@ -17,7 +17,7 @@ func (s *Concern) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn
 		return nil, nil //nolint:nilnil // nil means that the instance does not exist
 	}
 	m := s.Definition.New()
-	if err := codec.Unmarshal(base.GetValue(), m); err != nil {
+	if err := codec.UnmarshalNew(base.GetValue(), m); err != nil {
 		return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, err)
 	}
 	return m, nil
@@ -42,6 +42,9 @@ func (s *Concern) encode(call *seam.Call, instance proto.Message) (value []byte,
 	}
 	if err := report.CheckText(); err != nil {
 		return nil, false, txn.Errorf(errcode.InvalidArgument, "%s %q: %w", name, key, err)
+	}
+	if !report.Unknown() {
+		call.Instance.WithoutUnknown = value
 	}
 	return value, report.Unknown() && hasUnknown(instance), nil
 }

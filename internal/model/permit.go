@@ -103,7 +103,7 @@ func (s *Concern) runRestricted(
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields
 		instance = s.rule.Mask(instance)
 	}
-	if after, result, err = s.call(ctx, v, c, w.Current, instance, p.payload); err != nil {
+	if after, result, err = s.call(ctx, v, c, w, instance, p.payload); err != nil {
 		return nil, nil, err
 	}
 	if c.Name == txn.CommandCreate || c.Name == txn.CommandUpdate {

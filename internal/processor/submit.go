@@ -252,6 +252,9 @@ func completeSubmissions(b *engine.Batch) (all, certain bool) {
 		return len(b.Replies) == 0, true
 	}
 	responses, certain := map[uint64][]protocol.Reply{}, true
+	if len(b.Replies) > 0 { // usually one edge gets them all
+		responses[b.Replies[0].Edge] = make([]protocol.Reply, 0, len(b.Replies))
+	}
 	for _, r := range b.Replies {
 		responses[r.Edge] = append(responses[r.Edge], r)
 	}

@@ -139,6 +139,9 @@ func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(rows) == 0 {
+		return rows, nil
+	}
 	keyAt, rowKeyAt := c.KeyIndex(), c.RowKeyIndex()
 	for i, r := range rows {
 		if len(r) != len(c.Columns) {

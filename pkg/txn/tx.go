@@ -138,7 +138,7 @@ func decode[R proto.Message](raw []byte, err error, newResult func() R) (none R,
 		return none, err
 	}
 	out := newResult()
-	if err := codec.Unmarshal(raw, out); err != nil {
+	if err := codec.UnmarshalNew(raw, out); err != nil {
 		return none, Errorf(errcode.Internal, "the result is not a %s: %w", out.ProtoReflect().Descriptor().FullName(), err)
 	}
 	return out, nil

@@ -19,7 +19,7 @@ const (
 // Sanitize, and is returned as it is unless it contains an Any. An Any holds the bytes that its sender happened to
 // produce, so Canonical encodes them again, provided that the program has their type.
 func Canonical(mt protoreflect.MessageType, raw []byte) []byte {
-	if md := mt.Descriptor(); !tableOf(md).reachesAny || Scan(md, raw).flags&hasAny == 0 {
+	if t := tableOf(mt.Descriptor()); !t.reachesAny || t.scan(raw).flags&hasAny == 0 {
 		return raw
 	}
 	return repack(mt, raw, maxAnyDepth)

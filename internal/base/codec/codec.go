@@ -58,7 +58,7 @@ func AppendReport(b []byte, m proto.Message) ([]byte, Report, error) {
 	if err != nil || m == nil {
 		return out, Report{}, err
 	}
-	return out, Scan(m.ProtoReflect().Descriptor(), out[len(b):]), nil
+	return out, ScanAs(m, out[len(b):]), nil
 }
 
 // appendQuickly uses the generated methods. It returns false if m has none, or if the runtime might write other bytes.
@@ -72,7 +72,7 @@ func appendQuickly(b []byte, m proto.Message) ([]byte, Report, bool) {
 	if n, err := g.MarshalToSizedBufferVT(out[len(b):]); err != nil || n != size {
 		return nil, Report{}, false
 	}
-	r := Scan(m.ProtoReflect().Descriptor(), out[len(b):])
+	r := ScanAs(m, out[len(b):])
 	return out, r, r.flags&(irregular|unordered) == 0
 }
 
@@ -96,8 +96,13 @@ func appendSlowly(b []byte, m proto.Message) ([]byte, error) {
 // Unmarshal replaces the contents of m with raw, which the platform itself must have encoded or sanitized. The result
 // does not alias raw.
 func Unmarshal(raw []byte, m proto.Message) error {
+	proto.Reset(m)
+	return UnmarshalNew(raw, m)
+}
+
+// UnmarshalNew is a faster Unmarshal for an empty m.
+func UnmarshalNew(raw []byte, m proto.Message) error {
 	if g, ok := m.(Generated); ok {
-		proto.Reset(m)
 		if g.UnmarshalVT(raw) == nil {
 			return nil
 		}
@@ -124,7 +129,7 @@ func MergeUntrusted(raw []byte, m proto.Message) error { return mergeUntrusted(r
 
 func mergeUntrusted(raw []byte, m proto.Message, discardUnknown bool) error {
 	// An unknown field makes the encoding irregular.
-	if g, ok := m.(Generated); ok && Scan(m.ProtoReflect().Descriptor(), raw).flags&irregular == 0 {
+	if g, ok := m.(Generated); ok && ScanAs(m, raw).flags&irregular == 0 {
 		return g.UnmarshalVT(raw)
 	}
 	return proto.UnmarshalOptions{Merge: true, DiscardUnknown: discardUnknown}.Unmarshal(raw, m)

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
@@ -40,8 +41,13 @@ func (r Report) CheckText() error {
 
 // Scan returns the report for a message of type md. The report is incomplete if raw cannot be decoded. Scan allocates
 // only when it first sees a type.
-func Scan(md protoreflect.MessageDescriptor, raw []byte) (r Report) {
-	r.message(tableOf(md), raw, protowire.DefaultRecursionLimit)
+func Scan(md protoreflect.MessageDescriptor, raw []byte) Report { return tableOf(md).scan(raw) }
+
+// ScanAs is a faster Scan for the type of m.
+func ScanAs(m proto.Message, raw []byte) Report { return tableFor(m).scan(raw) }
+
+func (t *table) scan(raw []byte) (r Report) {
+	r.message(t, raw, protowire.DefaultRecursionLimit)
 	return r
 }
 

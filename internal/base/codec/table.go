@@ -9,12 +9,12 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // table describes a message type to the scanner. It is immutable.
 type table struct {
-	of       protoreflect.MessageDescriptor
 	short    [256]*field // by tag, for tags of one byte
 	dense    []*field    // by number, below maxDense
 	sparse   map[uint64]*field
@@ -82,24 +82,37 @@ func (k kind) wire() protowire.Type {
 var (
 	// tables holds the results of tableOf.
 	tables sync.Map // protoreflect.MessageDescriptor to *table
-	// recent is a faster cache in front of tables. Its index is a hash of the descriptor's address.
-	recent [1 << recentBits]atomic.Pointer[table]
+	// recent is a faster cache in front of tables, for generated messages. Its index is a hash of the address of their
+	// Go type, which is much cheaper to get than their descriptor.
+	recent [1 << recentBits]atomic.Pointer[typedTable]
 )
 
 const recentBits = 12
+
+// typedTable is the table of the Go type with the given address.
+type typedTable struct {
+	address uintptr
+	*table
+}
+
+// tableFor is like tableOf for the type of m.
+func tableFor(m proto.Message) *table {
+	address := uintptr(reflect.ValueOf(reflect.TypeOf(m)).UnsafePointer())
+	cached := &recent[uint64(address)*0x9e3779b97f4a7c15>>(64-recentBits)]
+	if t := cached.Load(); t != nil && t.address == address {
+		return t.table
+	}
+	t := tableOf(m.ProtoReflect().Descriptor())
+	if _, ok := m.(Generated); ok { // all dynamic messages have the same Go type
+		cached.Store(&typedTable{address, t})
+	}
+	return t
+}
 
 // Schema returns a hash of the field numbers of a message type, and of the types within it.
 func Schema(md protoreflect.MessageDescriptor) uint32 { return tableOf(md).schema }
 
 func tableOf(md protoreflect.MessageDescriptor) *table {
-	var address uint64
-	if v := reflect.ValueOf(md); v.Kind() == reflect.Pointer {
-		address = uint64(v.Pointer())
-	}
-	cached := &recent[address*0x9e3779b97f4a7c15>>(64-recentBits)]
-	if t := cached.Load(); t != nil && t.of == md {
-		return t
-	}
 	found, ok := tables.Load(md)
 	if !ok {
 		types := map[protoreflect.MessageDescriptor]*table{}
@@ -113,9 +126,7 @@ func tableOf(md protoreflect.MessageDescriptor) *table {
 		found = t
 		tables.Store(md, t)
 	}
-	t := found.(*table) //nolint:forcetypeassert // the map holds no other type
-	cached.Store(t)
-	return t
+	return found.(*table) //nolint:forcetypeassert // the map holds no other type
 }
 
 // newTable builds the table of a type. seen holds the tables that have been started, since types can be recursive.
@@ -123,7 +134,7 @@ func newTable(md protoreflect.MessageDescriptor, seen map[protoreflect.MessageDe
 	if t := seen[md]; t != nil {
 		return t
 	}
-	t := &table{of: md, sparse: map[uint64]*field{}, mapEntry: md.IsMapEntry()}
+	t := &table{sparse: map[uint64]*field{}, mapEntry: md.IsMapEntry()}
 	seen[md] = t
 	if md.RequiredNumbers().Len() > 0 {
 		t.flags |= irregular

@@ -31,6 +31,7 @@ type Builder struct {
 	digests []byte
 	times   []int64 // timestamp of each key, or 0
 	scratch []byte
+	last    lastKey
 }
 
 // Empty reports whether no record has been added since the last block.
@@ -52,7 +53,7 @@ func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord, outcome []byte) {
 	if en.GetKey() == "" {
 		return
 	}
-	ms, ok := Timestamp(en.GetKey())
+	ms, ok := b.last.timestamp(en.GetKey())
 	if !ok {
 		ms = 0
 	}

@@ -49,6 +49,21 @@ func Timestamp(key string) (ms int64, ok bool) {
 	return ms, err == nil && ms > 0 && id.Variant() == uuid.RFC4122
 }
 
+// lastKey remembers one result of Timestamp. A request asks several times between its arrival and its outcome.
+type lastKey struct {
+	key   string
+	ms    int64
+	dated bool
+}
+
+func (l *lastKey) timestamp(key string) (ms int64, ok bool) {
+	if key != l.key {
+		l.key = key
+		l.ms, l.dated = Timestamp(key)
+	}
+	return l.ms, l.dated
+}
+
 // timeTerm returns the index term for a key with the timestamp ms. An index term is a value under
 // which the database indexes a row. All keys in a 32 ms interval share one term, so the index needs
 // no entry per key.

@@ -36,12 +36,6 @@ type Store struct {
 	// running.
 	pending     *bloom.Filter
 	filterBytes int64
-	// last is the result of Timestamp for the key that NeedsLookup has seen last. A request asks several times.
-	last struct {
-		key   string
-		ms    int64
-		dated bool
-	}
 }
 
 type storedBlock struct {
@@ -145,11 +139,7 @@ func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err err
 
 // NeedsLookup reports whether the database may have a record of key that is not in memory.
 func (s *Store) NeedsLookup(key string) bool {
-	if key != s.last.key {
-		s.last.key = key
-		s.last.ms, s.last.dated = Timestamp(key)
-	}
-	ms, dated := s.last.ms, s.last.dated
+	ms, dated := s.open.last.timestamp(key)
 	belowHorizon := dated && ms <= s.evicted.GetHorizonMs()
 	if dated && !belowHorizon && (ms < s.evicted.GetFutureMinMs() || ms > s.evicted.GetFutureMaxMs()) {
 		return false

@@ -120,12 +120,14 @@ type Copy struct {
 	// Calls lists the uncommitted changes to the instance's scheduled calls, one per name. The model does not modify it.
 	Calls []*rkcyv1.CallChange
 
-	// The model uses the remaining fields to avoid repeating work. Both are empty before the first call of a run.
+	// The model uses the remaining fields to avoid repeating work. They are empty before the first call of a run.
 
 	// Decoded is Current as a message, or nil. Between two calls, it is never one that a handler has seen.
 	Decoded proto.Message
 	// Notes may hold anything that follows from Committed.
 	Notes []string
+	// WithoutUnknown is an encoded value of the instance that is known to have no unknown fields.
+	WithoutUnknown []byte
 }
 
 // Effect is the outcome of a call.

@@ -172,7 +172,7 @@ func (s Set) run(t *tx) (out Outcome) {
 		}
 	}
 	in := f.NewInput()
-	if err := codec.UnmarshalUntrusted(t.call.GetPayload(), in); err != nil {
+	if err := codec.MergeUntrusted(t.call.GetPayload(), in); err != nil {
 		return Outcome{
 			State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the request of %s is not a %s: %w",
 				name, in.ProtoReflect().Descriptor().FullName(), err),

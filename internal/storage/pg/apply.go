@@ -336,7 +336,7 @@ func (t *table) encode(l batchChange) (row, error) {
 	if err := codec.Unmarshal(value, m); err != nil {
 		return row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
-	if codec.Scan(m.ProtoReflect().Descriptor(), value).Unknown() {
+	if codec.ScanAs(m, value).Unknown() {
 		if in, number := t.extension.unknownField(m, value); in != nil { // the row would silently drop the field
 			// Block the update instead of setting this row aside, because the newer program's other
 			// changes need a newer storage worker too.
