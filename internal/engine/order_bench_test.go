@@ -88,7 +88,7 @@ func openOrders(pages map[string]proto.Message, index concern.Index, district st
 
 // insert adds an instance to the pages of an index.
 func insert(pages map[string]proto.Message, index concern.Index, instance proto.Message, key string) {
-	value, order := model.IndexPosition(index, instance)
+	value, order := model.IndexPosition(&index, instance)
 	written, err := indextree.List{Root: value, Read: func(key string) ([]byte, error) {
 		page, _ := pages[key].(*rkcyv1.IndexPage)
 		return page.GetEntries(), nil

@@ -53,7 +53,7 @@ func IndexConcern(x concern.Index, indexed concern.Definition) concern.Definitio
 
 // IndexPosition returns the value and the sort key under which an index lists an instance. The value is empty if the
 // instance is nil or is not listed.
-func IndexPosition(x concern.Index, instance proto.Message) (value string, order []byte) {
+func IndexPosition(x *concern.Index, instance proto.Message) (value string, order []byte) {
 	if instance == nil {
 		return "", nil
 	}

@@ -74,7 +74,7 @@ type position struct {
 // positions appends the position of an instance, which may be nil, in each of the Concern's indexes.
 func (s *Concern) positions(to []position, instance proto.Message) []position {
 	for i := range s.Definition.Indexes {
-		value, order := IndexPosition(s.Definition.Indexes[i], instance)
+		value, order := IndexPosition(&s.Definition.Indexes[i], instance)
 		to = append(to, position{value, bytes.Clone(order)}) // the sort key may be a field that a handler then modifies
 	}
 	return to
@@ -83,7 +83,8 @@ func (s *Concern) positions(to []position, instance proto.Message) []position {
 // updateIndexes returns the steps that update the secondary indexes of a changed instance, given its earlier positions.
 // A nil message means that the instance does not exist.
 func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
-	for i, x := range s.Definition.Indexes {
+	for i := range s.Definition.Indexes {
+		x := &s.Definition.Indexes[i]
 		was, oldOrder := before[i].value, before[i].order
 		is, newOrder := IndexPosition(x, after)
 		if was == is && bytes.Equal(oldOrder, newOrder) || !phases.Maintains(x.Name) {
@@ -91,7 +92,7 @@ func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []posit
 		}
 		wasListed := isListable(was, oldOrder)
 		if wasListed {
-			out = append(out, s.indexStep(x, key, protocol.CommandRemove, was, oldOrder))
+			out = append(out, s.indexStep(*x, key, protocol.CommandRemove, was, oldOrder))
 		}
 		// An instance that makes the build fail can still be written. No other one may join it, because the build may
 		// have passed that one already.
@@ -106,7 +107,7 @@ func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []posit
 			return nil, txn.Errorf(errcode.InvalidArgument, "the fields that order index %s take %d bytes; at most %d are allowed",
 				x.Name, len(newOrder), indextree.MaxOrderBytes).With(errdetail.Constraint, x.Name)
 		}
-		out = append(out, s.indexStep(x, key, protocol.CommandInsert, is, newOrder))
+		out = append(out, s.indexStep(*x, key, protocol.CommandInsert, is, newOrder))
 	}
 	return out, nil
 }

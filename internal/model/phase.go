@@ -60,7 +60,7 @@ func reindex(s *Concern, call *seam.Call, out *seam.Effect) error {
 	instance := call.Instance.Decoded
 	for _, x := range s.Definition.Indexes {
 		if x.Name == in.GetIndex() {
-			value, order := IndexPosition(x, instance)
+			value, order := IndexPosition(&x, instance)
 			belongs := indextree.RootKey(value) == in.GetValue() && bytes.Equal(order, in.GetOrder())
 			step := s.indexStep(x, key, command(belongs), "", in.GetOrder())
 			step.Key = in.GetValue() // it is the key of a root already

@@ -76,7 +76,7 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 	// The previous state may not be known, so a list may lack the instance although its value seems unchanged. Without
 	// a sort key, as in the list of a parent's children, inserting it again cannot list it twice.
 	for _, x := range s.Definition.Indexes {
-		if value, _ := IndexPosition(x, after); x.Order == nil && txnlimit.CheckKey(value) == nil && call.Indexes.Maintains(x.Name) {
+		if value, _ := IndexPosition(&x, after); x.Order == nil && txnlimit.CheckKey(value) == nil && call.Indexes.Maintains(x.Name) {
 			out.Steps = append(out.Steps, s.indexStep(x, key, protocol.CommandInsert, value, nil))
 		}
 	}

@@ -18,6 +18,10 @@ import (
 // and decompresses whole rows.
 const rowBytes = 128 << 10
 
+// largeBlockBytes is the average uncompressed size of a row's blocks above which compressing them again, together, would
+// save little.
+const largeBlockBytes = 16 << 10
+
 // A Row is a row of the table, which holds the entries of several blocks.
 type Row struct {
 	// First and Last bound the times at which the transactions ended.
@@ -80,6 +84,8 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 		if err != nil {
 			return nil, err
 		}
+		b.sources = append(b.sources, block.GetEntries())
+		b.sourceBytes += len(b.block)
 		b.cover(time.UnixMilli(block.GetTimeMs()))
 		b.KeyTerms, b.Hashes = append(b.KeyTerms, block.GetTerms()...), idempotency.Hashes(b.Hashes, block)
 		if len(b.entries) >= rowBytes || i == len(blocks)-1 && len(b.entries) > 0 {
@@ -98,6 +104,9 @@ func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
 type rowBuilder struct {
 	Row
 	block, entries, compressed []byte
+	// sources are the compressed blocks from which the entries come, and sourceBytes is their uncompressed size.
+	sources     [][]byte
+	sourceBytes int
 	// recent holds some of the row's terms, by their low bits. Most terms repeat, and this keeps them from being sorted.
 	recent [1024]int64
 }
@@ -139,10 +148,14 @@ func (b *rowBuilder) cover(at time.Time) {
 func (b *rowBuilder) finish() Row {
 	r := b.Row
 	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), append([]int64{}, r.Hashes...)
-	if len(b.entries) >= rowBytes {
-		b.compressed = s2.Encode(b.compressed[:cap(b.compressed)], b.entries)
-	} else {
+	keepsAll := len(b.entries) == b.sourceBytes
+	switch {
+	case len(b.entries) < rowBytes:
 		b.compressed = encoder().EncodeAll(b.entries, b.compressed[:0])
+	case keepsAll && b.sourceBytes >= len(b.sources)*largeBlockBytes:
+		b.compressed, _ = s2.ConcatBlocks(b.compressed[:0], b.sources...) // cannot fail: they have been decompressed
+	default:
+		b.compressed = s2.Encode(b.compressed[:cap(b.compressed)], b.entries)
 	}
 	r.Records = append([]byte{}, b.compressed...)
 	b.reset()
@@ -153,6 +166,7 @@ func (b *rowBuilder) finish() Row {
 func (b *rowBuilder) reset() {
 	b.Row, b.entries = Row{KeyTerms: b.KeyTerms[:0], Hashes: b.Hashes[:0], Terms: b.Terms[:0]}, b.entries[:0]
 	clear(b.recent[:])
+	b.sources, b.sourceBytes = nil, 0
 }
 
 // set sorts list, and returns a copy without duplicates. The result is never nil, which would be stored as NULL.

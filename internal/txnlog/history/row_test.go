@@ -2,14 +2,18 @@ package history_test
 
 import (
 	"bytes"
+	"errors"
+	"slices"
 	"testing"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	"google.golang.org/protobuf/proto"
 )
 
 // An engine runs a transaction with any ID of 16 bytes. An error from Rows would stop every storage worker for good.
@@ -60,5 +64,41 @@ func TestRowsUnpackToTheirRecords(t *testing.T) {
 	}
 	if !bytes.Equal(got, want) {
 		t.Errorf("the rows have %d bytes of records, which differ from the %d of the blocks", len(got), len(want))
+	}
+}
+
+func TestFullRowsHaveEntriesOfBlocksOfAnySize(t *testing.T) {
+	for _, perBlock := range []int{2, 100} {
+		for _, keepsKeyless := range []bool{true, false} {
+			var builder idempotency.Builder
+			var blocks []*rkcyv1.OutcomeBlock
+			var want, got []string
+			for i := 1; i <= 1000; i++ {
+				id := txn.NewID()
+				key := []string{"", id.String()}[i%2]
+				outcome := codec.AppendTrusted(nil, &rkcyv1.Response{TxnId: id[:], Value: make([]byte, 500)})
+				builder.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key}, outcome)
+				if key != "" || keepsKeyless {
+					want = append(want, string(outcome))
+				}
+				if i%perBlock == 0 {
+					block := builder.Finish(1)
+					block.History = keepsKeyless
+					blocks = append(blocks, block)
+				}
+			}
+			rows, err := history.Rows(blocks)
+			for _, row := range rows {
+				entries, unpackErr := history.Unpack(row.Records)
+				err = errors.Join(err, unpackErr, idempotency.Each(entries, func(e idempotency.Entry) error {
+					got = append(got, string(e.Outcome))
+					return nil
+				}))
+			}
+			if err != nil || len(rows) < 2 || !slices.Equal(got, want) {
+				t.Errorf("%d per block, history %t: %d of %d entries in %d rows: %v",
+					perBlock, keepsKeyless, len(got), len(want), len(rows), err)
+			}
+		}
 	}
 }

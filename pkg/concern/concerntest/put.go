@@ -46,7 +46,7 @@ func (r *Runner) editList(
 	x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error),
 ) {
 	r.t.Helper()
-	value, order := model.IndexPosition(x, m)
+	value, order := model.IndexPosition(&x, m)
 	if value == "" {
 		return
 	}
