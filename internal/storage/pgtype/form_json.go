@@ -15,7 +15,7 @@ import (
 )
 
 // jsonForm validates s and returns it unchanged, because the json type stores its input verbatim. It rejects what
-// jsonb cannot hold, because JSON operators and the trigger of a shared table would fail on such a value.
+// jsonb cannot hold, because JSON operators would fail on such a value.
 func jsonForm(s string) (string, error) {
 	if err := checkText(s); err != nil {
 		return "", err
