@@ -47,7 +47,10 @@ func TestBudgets(t *testing.T) {
 	t.Parallel()
 	w, tokens := newScene(t), devtoken.New()
 	w.cfg = w.cfg.Clone()
-	w.cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(1))}, {Caller: new("user:ann")}}
+	w.cfg.Edge.Callers = []*platformv1.CallerLimit{
+		{Caller: new("user:*"), BudgetMs: new(int32(1)), Rate: new(int32(1_000_000)), Concurrent: new(int32(1_000_000))},
+		{Caller: new("user:ann")},
+	}
 	publish(t, w.stream, w.cfg)
 	var runs atomic.Int64
 	app := w.application(nil)
