@@ -97,7 +97,8 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 		remedies = append(remedies, "remove \"routing: log\" from the platform file")
 	case hops:
 		causes = append(causes, "hops between workers")
-		remedies = append(remedies, "give the instances of these transactions a common partition key, or run one active processor")
+		remedies = append(remedies, "run one active processor with one worker; "+
+			"more of them help only Concerns that were published with a common partition key")
 	case len(causes) == 0:
 		causes = append(causes, "a transaction that is held up")
 		remedies = append(remedies, "check the database, fix any other problem and resume paused partitions; "+
