@@ -141,7 +141,8 @@ func TestAcceptedRequestCanCallItsOwnServer(t *testing.T) {
 			<-proceed
 		}}
 		s := startServices(t, edge.Config{
-			Cluster: &edge.ClusterConfig{Name: "one"}, Tunnel: &edge.TunnelConfig{}, MaxInFlight: maxInFlight, DrainTimeout: testkit.Timeout,
+			Cluster: &edge.ClusterConfig{Name: "one"}, Tunnel: &edge.TunnelConfig{},
+			MaxInFlight: maxInFlight, DrainTimeout: testkit.Timeout,
 		}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { presencev1.RegisterPresenceServiceServer(r, impl) }})
 		client := presencev1.NewPresenceServiceClient(s.dial())
 		go func() {
