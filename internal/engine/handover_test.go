@@ -82,7 +82,8 @@ func TestHandedOverRequestsCommitLikeTheirRecord(t *testing.T) {
 		}
 		successes++
 		decoded := &rkcyv1.Response{}
-		if err := proto.Unmarshal(reply.Value, decoded); err != nil || fmt.Sprint(*reply.Committed) != fmt.Sprint(protocol.CommittedOf(decoded)) {
+		err := proto.Unmarshal(reply.Value, decoded)
+		if err != nil || fmt.Sprint(*reply.Committed) != fmt.Sprint(protocol.CommittedOf(decoded)) {
 			t.Errorf("handed over %v for the response %v: %v", reply.Committed, decoded, err)
 		}
 	}
