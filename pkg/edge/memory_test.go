@@ -2,10 +2,14 @@ package edge_test
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"io"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -178,10 +182,28 @@ func TestIncompleteRequestsAreCounted(t *testing.T) {
 	s.awaitHeld(t, 1_000_000, 4<<20)
 	disconnect()
 	s.awaitHeld(t, 0, 0)
-	disconnect = s.startUnread(t.Context(), mallory, openNotes, nil)
-	s.awaitHeld(t, 1<<20, 1<<20)
-	disconnect()
-	s.awaitHeld(t, 0, 0)
+
+	// gRPC's own client cannot send only the length of a message.
+	transport := &http.Transport{Protocols: new(http.Protocols)}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	defer transport.CloseIdleConnections()
+	for _, method := range []string{openNotes, edgev1.CallService_Stream_FullMethodName} {
+		body, upload := io.Pipe()
+		r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+s.GRPCAddr()+method, body)
+		r.Header = http.Header{"Authorization": {"Bearer " + mallory}, "Content-Type": {"application/grpc"}}
+		var call sync.WaitGroup
+		call.Go(func() {
+			if response, err := transport.RoundTrip(r); err == nil {
+				io.Copy(io.Discard, response.Body)
+				response.Body.Close()
+			}
+		})
+		upload.Write(binary.BigEndian.AppendUint32([]byte{0}, 1_000_000))
+		s.awaitHeld(t, 1_000_000, 4<<20)
+		upload.Close()
+		call.Wait()
+		s.awaitHeld(t, 0, 0)
+	}
 }
 
 func TestResponseSizeLimit(t *testing.T) {

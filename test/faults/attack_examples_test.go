@@ -133,7 +133,9 @@ func besiegeGame(t *testing.T) (*besieged, []attack) {
 			"DeletePlayer":    &rpgv1.DeletePlayerRequest{Id: user},
 			"CreateCharacter": &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{PlayerId: user, Fullname: user}},
 			"ReadCharacter":   &rpgv1.ReadCharacterRequest{Id: user + "-a"},
-			"UpdateCharacter": &rpgv1.UpdateCharacterRequest{Character: &rpgv1.Character{Id: user + "-a", Active: true}, UpdateMask: active},
+			"UpdateCharacter": &rpgv1.UpdateCharacterRequest{
+				Character: &rpgv1.Character{Id: user + "-a", Active: true}, UpdateMask: active,
+			},
 			"DeleteCharacter": &rpgv1.DeleteCharacterRequest{Id: "missing"},
 			"CreateOffer":     largeTrade(user),
 			"AcceptOffer":     &rpgv1.AcceptOfferRequest{Id: offer}, // fails at its last step, so it can be repeated

@@ -12,6 +12,9 @@ import (
 func Nearest(name string, candidates []string) string {
 	best, distance := "", max(2, len(name)/3)+1
 	for _, c := range candidates {
+		if len(name) > 8*max(len(c), 2) { // too far even with four bytes per character; a client can send a megabyte
+			continue
+		}
 		if d := edits(strings.ToLower(name), strings.ToLower(c)); d < distance && d < max(len(c), 2) {
 			best, distance = c, d
 		}

@@ -114,8 +114,7 @@ func (s *Gateway) register(list []Service) error {
 		}
 		service.Register(services)
 	}
-	partial := newMemory("shared streams", s.calls.cfg.MaxRequestBytes, slog.New(slog.DiscardHandler))
-	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, partial: partial, streams: &pool{
+	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, streams: &pool{
 		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections,
 		full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"the edge or the caller has reached its limit on shared streams; use plain calls, or try again later")),

@@ -17,6 +17,9 @@ import (
 // valueBytes estimates the memory of a decoded field or list element, which can have as few as two bytes on the wire.
 const valueBytes = 100
 
+// startingBytes estimates the goroutines and the other state of a stream. Far more of them can wait than calls.
+const startingBytes = 32 << 10
+
 // addRequest adds the memory that an end user's request for m will need once it is decoded. Even an empty request fails
 // if that user has too many unread responses, which stops it before it has any effect.
 func (h *hold) addRequest(m *method, codec frame.Codec, body []byte) *status.Status {
@@ -61,6 +64,11 @@ func (c *calls) holdUntilStarted(srv any, stream grpc.ServerStream, info *grpc.S
 	who := clientOf(ctx, connectionOf(ctx))
 	s := &startingStream{ServerStream: stream, method: c.methods[info.FullMethod], held: c.memory.holdFor(who)}
 	defer s.held.release()
+	if s.method.appliesRules { // the platform's watches respond as soon as they can, but an application's may stay silent
+		if st := s.held.grow(startingBytes); st != nil {
+			return st.Err()
+		}
+	}
 	setContext(stream, context.WithValue(ctx, startingKey{}, s))
 	return next(srv, s)
 }

@@ -70,9 +70,6 @@ type callService struct {
 	edgev1.UnimplementedCallServiceServer
 	*sockets
 	streams *pool
-	// partial has room for one frame on each stream of an end user, because gRPC buffers an incomplete frame without
-	// telling us. A client whose stream is refused makes plain calls.
-	partial *memory
 }
 
 // Stream implements edgev1.CallServiceServer.
@@ -94,11 +91,6 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 	conn.reader = opener
 	if generated, ok := stream.(*grpc.GenericServerStream[edgev1.ClientFrame, edgev1.ServerFrame]); ok {
 		setClient(generated.ServerStream, opener)
-	}
-	room := s.partial.holdFor(opener)
-	defer room.release()
-	if opener.caller.EndUser && room.grow(s.cfg.MaxRequestBytes+receiveWindow) != nil {
-		return s.streams.full.Err()
 	}
 	own, st := s.enter(s.streams, opener.account, s.limit.callers.hold)
 	if st != nil {

@@ -1,8 +1,9 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
+	"encoding/binary"
+	"errors"
 	"io"
 	"net/http"
 	"sync"
@@ -39,13 +40,18 @@ type remoteStream struct {
 	who *client
 }
 
-// slowUpload is the time after which an end user's incomplete request counts as one of the maximum size.
-const slowUpload = time.Second
+// wireStream has methods of gRPC's transport that are not part of its public interface. Tests fail if they go away.
+type wireStream interface {
+	WriteStatus(*status.Status) error
+	RecvCompress() string
+	ReadMessageHeader([]byte) error
+	Read(n int) (mem.BufferSlice, error)
+}
 
 func newRemoteStream(stream grpc.ServerStream) *remoteStream {
 	ctx := stream.Context()
 	// gRPC would answer a compressed request with a compressed copy of the response, which we could not count.
-	if in, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ RecvCompress() string }); ok && in.RecvCompress() != "" {
+	if in, ok := grpc.ServerTransportStreamFromContext(ctx).(wireStream); ok && in.RecvCompress() != "" {
 		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // every client supports it
 	}
 	addr, _ := localAddr(ctx).(*layerAddr)
@@ -118,40 +124,71 @@ func (s *remoteStream) RecvMsg(v any) error {
 	return r.decodeErr
 }
 
-func (s *remoteStream) receive(r *request) (err error) {
-	// WriteStatus is not part of gRPC's public interface, but it is the only way to interrupt
-	// RecvMsg without a goroutine per request.
-	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(interface{ WriteStatus(*status.Status) error })
-	// gRPC buffers a partial request, and does not tell us its size.
-	if ok && s.receiveTimeout > 0 && s.who.caller.EndUser {
-		held, refusal := s.conn.memory.holdFor(s.who), make(chan error, 1)
-		slow := time.AfterFunc(slowUpload, func() {
-			st := held.grow(s.conn.memory.maxRequest)
-			if st != nil {
-				_ = stream.WriteStatus(st)
-			}
-			refusal <- st.Err()
-		})
-		defer func() {
-			if !slow.Stop() {
-				err = cmp.Or(<-refusal, err) // a refused request must not run, even if it has arrived since
-				held.release()
-			}
-		}()
-	}
+func (s *remoteStream) receive(r *request) error {
+	// WriteStatus is the only way to interrupt RecvMsg without a goroutine per request.
+	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(wireStream)
 	deadline, bounded := s.ServerStream.Context().Deadline() // gRPC itself ends the wait then
 	if !ok || s.receiveTimeout == 0 || bounded && time.Until(deadline) <= s.receiveTimeout {
-		return s.ServerStream.RecvMsg(r)
+		return s.read(r)
 	}
 	tooLate := func() *status.Status {
 		return newStatus(codes.InvalidArgument, "", nil, "the request did not arrive in time")
 	}
 	late := time.AfterFunc(s.receiveTimeout, func() { _ = stream.WriteStatus(tooLate()) })
-	err = s.ServerStream.RecvMsg(r)
+	err := s.read(r)
 	if !late.Stop() {
 		return tooLate().Err() // even if the message has arrived, the status was already sent
 	}
 	return err
+}
+
+// read reads a message. For an end user, it takes the memory as soon as the length is known, because gRPC's RecvMsg
+// would buffer thousands of incomplete messages without telling us.
+func (s *remoteStream) read(r *request) error {
+	wire, ok := grpc.ServerTransportStreamFromContext(s.ctx).(wireStream)
+	if !ok || !s.who.caller.EndUser {
+		return s.ServerStream.RecvMsg(r)
+	}
+	held, limit := s.conn.memory.holdFor(s.who), s.conn.memory.maxRequest
+	defer held.release()
+	if name := wire.RecvCompress(); name != "" && name != encoding.Identity { // the length says nothing, so assume the worst
+		if st := held.grow(limit); st != nil {
+			return st.Err()
+		}
+		return s.ServerStream.RecvMsg(r)
+	}
+	var prefix [5]byte // a flag for compression, and the length
+	if err := wire.ReadMessageHeader(prefix[:]); err != nil {
+		if inStream := s.receiveTimeout == 0; inStream && errors.Is(err, io.EOF) {
+			return io.EOF
+		}
+		return incomplete(err)
+	}
+	size := int(binary.BigEndian.Uint32(prefix[1:]))
+	switch {
+	case prefix[0] != 0:
+		return newStatus(codes.InvalidArgument, "", nil, "the message is compressed, but grpc-encoding is missing").Err()
+	case size > limit:
+		return tooLarge(int64(limit)).Err()
+	case size > smallBytes:
+		if st := held.grow(copies * size); st != nil {
+			return st.Err()
+		}
+	}
+	data, err := wire.Read(size)
+	if err != nil {
+		return incomplete(err)
+	}
+	defer data.Free()
+	return s.conn.codec.Unmarshal(data, r)
+}
+
+// incomplete returns the error for a request whose stream has ended with err.
+func incomplete(err error) error {
+	if _, ok := status.FromError(err); ok { // the call was canceled, or has timed out
+		return err
+	}
+	return newStatus(codes.InvalidArgument, "", nil, "the request is incomplete: %v", err).Err()
 }
 
 // localStream is a call of a streaming method within an HTTP request or on a WebSocket, except for its SendMsg

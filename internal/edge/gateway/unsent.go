@@ -25,6 +25,7 @@ const streamBytes = 4 << 10
 // trackedConn knows the unsent messages of a gRPC connection.
 type trackedConn struct {
 	socket  net.Conn
+	codec   serverCodec
 	memory  *memory
 	timeout time.Duration
 	// stranger is the client of the calls that need no credentials, such as reflection. It has an end user's share.
@@ -43,7 +44,7 @@ func (c *calls) trackConn(lifetime context.Context, socket net.Conn) *trackedCon
 	from := socket.RemoteAddr().String()
 	address := accountFor(auth.Principal{}, from)
 	t := &trackedConn{
-		socket: socket, memory: c.memory, unsent: map[*unsent]time.Time{},
+		socket: socket, codec: newCodec(), memory: c.memory, unsent: map[*unsent]time.Time{},
 		stranger: &client{account: account{name: "unauthenticated " + address.name}, caller: txn.Caller{EndUser: true}},
 		// A watch ends after SlowReader, and its client then needs some time to read why.
 		timeout: c.cfg.SlowReader + c.cfg.WebSocket.WriteTimeout,

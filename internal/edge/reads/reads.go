@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
@@ -72,10 +73,13 @@ type Service struct {
 
 	cfg         Config
 	remoteReads atomic.Uint64
+	logReads    semaphore.Keyed[budget.Account]
 }
 
 // New returns a Service.
-func New(cfg Config) *Service { return &Service{cfg: cfg} }
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, logReads: semaphore.Keyed[budget.Account]{Permits: maxLogReads}}
+}
 
 // RemoteReads returns the number of keys that were read from other nodes.
 func (s *Service) RemoteReads() uint64 { return s.remoteReads.Load() }
@@ -176,12 +180,18 @@ func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error
 	return read, err
 }
 
+// maxIDs exceeds the number of valid IDs that fit into a request. A request of commas would yield 30 times as many.
+const maxIDs = 1 << 15
+
 // splitIDs splits comma-separated transaction IDs. A response header can list several IDs, and a
 // client may copy it into ReadRequest.after unchanged.
 func splitIDs(after []string) (ids []string) {
 	for _, text := range after {
 		for id := range strings.SplitSeq(text, ",") {
 			ids = append(ids, strings.TrimSpace(id))
+			if len(ids) == maxIDs {
+				return append(ids, "…") // which parseIDs rejects
+			}
 		}
 	}
 	return ids
@@ -249,7 +259,17 @@ func (s *Service) readThroughLog(ctx context.Context, concern string, out *edgev
 		if !a.GetThroughLog() {
 			continue
 		}
+		// Each read has a goroutine, so all requests of a caller with a budget share one limit.
+		release := func() {}
+		if account := budget.From(ctx); account != (budget.Account{}) && len(out.Results) > 1 {
+			var err error
+			if release, err = s.logReads.Acquire(ctx, account); err != nil {
+				_ = g.Wait() // the reads put their errors into the results
+				return txn.Errorf(errcode.Unavailable, "the request ended while it waited for the caller's other reads; try again")
+			}
+		}
 		g.Go(func() error {
+			defer release()
 			instance, err := ThroughLog(ctx, s.cfg.Runner, concern, a.GetKey())
 			if err != nil {
 				err = fmt.Errorf("read: %w", err)
