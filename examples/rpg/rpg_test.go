@@ -141,6 +141,7 @@ func TestQueryChoosesPoorestCharacter(t *testing.T) {
 	const characters, callers = 3, 6
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t)})
 	cast(within(t), t, rpgv1.NewRpgServiceClient(p.Conn()), characters)
+	// A method of an edge has only one write, so it would leave this loop to its client.
 	fund := func(ctx context.Context, runner txn.Runner) error {
 		for {
 			var id string

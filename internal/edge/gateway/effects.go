@@ -31,21 +31,32 @@ func (e *effects) begin(step txn.Step) error {
 	if second := e.begun.Swap(true); second {
 		return txnclient.ErrSecondWrite(step)
 	}
+	e.unknown.Store(true) // the method may return while another of its goroutines still waits for the write
 	return nil
 }
 
 // end notes the result of a transaction, unless it cannot have written.
 func (e *effects) end(ctx context.Context, step txn.Step, err error) {
 	switch {
-	case step.ReadOnly(), txnctx.Explaining(ctx):
+	case step.ReadOnly():
+	case txnctx.Explaining(ctx):
+		e.unknown.Store(false)
 	case err == nil, errdetail.KeptEffects(txn.AsError(err).Details):
-		e.committed.Store(true)
+		e.committed.Store(true) // first, so that qualify never finds neither
+		e.unknown.Store(false)
 	case txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		e.unknown.Store(true)
 	case protocol.MayRunAgain(protocol.ErrorToProto(txn.AsError(err))):
-		// The method may try again. Any other failure is stored as the outcome of the idempotency key, and a method
-		// must behave the same with and without a key.
+		// The method may try again, and may build its step anew, for example with the current time.
+		if keyed := txnctx.RequestOf(ctx); keyed != nil {
+			keyed.ForgetWrite()
+		}
+		e.unknown.Store(false)
 		e.begun.Store(false)
+	default:
+		// Any other failure is stored as the outcome of the idempotency key. It uses up the write even without a key,
+		// because a method must behave the same in both cases.
+		e.unknown.Store(false)
 	}
 }
 

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A method must not claim "no effect" after one of its sagas has failed and kept a step.
@@ -20,5 +22,49 @@ func TestKeptStepCountsAsEffect(t *testing.T) {
 	}
 	if _, ok := errors.AsType[unfinishedError](e.qualify(kept)); ok {
 		t.Error("the saga's final error is reported as an unknown outcome")
+	}
+}
+
+func TestRunningWriteHasUnknownOutcome(t *testing.T) {
+	busy := txn.Errorf(errcode.ResourceExhausted, "busy")
+	write := txn.Step{Command: txn.CommandUpdate}
+	for _, failure := range []error{busy, txn.Errorf(errcode.NotFound, "gone")} {
+		var e effects
+		if err := e.begin(write); err != nil {
+			t.Fatal(err)
+		}
+		e.end(t.Context(), txn.Step{Access: rkcyv1.Access_ACCESS_READ}, busy)
+		if _, ok := errors.AsType[unfinishedError](e.qualify(busy)); !ok {
+			t.Error("the method's error claims that a running write has had no effect")
+		}
+		e.end(t.Context(), write, failure)
+		if _, ok := errors.AsType[unfinishedError](e.qualify(busy)); ok {
+			t.Errorf("the outcome is still unknown after %v", failure)
+		}
+	}
+}
+
+func TestOnlyTransientFailureFreesKeyForAnotherWrite(t *testing.T) {
+	down := txn.Errorf(errcode.Unavailable, "down")
+	for _, c := range []struct {
+		err  error
+		free bool
+	}{
+		{down, true},
+		{down.With(errdetail.Outcome, errdetail.OutcomeUnknown), false},
+		{txn.Errorf(errcode.NotFound, "gone"), false},
+		{nil, false},
+	} {
+		ctx := txnctx.WithKey(t.Context(), "k", nil)
+		assign := func(payload string) bool {
+			call := &rkcyv1.Step{Payload: []byte(payload)}
+			return txnctx.RequestOf(ctx).Assign(&rkcyv1.Transaction{Call: call, Idempotency: &rkcyv1.Idempotency{}})
+		}
+		assign("10:00")
+		var e effects
+		e.end(ctx, txn.Step{Command: txn.CommandUpdate}, c.err)
+		if free := assign("10:01"); free != c.free {
+			t.Errorf("after %v, the key is free: %t", c.err, free)
+		}
 	}
 }

@@ -125,7 +125,6 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 		return err
 	}
 	// The request may outlive its call, so it must share no memory with the caller.
-	f.step.Precondition = f.step.GetPrecondition().CloneVT()
 	if r.Step.Payload == nil {
 		f.step.Payload = bytes.Clone(r.Payload)
 	}

@@ -141,6 +141,14 @@ func (r *Request) Assign(t *rkcyv1.Transaction) (ok bool) {
 	return true
 }
 
+// ForgetWrite lets another write have the key. The caller must know that the request's writes so far have had no effect,
+// and have left no record.
+func (r *Request) ForgetWrite() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.write = nil
+}
+
 // AssignWrite is like Request.Assign for a request that consists of t, which writes.
 func (k Key) AssignWrite(t *rkcyv1.Transaction) {
 	suffix := ""
