@@ -4,9 +4,11 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -30,7 +32,14 @@ func (x *executor) followCharged(p *partition, next driver.Next) {
 	// keep a hold from expiring by staying in debt.
 	owed := t.GetReplyTo() == nil || protocol.HasEffects(next.Visit)
 	if wait > 0 && !owed {
-		x.refuseDebtor(p, next.Visit, began, wait)
+		x.refuseDebtor(p, next.Visit, began.Add(wait), budget.Exhausted(wait))
+		return
+	}
+	// A saga can wait for days, so a budget that refills does not keep one user from filling the timers.
+	if share := x.env.cfg.waitingBytes / timers.UserShare; next.Do == driver.Replay && !owed && x.env.timerBytesOf(t) > share {
+		x.refuseDebtor(p, next.Visit, began, txn.Errorf(errcode.ResourceExhausted,
+			"more than %d KiB of the caller's sagas are waiting, which is the limit of an end user; try again when some have ended",
+			share>>10))
 		return
 	}
 	before := x.out.bytes
@@ -40,15 +49,24 @@ func (x *executor) followCharged(p *partition, next driver.Next) {
 	budgets.EndRun(t, began, x.out.bytes-before)
 }
 
+// timerBytesOf returns the size of the timers that the end user of t has in all partitions, without scheduled calls.
+func (env *environment) timerBytesOf(t *rkcyv1.Transaction) (bytes int64) {
+	user := protocol.Submitter(protocol.CallerOf(t))
+	for _, p := range env.sorted {
+		bytes += p.timers.UserBytes(user)
+	}
+	return bytes
+}
+
 // refuseDebtor fails a transaction whose caller is in debt, or postpones it if it is accepted work. It tells the edge
 // in a separate reply, because nobody there may be waiting for the transaction.
-func (x *executor) refuseDebtor(p *partition, v *rkcyv1.Visit, now time.Time, wait time.Duration) {
+func (x *executor) refuseDebtor(p *partition, v *rkcyv1.Visit, until time.Time, err *txn.Error) {
 	t := v.GetTxn()
-	debt := &rkcyv1.Debt{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: now.Add(wait).UnixMilli()}
+	debt := &rkcyv1.Debt{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: until.UnixMilli()}
 	if protocol.IsAccepted(v) {
 		// The edge must accept no more until this one has had its next try, or the backlog would grow without limit.
 		debt.UntilMs = driver.RetryTime(debt.GetUntilMs(), v.GetAttempt())
 	}
 	x.out.reply(t.GetReplyTo(), &rkcyv1.Response{TxnId: make([]byte, len(txn.ID{})), Debt: debt}, nil)
-	x.fail(p, v, driver.Transient, budget.Exhausted(wait))
+	x.fail(p, v, driver.Transient, err)
 }

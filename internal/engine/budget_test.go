@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -70,5 +71,29 @@ func TestDebtorIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	x.advance(time.Minute)
 	wantCode(t, accepted, 0)
 	wantCode(t, retry, 0)
+	x.wantFree()
+}
+
+func TestWaitingSagasLimitOnlyTheirUser(t *testing.T) {
+	x := newTable(t)
+	env := x.engines["alpha"].engine.env
+	env.cfg.Budgets = &fixedDebt{}
+	submit := func(user string, accepted bool) *simTxn {
+		defer x.rest()
+		r := request{caller: txn.Caller{ID: "jwt:" + user, Name: user, EndUser: true}, accepted: accepted}
+		return x.submitSaga(r, func(s txn.Saga, call func(string) txn.Future[*list]) error {
+			call("alpha/k0 Append")
+			return s.Sleep(time.Minute)
+		})
+	}
+	first := submit("mallory", false)
+	env.cfg.waitingBytes = (x.part("alpha").timers.Bytes() - 1) * timers.UserShare
+	wantSaga(t, submit("mallory", false), errcode.ResourceExhausted, "")
+	postponed, other := submit("mallory", true), submit("ann", false)
+	x.wantPaths(postponed, 0, "alpha/k0")
+	x.restAll()
+	for _, s := range []*simTxn{first, postponed, other} {
+		wantSaga(t, s, 0, "")
+	}
 	x.wantFree()
 }

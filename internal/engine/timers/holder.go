@@ -30,8 +30,8 @@ type holders struct {
 	userBytes map[string]int64
 }
 
-// userShare is the number of end users that it takes to reach the limit of a partition.
-const userShare = 16
+// UserShare is the number of end users that it takes to reach the limit of a partition.
+const UserShare = 16
 
 // startedMs is the due time of a holder whose call has started.
 const startedMs = math.MaxInt64
@@ -57,10 +57,10 @@ func (q *Queue) CheckRoom(t *rkcyv1.Transaction, limit int64) *txn.Error {
 		}
 	}
 	switch {
-	case user != "" && own > 0 && q.holders.userBytes[user]+own > limit/userShare:
+	case user != "" && own > 0 && q.holders.userBytes[user]+own > limit/UserShare:
 		return txn.Errorf(errcode.ResourceExhausted,
 			"the caller has %d KiB of scheduled calls, which is the limit of an end user in a partition; "+
-				"cancel some, or try again later", limit/userShare>>10)
+				"cancel some, or try again later", limit/UserShare>>10)
 	case all > 0 && q.holders.bytes+all > limit:
 		return txn.Errorf(errcode.ResourceExhausted,
 			"%d MiB of scheduled calls are waiting, which is the limit of a partition; try again later", limit>>20)

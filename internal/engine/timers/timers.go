@@ -60,6 +60,8 @@ type Timer struct {
 	holder *holder
 	// bytes is the timer's share of Queue.Bytes, or of the size of the scheduled calls.
 	bytes int64
+	// user identifies the end user toward whom bytes counts, unless the timer is a holder.
+	user string
 	// index is the position in the heap, or -1 if the timer is not scheduled.
 	index int
 	// queued is true while the timer belongs to a Queue.
@@ -92,12 +94,14 @@ type Queue struct {
 	awaiting  map[string][]*Timer
 	scheduled timerHeap
 	bytes     int64
+	// userBytes is the part of bytes that each end user has.
+	userBytes map[string]int64
 }
 
 // New returns an empty queue.
 func New(partition record.TopicPartition, log *statelog.Log) *Queue {
 	return &Queue{
-		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{},
+		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{}, userBytes: map[string]int64{},
 		holders: holders{byName: map[callName]*Timer{}, userBytes: map[string]int64{}},
 	}
 }
@@ -109,6 +113,17 @@ func (q *Queue) Len() int { return len(q.all) + len(q.holders.byName) }
 // work are excluded: they cannot be rejected, and their buildup during an outage must not cause
 // other timers to be rejected.
 func (q *Queue) Bytes() int64 { return q.bytes }
+
+// UserBytes returns the part of Bytes that belongs to an end user, as identified by protocol.Submitter.
+func (q *Queue) UserBytes(user []byte) int64 { return q.userBytes[string(user)] }
+
+func (q *Queue) count(user string, bytes int64) {
+	q.bytes += bytes
+	q.userBytes[user] += bytes
+	if q.userBytes[user] == 0 {
+		delete(q.userBytes, user)
+	}
+}
 
 // All returns all timers but the holders, in any order.
 func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
@@ -169,7 +184,8 @@ func (q *Queue) insert(t *Timer) {
 			t.bytes = int64(codec.Size(t.Visit))
 		}
 		q.all[t.stateKey()] = t
-		q.bytes += t.bytes
+		t.user = userOf(t.Visit.GetTxn())
+		q.count(t.user, t.bytes)
 	}
 	if !t.Stuck {
 		heap.Push(&q.scheduled, t)
@@ -203,7 +219,7 @@ func (q *Queue) Remove(t *Timer) {
 		q.removeHolder(t)
 	} else {
 		delete(q.all, key)
-		q.bytes -= t.bytes
+		q.count(t.user, -t.bytes)
 	}
 	if t.Awaits {
 		q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t })
