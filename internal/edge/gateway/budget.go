@@ -12,9 +12,12 @@ import (
 )
 
 // budgetOf returns the budget of a caller.
-func (c *callers) budgetOf(who account) budget.Account {
-	kind, name, _ := strings.Cut(who.name, ":")
-	return c.budgets.Account(kind, name, who.tenant)
+func (c *callers) budgetOf(who account) budget.Account { return who.in(c.budgets) }
+
+// in returns the caller's account in a ledger.
+func (a account) in(l *budget.Ledger) budget.Account {
+	kind, name, _ := strings.Cut(a.name, ":")
+	return l.Account(kind, name, a.tenant)
 }
 
 // AdoptDebt makes the gateway reject the requests of an end user who is in debt at a processor.

@@ -65,6 +65,8 @@ type account struct {
 type callers struct {
 	now     func() time.Time
 	budgets *budget.Ledger
+	// frames paces WebSockets. It is separate, so that a caller in debt is told so without delay.
+	frames *budget.Ledger
 
 	mu       sync.Mutex
 	limits   map[string]*platformv1.CallerLimit
@@ -108,7 +110,10 @@ func (r *decayingCounter) count(now time.Time) float64 {
 func (r *decayingCounter) add(n int, now time.Time) { r.n, r.at = r.count(now)+float64(n), now }
 
 func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers {
-	c := &callers{now: now, budgets: budget.NewLedger(), known: map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{}}
+	c := &callers{
+		now: now, budgets: budget.NewLedger(), frames: budget.NewLedger(),
+		known: map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{},
+	}
 	c.limit(limits)
 	return c
 }
@@ -119,6 +124,7 @@ func (c *callers) limit(list []*platformv1.CallerLimit) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.budgets.SetLimits(list)
+	c.frames.SetLimits(list)
 	c.limits = map[string]*platformv1.CallerLimit{}
 	for _, l := range append([]*platformv1.CallerLimit{defaultUserLimit(), defaultVisitorLimit()}, list...) {
 		c.limits[l.GetCaller()] = l

@@ -23,6 +23,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // Gateway serves services over gRPC, HTTP and WebSockets. Its methods are safe for concurrent use.
@@ -73,8 +74,9 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	if err != nil {
 		return nil, err
 	}
+	strangers := newCallers(cfg.Clock, []*platformv1.CallerLimit{{Caller: new(anyCaller), Concurrent: new(int32(builtinPerAddress))}})
 	s := &Gateway{
-		calls: c, builtin: newWatches(cfg, newCallers(cfg.Clock, nil), c.limit, c.errorMapper), health: health.NewServer(),
+		calls: c, builtin: newWatches(cfg, strangers, c.limit, c.errorMapper), health: health.NewServer(),
 		draining: make(chan struct{}), serving: true,
 	}
 	s.sockets = &sockets{
@@ -127,13 +129,19 @@ func (s *Gateway) register(list []Service) error {
 	for _, m := range builtin.methods { // they need no request permit, and the shared stream checks credentials itself
 		m.overGRPC = m.stream
 		if m.unary != nil {
-			m.overGRPC = func(srv any, stream grpc.ServerStream) error {
-				out, err := m.unary(srv, stream.Context(), stream.RecvMsg, nil)
+			serve := func(srv any, stream grpc.ServerStream) error {
+				receive := stream.RecvMsg
+				if m.input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
+					receive = func(any) error { return nil }
+				}
+				out, err := m.unary(srv, stream.Context(), receive, nil)
 				if err != nil {
 					return err
 				}
 				return stream.SendMsg(out)
 			}
+			// gRPC applies its stream interceptor only to methods that stream.
+			m.overGRPC = func(srv any, stream grpc.ServerStream) error { return s.endWithServer(srv, stream, m.info, serve) }
 		}
 	}
 	for _, r := range []*registrar{services, builtin} {

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -8,24 +9,34 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// isBuiltin reports whether method is a health or reflection stream.
+// builtinPerAddress limits the open health and reflection calls of one address. They need no credentials, and gRPC
+// buffers a request of the maximum size for each.
+const builtinPerAddress = 32
+
+// isBuiltin reports whether method belongs to the health or the reflection service.
 func isBuiltin(method string) bool {
-	return method == healthv1.Health_Watch_FullMethodName ||
+	return strings.HasPrefix(method, "/grpc.health.v1.Health/") ||
 		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
 		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
 }
 
-// endWithServer ends health and reflection streams when the server drains; a client could otherwise
+// endWithServer limits health and reflection calls, and ends them when the server drains; a client could otherwise
 // keep them open indefinitely. Application streams are allowed to finish.
 func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if !isBuiltin(info.FullMethod) {
 		return next(srv, stream)
 	}
-	from := connectionOf(stream.Context())
+	from := s.calls.remoteConn(stream.Context()).from
 	own, st := s.builtin.enter(stream.Context(), from)
 	if st != nil {
+		if reasonOf(st) == errreason.CallerLimit { // its message refers to the platform file
+			st = retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
+				"too many health and reflection calls of this address are open; end one of them first"))
+		}
 		return st.Err()
 	}
 	remote := newRemoteStream(stream)

@@ -114,7 +114,7 @@ func (r *registrar) serve(server *grpc.Server, receiveTimeout time.Duration) {
 			streams.Streams = append(streams.Streams, grpc.StreamDesc{
 				StreamName: m.name[len(desc.ServiceName)+2:], ServerStreams: m.info.IsServerStream, ClientStreams: m.info.IsClientStream,
 				Handler: func(srv any, stream grpc.ServerStream) error {
-					if isBuiltin(m.name) { // endWithServer has wrapped the stream
+					if isBuiltin(m.name) { // endWithServer wraps the stream
 						return m.overGRPC(srv, stream)
 					}
 					call := newRemoteStream(stream)

@@ -31,7 +31,11 @@ type socket struct {
 // serve runs the connection until it has closed and its watches have ended. Canceling ctx aborts it.
 func (s *socket) serve(ctx context.Context, cancel context.CancelFunc) {
 	s.ws.SetReadLimit(int64(s.server.cfg.MaxRequestBytes))
-	calls := mux.New(s.server.muxConfig(s.conn, s.takeWatch), s)
+	cfg := s.server.muxConfig(s.conn, s.takeWatch)
+	if s.conn.reader.caller.EndUser {
+		cfg.Pace = s.pace
+	}
+	calls := mux.New(cfg, s)
 	valid, stop := s.server.identity.whileValid(ctx)
 	defer stop()
 	defer context.AfterFunc(valid, func() {
@@ -43,6 +47,28 @@ func (s *socket) serve(ctx context.Context, cancel context.CancelFunc) {
 	defer s.watches.Wait()
 	defer cancel()
 	calls.Serve(ctx)
+}
+
+// itemPrice is the cost of a request or cancellation in a frame, if it is rejected.
+const itemPrice = 200 * time.Microsecond
+
+// pace delays the frames of an end user who sends far more than its limits admit. Rejecting a call takes much longer
+// than sending one, so rejections alone would let such a user take all of the edge's time.
+func (s *socket) pace(ctx context.Context, items, bytes int) error {
+	who := s.conn.reader
+	held := s.server.memory.holdFor(who)
+	defer held.release()
+	if bytes > smallBytes && held.grow(bytes) != nil {
+		s.closeForMemory()
+		return held.memory.full.Err()
+	}
+	account := who.account.in(s.server.limit.callers.frames)
+	account.Charge(time.Duration(items) * itemPrice)
+	return account.Pace(ctx, bytes)
+}
+
+func (s *socket) closeForMemory() {
+	_ = s.ws.Close(websocket.StatusTryAgainLater, "the requests and unread responses exceed the caller's share of memory")
 }
 
 func (s *socket) kind() websocket.MessageType {
@@ -60,10 +86,10 @@ func (s *socket) Read() ([]byte, error) {
 	}
 	data, err := s.server.memory.readAll(s.conn.reader, message)
 	if status.Code(err) == codes.ResourceExhausted { // the requests in the frame are unknown, so none can be rejected
-		_ = s.ws.Close(websocket.StatusTryAgainLater, "the requests and unread responses exceed the caller's share of memory")
+		s.closeForMemory()
 	}
 	if err == nil && kind != s.kind() {
-		return nil, fmt.Errorf("%w: a %v message is not valid with the subprotocol %s", mux.ErrBadFrame, kind, s.conn.codec)
+		return data, fmt.Errorf("%w: a %v message is not valid with the subprotocol %s", mux.ErrBadFrame, kind, s.conn.codec)
 	}
 	return data, err
 }

@@ -42,7 +42,7 @@ type Transport interface {
 	Abort()
 }
 
-// Config configures a Conn. All fields but Draining are required.
+// Config configures a Conn. All fields but Draining and Pace are required.
 type Config struct {
 	Codec frame.Codec
 	// Dispatch starts the calls of a frame, and sets Work in each that it has not answered. It must not block or keep
@@ -62,6 +62,8 @@ type Config struct {
 	IdleTimeout  time.Duration
 	// Unsent is told the size of the frames that are queued or being written, and last 0. Its calls do not overlap.
 	Unsent func(bytes int)
+	// Pace may delay a frame with the given number of requests and cancellations. An error ends the connection.
+	Pace func(ctx context.Context, items, bytes int) error
 }
 
 // Conn serves one connection with two goroutines, however many calls are running.
@@ -71,7 +73,7 @@ type Conn struct {
 	cfg       Config
 	transport Transport
 	wake      chan struct{} // wakes the writer
-	paused    atomic.Bool   // the reader is waiting for the outbox to shrink
+	paused    atomic.Bool   // the reader is waiting for the outbox to shrink, or for Config.Pace
 	frames    atomic.Uint64 // number of frames read
 
 	// The reader owns these fields. It reuses the slices for each frame.
@@ -153,7 +155,7 @@ func (c *Conn) drain() {
 	c.wakeWriter()
 }
 
-// Progress returns the number of frames read, and whether reading has paused until the client reads its responses.
+// Progress returns the number of frames read, and whether reading has paused.
 func (c *Conn) Progress() (frames uint64, paused bool) { return c.frames.Load(), c.paused.Load() }
 
 // read handles frames until the transport fails.
@@ -167,28 +169,40 @@ func (c *Conn) read(ctx context.Context) error {
 			return err
 		}
 		c.frames.Add(1)
+		var envelopes [][]byte
+		var cancels []string
 		if err == nil {
-			err = c.take(data)
+			envelopes, cancels, err = c.decoder.Split(c.envelopes[:0], data)
+		}
+		if err := c.pace(ctx, len(envelopes)+len(cancels), len(data)); err != nil {
+			return err
 		}
 		if err != nil {
 			c.reject("", c.cfg.Status(codes.InvalidArgument, err.Error()))
+			continue
 		}
+		c.take(envelopes, cancels, len(data))
 	}
 }
 
-// take starts the requests of a frame, and applies its cancellations. If it returns an error, it has done neither.
-func (c *Conn) take(data []byte) error {
-	envelopes, cancels, err := c.decoder.Split(c.envelopes[:0], data)
-	if err != nil {
-		return err
+func (c *Conn) pace(ctx context.Context, items, size int) error {
+	if c.cfg.Pace == nil {
+		return nil
 	}
+	c.paused.Store(true)
+	defer c.paused.Store(false)
+	return c.cfg.Pace(ctx, items, size)
+}
+
+// take starts the requests of a frame of the given size, and applies its cancellations.
+func (c *Conn) take(envelopes [][]byte, cancels []string, size int) {
 	calls := c.calls[:0]
 	for _, e := range envelopes {
-		if len(data) > 2*frameBytes { // a small, slow call must not keep a large frame in memory
+		if size > 2*frameBytes { // a small, slow call must not keep a large frame in memory
 			e = bytes.Clone(e)
 		}
-		call := &Call{conn: c}
-		call.Request, err = c.decoder.Request(e)
+		request, err := c.decoder.Request(e)
+		call := &Call{Request: request, conn: c}
 		if st := c.register(call, err); st != nil {
 			c.reject(call.ID, st)
 			continue
@@ -204,7 +218,6 @@ func (c *Conn) take(data []byte) error {
 	for _, id := range cancels {
 		c.cancel(id)
 	}
-	return nil
 }
 
 // register makes a call pending, or returns the status with which to reject it. malformed is the decoder's error.
