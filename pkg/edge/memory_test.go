@@ -111,7 +111,8 @@ func (s *sized) awaitHeld(t *testing.T, least, most int) {
 }
 
 func TestUnreadResponsesLimitOnlyTheirCaller(t *testing.T) {
-	s := startSized(t, edge.Config{WebSocket: edge.WebSocketConfig{WriteTimeout: time.Minute}})
+	// With a smaller outbox, the end of a watch could overflow it before the writer has taken the watch's message.
+	s := startSized(t, edge.Config{WebSocket: edge.WebSocketConfig{WriteTimeout: time.Minute, OutboxBytes: 2 * unreadBytes}})
 	mallory, ann := s.token(auth.Principal{Name: "mallory"}), s.token(auth.Principal{Name: "ann"})
 	large, body := page(strconv.Itoa(unreadBytes)), fmt.Sprintf(`{"text":"%d"}`, unreadBytes)
 	// The call in a frame counts toward the user who does not read the connection.

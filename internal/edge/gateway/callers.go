@@ -246,13 +246,18 @@ func (c *callers) countOverdraft(who account) {
 	c.countRejection(c.of(who, now), now)
 }
 
+// userStreams limits the shared gRPC streams of an end user, each of which can keep a goroutine busy with rejections.
+// They cannot be paced like WebSockets, because a backend's stream carries the calls of many users.
+const userStreams = 8
+
 // hold is like enter, but does not count against the caller's rate. It is for the stream that the Go client opens
 // without the application's asking.
 func (c *callers) hold(p *pool, who account) (*caller, *status.Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	own := c.of(who, c.now())
-	if p.taken >= p.max || own.full(p) || own.tenant != nil && own.tenant.full(p) {
+	tooMany := strings.HasPrefix(who.name, kindUser+":") && own.permits[p] >= userStreams
+	if tooMany || p.taken >= p.max || own.full(p) || own.tenant != nil && own.tenant.full(p) {
 		return nil, p.full
 	}
 	own.take(p)
