@@ -120,7 +120,8 @@ func (b *besieged) newAttacker(user string, plan attack, results *attackResults)
 		return nil, err
 	}
 	a := &attacker{httpAddr: b.at.HTTP, bearer: "Bearer " + token, send: plan.send, results: results}
-	if a.shots, err = plan.prepare(user); err != nil {
+	a.shots, err = plan.prepare(user)
+	if err != nil {
 		return nil, err
 	}
 	a.conn, err = grpc.NewClient(b.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()),
