@@ -28,7 +28,8 @@ import (
 // A Server goes through the states new → ready → draining → stopped, and cannot be restarted. Its methods are safe for
 // concurrent use. Two servers in one process share no state.
 type Server struct {
-	holder
+	holder //nolint:unused // edgeparts.Of uses it
+
 	cfg     Config
 	store   *store.Store
 	started atomic.Bool
@@ -40,7 +41,7 @@ type Server struct {
 }
 
 // holder has the gateway, the cluster and the tunnel. The alias keeps the embedded field unexported.
-type holder = edgeparts.Holder
+type holder = edgeparts.Holder //nolint:unused // see Server
 
 // NewServer returns a server for the given services, whose methods run their transactions through runner. If runner
 // is nil, transactions fail. NewServer starts goroutines, so the caller must call Run or Close.

@@ -64,8 +64,8 @@ func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) 
 // that is being built and a table that this role may not read, because other processes do not depend on either.
 func CheckReads(ctx context.Context, t *Target) error {
 	for _, concern := range slices.Sorted(maps.Keys(t.releases.own.tables)) {
-		err := t.loader.guarded(ctx, concern, func(ctx context.Context) error {
-			_, _, err := t.loader.read(ctx, t.releases.own, t.releases.own.tables[concern], nil, nil)
+		err := t.guarded(ctx, concern, func(ctx context.Context) error {
+			_, _, err := t.read(ctx, t.releases.own, t.releases.own.tables[concern], nil, nil)
 			return err
 		})
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" { // insufficient_privilege

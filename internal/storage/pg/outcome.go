@@ -131,7 +131,7 @@ func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int3
 	}
 	defer t.keyScans.Release(1)
 	work := &pgx.Batch{}
-	t.binding.queueCheck(work, t.releases.own)
+	t.queueCheck(work, t.releases.own)
 	work.Queue(scanKeys, int64(generation), partition).Query(func(rows pgx.Rows) error {
 		var terms []int64
 		_, err := pgx.ForEachRow(rows, []any{&terms}, func() error {

@@ -36,7 +36,7 @@ func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snaps
 		if err != nil {
 			return err
 		}
-		return t.binding.inSnapshot(ctx, t.pool, set, false, func(tx pgx.Tx) error {
+		return t.inSnapshot(ctx, t.pool, set, false, func(tx pgx.Tx) error {
 			s := &Snapshot{tx: tx, table: tbl}
 			work := &pgx.Batch{}
 			work.Queue("SET LOCAL idle_in_transaction_session_timeout = 0") // fn may read the log for minutes

@@ -228,7 +228,8 @@ func TestPlatformCallsGeneratedMethod(t *testing.T) {
 		Body: []byte(`{"from":"a","to":"b","amount":{"value":1}}`),
 	}
 	for range 2 {
-		id, _, err := edgeparts.Of(server).Gateway.Call(t.Context(), auth.Principal{Kind: "schedule", Name: "rent", Role: auth.Submitter}, true, request)
+		schedule := auth.Principal{Kind: "schedule", Name: "rent", Role: auth.Submitter}
+		id, _, err := edgeparts.Of(server).Gateway.Call(t.Context(), schedule, true, request)
 		b.want(codes.OK, 9)(id, err)
 	}
 }

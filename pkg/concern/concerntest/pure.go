@@ -86,7 +86,7 @@ func check(t testing.TB, what string, before proto.Message, first []string, seco
 		return
 	}
 	for i := range first {
-		if a, b := first[i], Text(second[i]); a != b {
+		if a, b := first[i], Text(second[i]); a != b { //nolint:gosec // the lengths are equal
 			t.Errorf(text+"on\n%s%s", what, indent(Text(before)), difference("first", a, "second", b))
 			return
 		}
