@@ -59,6 +59,11 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 		}
 		return nil
 	}
+	for _, m := range s.Methods {
+		if !generated(m) || proto.HasExtension(m.Desc.Options(), rkcyv1.E_Function) {
+			c.endUserResponse(m)
+		}
+	}
 	if !slices.ContainsFunc(s.Methods, generated) {
 		return nil
 	}

@@ -5,8 +5,10 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/compiler/protogen"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -52,5 +54,18 @@ func (c *collector) endUserMethod(m *protogen.Method, d *directModel) {
 	case assigns && len(concernOptions(d.concern.message).GetVisibility().GetWritable()) == 0:
 		c.errorf(m.Desc, "the rpc would let end users set every field of a %s; "+
 			"list the fields that they may set in visibility.writable, or use writable: \"*\" to allow all", name)
+	}
+}
+
+// endUserResponse checks that end users can see the response of a function or a handwritten method. An instance in a
+// field of the response is not checked, because it may be meant for staff alone.
+func (c *collector) endUserResponse(m *protogen.Method) {
+	edge, _ := proto.GetExtension(m.Desc.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+	if !edge.GetEndUsers() || edge.GetInternal() {
+		return
+	}
+	if options := concernOptions(m.Output); options != nil && options.GetVisibility() == nil {
+		c.errorf(m.Desc, "the rpc is for end users, but %s has no visibility rule, so every response would be empty; "+
+			"add one, as in option (rkcy.v1.concern).visibility = {owner: \"owner\"}, or return another message", m.Output.Desc.Name())
 	}
 }

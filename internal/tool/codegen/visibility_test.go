@@ -434,6 +434,9 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		source(`visibility: {owner: "user"}`,
 			open+"option (rkcy.v1.crud) = CREATE;"): "list the fields that they may set in visibility.writable",
 
+		source("", open+"option (rkcy.v1.function) = {};"): "every response would be empty",
+		source("", open): "every response would be empty",
+
 		source("", "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "" +
 			"no client can call an internal rpc",
 	} {
