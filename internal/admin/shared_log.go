@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// maxLogReads limits the concurrent reads of the shared log, each of which takes a thread or a Kafka consumer.
-	// End users and staff have that many each, so that a few end users cannot keep an operator from cancelling a
-	// transaction.
-	maxLogReads = 32
-	// maxLogReadsPerUser keeps one end user from holding all those permits.
-	maxLogReadsPerUser = 4
+	// maxStaffReads and maxEndUserReads limit the concurrent reads of the shared log. Each takes a thread, or a Kafka
+	// consumer that prefetches about 10 MiB outside the Go heap. The limits are separate, so that end users cannot keep
+	// an operator from cancelling a transaction.
+	maxStaffReads, maxEndUserReads = 32, 8
+	// maxReadsPerUser keeps one end user from holding all the permits of end users.
+	maxReadsPerUser = 2
 	// requestPrice and consumerPrice are what an end user pays for a request to the brokers, and for starting a read.
 	requestPrice, consumerPrice = 500 * time.Microsecond, 5 * time.Millisecond
 )
@@ -30,6 +30,8 @@ const (
 // last closes it. The zero value is ready to use, and safe for concurrent use.
 type sharedLog struct {
 	permits readPermits
+	// waits keeps only the locations of the state records, because clients determine their sizes.
+	waits waitCache[struct{}]
 
 	mu    sync.Mutex
 	users int
@@ -45,7 +47,12 @@ func (s *sharedLog) acquire(cfg *Config) (log *platformLog, release func(), err 
 		if err != nil {
 			return nil, nil, err
 		}
-		s.log.reader.Log = limitedLog{s.log.reader.Log, &s.permits}
+		opened := s.log
+		opened.reader.Log = limitedLog{opened.topics, &s.permits}
+		opened.reader.FindWaits = func(ctx context.Context, id txn.ID) ([]*txnlog.Wait, error) {
+			view := s.waits.view(cfg, func(*txnlog.Wait) *struct{} { return &struct{}{} })
+			return view.WaitsOf(ctx, opened.reader, opened.topics, id)
+		}
 	}
 	s.users++
 	return s.log, s.release, nil
@@ -114,8 +121,8 @@ func (l limitedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn fun
 	})
 }
 
-// readPermits is a semaphore with maxLogReads permits for staff, and as many for end users, each of whom gets at most
-// maxLogReadsPerUser. The zero value is ready to use.
+// readPermits is a semaphore for staff, one for all end users, and one for each of them.
+// The zero value is ready to use.
 type readPermits struct {
 	once            sync.Once
 	staff, endUsers chan struct{}
@@ -125,8 +132,8 @@ type readPermits struct {
 // enter waits for a permit for the caller in ctx. If it succeeds, the caller must call leave.
 func (p *readPermits) enter(ctx context.Context) (leave func(), err error) {
 	p.once.Do(func() {
-		p.staff, p.endUsers = make(chan struct{}, maxLogReads), make(chan struct{}, maxLogReads)
-		p.users.Permits = maxLogReadsPerUser
+		p.staff, p.endUsers = make(chan struct{}, maxStaffReads), make(chan struct{}, maxEndUserReads)
+		p.users.Permits = maxReadsPerUser
 	})
 	held, release := p.staff, func() {}
 	if caller := access.CallerFrom(ctx); caller.EndUser {

@@ -23,17 +23,17 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 			}
 			return err == nil
 		}
-		for range maxLogReads {
+		for range maxEndUserReads {
 			enter("mallory")
 		}
-		if !enter("alice") || len(held) != maxLogReadsPerUser+1 {
-			t.Errorf("%d lookups are running, want %d of mallory and one of alice", len(held), maxLogReadsPerUser)
+		if !enter("alice") || len(held) != maxReadsPerUser+1 {
+			t.Errorf("%d lookups are running, want %d of mallory and one of alice", len(held), maxReadsPerUser)
 		}
-		for range maxLogReads {
+		for range maxEndUserReads {
 			enter(txn.NewID().String())
 		}
-		if len(held) != maxLogReads {
-			t.Errorf("%d lookups are running, want %d", len(held), maxLogReads)
+		if len(held) != maxEndUserReads {
+			t.Errorf("%d lookups are running, want %d", len(held), maxEndUserReads)
 		}
 		staff, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -42,7 +42,7 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 			t.Fatalf("end users have locked out staff: %v", err)
 		}
 		leave()
-		for range maxLogReadsPerUser {
+		for range maxReadsPerUser {
 			enter("bob") // gets one of the user's permits, but none of the shared permits
 		}
 		for _, leave := range held {
@@ -51,7 +51,7 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 		if len(l.endUsers) > 0 {
 			t.Errorf("%d permits are still held", len(l.endUsers))
 		}
-		for range maxLogReadsPerUser {
+		for range maxReadsPerUser {
 			if !enter("mallory") || !enter("bob") {
 				t.Fatal("a lookup that has ended or timed out still holds one of its user's permits")
 			}

@@ -23,7 +23,7 @@ type transactionAPI struct {
 	catalog catalog
 	audit   *AuditLog
 	shared  sharedLog
-	waits   waitCache
+	waits   waitCache[queuedWait]
 }
 
 // TransactionService implements adminv1.TransactionServiceServer. It is safe for concurrent use.

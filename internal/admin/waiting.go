@@ -34,20 +34,29 @@ type queuedWait struct {
 	sequence uint64
 }
 
+// queuedWait converts a wait, or returns nil if lists omit it.
+func (t Types) queuedWait(w *txnlog.Wait) *queuedWait {
+	if !slices.Contains(waitingStates(), w.State) { // the states of idempotency keys would list a transaction once more
+		return nil
+	}
+	return &queuedWait{t.describeWait(w), w.Record.GetSuspendedVisit().GetSequence()}
+}
+
 // waitCacheIdle is the time without requests after which a waitCache frees its memory.
 const waitCacheIdle = 5 * time.Minute
 
-// waitCache keeps the waits between requests, because the portal and the status poll them. The zero value is ready to
-// use, and safe for concurrent use.
-type waitCache struct {
+// waitCache keeps the waits between requests, because clients poll them. The zero value is ready to use, and safe for
+// concurrent use.
+type waitCache[T any] struct {
 	mu      sync.Mutex
-	current *txnlog.WaitView[queuedWait]
+	current *txnlog.WaitView[T]
 	// published is the configuration whose topics the current view reads.
 	published *rkcyv1.PlatformConfig
 	idle      *time.Timer
 }
 
-func (c *waitCache) view(cfg *Config) *txnlog.WaitView[queuedWait] {
+// view returns the view of the published topics. Every call must pass the same function.
+func (c *waitCache[T]) view(cfg *Config, convert func(*txnlog.Wait) *T) *txnlog.WaitView[T] {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.idle == nil {
@@ -55,19 +64,13 @@ func (c *waitCache) view(cfg *Config) *txnlog.WaitView[queuedWait] {
 	}
 	c.idle.Reset(waitCacheIdle)
 	if p := cfg.Router.Config(); c.current == nil || p != c.published {
-		types, states := cfg.Types, waitingStates()
 		c.published = p
-		c.current = txnlog.NewWaitView(kafkalog.LayoutOf(p), func(w *txnlog.Wait) *queuedWait {
-			if !slices.Contains(states, w.State) { // the states of idempotency keys would list a transaction once more
-				return nil
-			}
-			return &queuedWait{types.describeWait(w), w.Record.GetSuspendedVisit().GetSequence()}
-		})
+		c.current = txnlog.NewWaitView(kafkalog.LayoutOf(p), convert)
 	}
 	return c.current
 }
 
-func (c *waitCache) drop() {
+func (c *waitCache[T]) drop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.current = nil
@@ -103,7 +106,7 @@ func (s *transactionAPI) listWaits(ctx context.Context, in *adminv1.ListTransact
 		return nil, err
 	}
 	defer log.close()
-	found, err := s.waits.view(s.Config).Read(ctx, log.reader, in.GetConcern(), in.GetKey())
+	found, err := s.waits.view(s.Config, s.Types.queuedWait).Read(ctx, log.reader, in.GetConcern(), in.GetKey())
 	if err != nil {
 		return nil, err
 	}

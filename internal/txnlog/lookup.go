@@ -37,6 +37,9 @@ type Lookup struct {
 // the history, and from the part of the storage topics that the primary database lacks. If the history is off or unavailable,
 // it also reads the records of the last OutcomeRetention, so an ID cannot make it read the whole log.
 func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
+	if r.FindWaits == nil {
+		r.FindWaits = r.WaitsOf
+	}
 	l := &Lookup{reader: r, id: id, layout: r.Log.Layout()}
 	var err error
 	l.next, err = r.Log.Applied(ctx) // first, because the database may advance meanwhile
@@ -211,7 +214,7 @@ func (l *Lookup) Transaction(ctx context.Context) (*Transaction, error) {
 	var waits []*Wait
 	if !l.outcome.Rank().Final() {
 		var err error
-		if waits, err = l.reader.WaitsOf(ctx, l.id); err != nil {
+		if waits, err = l.reader.FindWaits(ctx, l.id); err != nil {
 			return nil, err
 		}
 		if err := l.Refresh(ctx); err != nil {

@@ -23,6 +23,8 @@ type Reader struct {
 	History History
 	// HistoryOff means that the database has only the outcomes of transactions with an idempotency key.
 	HistoryOff bool
+	// FindWaits, if it is not nil, replaces WaitsOf in a Lookup; see WaitView.WaitsOf.
+	FindWaits func(context.Context, txn.ID) ([]*Wait, error)
 }
 
 // History finds the outcome records that the primary database has.

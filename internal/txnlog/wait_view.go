@@ -24,14 +24,25 @@ type WaitView[T any] struct {
 	turn    chan struct{}
 	decoder *Decoder
 	next    Offsets
-	live    map[WaitKey][]*T
+	live    map[txn.ID][]liveWait[T]
+}
+
+// liveWait is a converted wait, and the location of its record.
+type liveWait[T any] struct {
+	at    waitLocation
+	value *T
+}
+
+type waitLocation struct {
+	WaitKey
+	offset int64
 }
 
 // NewWaitView returns a view that holds the result of convert for each wait. The function returns nil to omit a wait.
 func NewWaitView[T any](layout *Layout, convert func(*Wait) *T) *WaitView[T] {
 	return &WaitView[T]{
 		layout: layout, convert: convert, turn: make(chan struct{}, 1),
-		decoder: NewDecoder(layout), next: Offsets{}, live: map[WaitKey][]*T{},
+		decoder: NewDecoder(layout), next: Offsets{}, live: map[txn.ID][]liveWait[T]{},
 	}
 }
 
@@ -44,39 +55,104 @@ func (v *WaitView[T]) Read(ctx context.Context, r Reader, concern, key string) (
 		otherKey := key != "" && tp.Partition != t.Partitioner.Partition(key, t.Partitions)
 		return otherConcern || otherKey
 	})
-	// The end is fixed before the wait for the turn, so that one read can satisfy many waiting requests.
 	s, err := r.Since(ctx, tps, time.Time{})
 	if err != nil {
 		return nil, err
 	}
-	select {
-	case v.turn <- struct{}{}:
-		defer func() { <-v.turn }()
-	case <-ctx.Done():
-		return nil, txn.Errorf(errcode.Unavailable, "reading the log: %w", ctx.Err())
+	var found []*T
+	err = v.catchUp(ctx, r, s, func() {
+		for _, waits := range v.live {
+			for _, w := range waits {
+				if _, wanted := s.Until[w.at.TopicPartition]; wanted {
+					found = append(found, w.value)
+				}
+			}
+		}
+	})
+	return found, err
+}
+
+// WaitsOf returns the live waits of one transaction that the view does not omit. The view only locates their records,
+// which r then reads, so the cost does not depend on the number of other waits.
+//
+// The view catches up from the log shared. Other requests wait meanwhile, so that log must not throttle the caller.
+func (v *WaitView[T]) WaitsOf(ctx context.Context, r Reader, shared Log, id txn.ID) ([]*Wait, error) {
+	s, err := r.Since(ctx, v.layout.Partitions(KindState), time.Time{})
+	if err != nil {
+		return nil, err
 	}
-	maps.Copy(s.From, v.next) // Scan skips the partitions for which s has no end
-	err = r.Scan(ctx, s, func(in *record.Record) error {
-		v.decoder.Decode(in, v.apply)
-		v.next[LocationOf(in).TopicPartition] = in.Offset + 1
-		return nil
+	wanted, span := map[waitLocation]bool{}, Range{Offsets{}, Offsets{}}
+	err = v.catchUp(ctx, Reader{Log: shared}, s, func() {
+		for _, w := range v.live[id] { // in the order of their offsets, within each partition
+			if _, begun := span.From[w.at.TopicPartition]; !begun {
+				span.From[w.at.TopicPartition] = w.at.offset
+			}
+			span.Until[w.at.TopicPartition] = w.at.offset + 1
+			wanted[w.at] = true
+		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	var found []*T
-	for at, waits := range v.live {
-		if _, wanted := s.Until[at.TopicPartition]; wanted {
-			found = append(found, waits...)
+	t, decoder := &Transaction{ID: id}, NewDecoder(v.layout)
+	err = r.Scan(ctx, span, func(in *record.Record) error {
+		if wanted[waitLocation{WaitKey{LocationOf(in).TopicPartition, string(in.Key)}, in.Offset}] {
+			decoder.Decode(in, func(e *Entry) {
+				if e.ID == id {
+					t.Apply(e)
+				}
+			})
+		}
+		return nil
+	})
+	if err == nil && len(t.Waits) < len(wanted) { // a snapshot has just replaced a record
+		return r.WaitsOf(ctx, id)
+	}
+	return slices.Collect(maps.Values(t.Waits)), err
+}
+
+// catchUp reads the part of s that the view lacks, and then calls inspect, which may read v.live. The end of s is fixed
+// before the wait for the turn, so that one read can satisfy many waiting requests.
+func (v *WaitView[T]) catchUp(ctx context.Context, r Reader, s Range, inspect func()) error {
+	select {
+	case v.turn <- struct{}{}:
+		defer func() { <-v.turn }()
+	case <-ctx.Done():
+		return txn.Errorf(errcode.Unavailable, "reading the log: %w", ctx.Err())
+	}
+	maps.Copy(s.From, v.next) // Scan skips the partitions for which s has no end
+	for tp, end := range s.Until {
+		if s.From[tp] < end {
+			// Requests that have arrived meanwhile need later records, and would each open a consumer for them.
+			until, err := r.Log.End(ctx, slices.Collect(maps.Keys(s.Until)))
+			if err != nil {
+				return err
+			}
+			s.Until = until
+			break
 		}
 	}
-	return found, nil
+	err := r.Scan(ctx, s, func(in *record.Record) error {
+		v.decoder.Decode(in, v.apply)
+		v.next[LocationOf(in).TopicPartition] = in.Offset + 1
+		return nil
+	})
+	if err == nil {
+		inspect()
+	}
+	return err
 }
 
 func (v *WaitView[T]) apply(e *Entry) {
+	waits := v.live[e.ID]
 	if e.Released != nil {
-		delete(v.live, *e.Released)
+		waits = slices.DeleteFunc(waits, func(w liveWait[T]) bool { return w.at.WaitKey == *e.Released })
 	} else if w := v.convert(e.Wait); w != nil {
-		v.live[e.Wait.Key] = append(v.live[e.Wait.Key], w)
+		waits = append(waits, liveWait[T]{waitLocation{e.Wait.Key, e.Offset}, w})
+	}
+	if len(waits) == 0 {
+		delete(v.live, e.ID)
+	} else {
+		v.live[e.ID] = waits
 	}
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -53,4 +55,55 @@ func TestWaitViewDecodesEachRecordOnce(t *testing.T) {
 	l.append(state0, order.SnapshotKey, 3, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: 1}}})
 	l.append(state0, "d", 3, timer)
 	expect("after an unread tombstone was deleted", "", "bd", 1)
+}
+
+// spiedLog calls before at the start of each read.
+type spiedLog struct {
+	txnlog.Log
+	before func(from, until txnlog.Offsets)
+}
+
+func (l spiedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	l.before(from, until)
+	return l.Log.Read(ctx, from, until, fn)
+}
+
+func TestWaitsOfReadsOnlyItsOwnRecords(t *testing.T) {
+	l, id := newLog(), txn.NewID()
+	l.append(state0, "own", 1, stateRecord(id, txnlog.StateDelayed))
+	for range 1000 {
+		other := txn.NewID()
+		l.append(state0, other.String(), 1, stateRecord(other, txnlog.StateDelayed))
+	}
+	var read int64
+	counted := spiedLog{l, func(from, until txnlog.Offsets) { read += until[state0] - from[state0] }}
+	view := txnlog.NewWaitView(layout, func(*txnlog.Wait) *struct{} { return &struct{}{} })
+	expect := func(when string, own txnlog.Log, id txn.ID, want string, wantRead int64) {
+		t.Helper()
+		read = 0
+		waits, err := view.WaitsOf(t.Context(), txnlog.Reader{Log: own}, counted, id)
+		var states []string
+		for _, w := range waits {
+			states = append(states, w.State)
+		}
+		if err != nil || strings.Join(states, " ") != want || read != wantRead {
+			t.Errorf("%s: got %v after reading %d records (%v), want %q after %d", when, states, read, err, want, wantRead)
+		}
+	}
+	expect("at first", counted, id, txnlog.StateDelayed, 1002)
+	expect("again", counted, id, txnlog.StateDelayed, 1)
+	expect("an unknown ID", counted, txn.NewID(), "", 0)
+
+	l.append(state0, "own", 2, stateRecord(id, txnlog.StateStuck))
+	l.append(state0, "own", 1, stateRecord(id, txnlog.StateDelayed))
+	expect("after a change and a former owner's record", counted, id, txnlog.StateStuck, 3)
+
+	trim := sync.OnceFunc(func() {
+		l.start[state0] = int64(len(l.records[state0]))
+		l.append(state0, "own", 3, stateRecord(id, txnlog.StateCalling))
+	})
+	expect("when the record is deleted meanwhile", spiedLog{l, func(_, _ txnlog.Offsets) { trim() }}, id, txnlog.StateCalling, 0)
+
+	l.append(state0, "own", 4, nil)
+	expect("after the end", counted, id, "", 2)
 }
