@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -126,7 +125,7 @@ func newSite(t *testing.T) *site {
 	if strings.HasPrefix(string(out), "SKIPPED") { // Node.js is too old, which is an error in CI
 		t.Skip(string(out))
 	}
-	s.proxyPort, s.providerPort = reservePort(t), reservePort(t)
+	s.proxyPort, s.providerPort = childproc.ReservePort(t), childproc.ReservePort(t)
 	s.origin = fmt.Sprintf("http://127.0.0.1:%d", s.proxyPort)
 	key, line, err := auth.NewKey("staff", auth.Submitter)
 	if err != nil {
@@ -144,26 +143,6 @@ func (s *site) write(name, text string) (path string) {
 		s.t.Fatal(err)
 	}
 	return path
-}
-
-// reservePort returns a port that no other test gets, even while its server is down. The port is bound without
-// listening, so connections are refused, and a server that sets SO_REUSEADDR can listen on it.
-func reservePort(t *testing.T) int {
-	t.Helper()
-	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	syscall.CloseOnExec(fd)
-	t.Cleanup(func() { _ = syscall.Close(fd) })
-	err = errors.Join(syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1),
-		syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
-	name, nameErr := syscall.Getsockname(fd)
-	bound, ok := name.(*syscall.SockaddrInet4)
-	if err != nil || !ok {
-		t.Fatal(err, nameErr)
-	}
-	return bound.Port
 }
 
 // startProxy starts nginx as a single process. Its settings for the edge are those of docs/reference/edge.md.
