@@ -131,13 +131,14 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 		return err
 	}
 	defer h.release(t)
-	w, s, err := t.open(ctx, newWindow(selection, int(in.GetLimit()), rules, caller))
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	sub := &subscriber{account: budget.From(ctx), end: end}
+	w, s, err := t.open(ctx, sub, newWindow(selection, int(in.GetLimit()), rules, caller))
 	if err != nil {
 		return err
 	}
-	defer t.leave(w)
-	account, paid := budget.From(ctx), w.dues.Load()
-	defer func() { account.Charge(time.Duration(w.dues.Load() - paid)) }()
+	defer t.leave(w, sub)
 	v := viewer{concern: concern, rules: rules, caller: caller, window: w}
 	update := v.resume(in.GetAfter(), s)
 	in.After = nil // the request lives as long as its stream, and the positions take ten times their encoded size
@@ -146,13 +147,6 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 			return err
 		}
 		update = nil
-		if dues := w.dues.Load(); dues > paid {
-			account.Charge(time.Duration(dues - paid))
-			paid = dues
-			if err := account.Check(); err != nil { // a pause would not stop the refills
-				return err
-			}
-		}
 		select {
 		case <-s.replaced:
 			time.Sleep(w.pace.Reserve().Delay()) // at most a turn for each other subscriber

@@ -2,6 +2,7 @@ package live
 
 import (
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -102,11 +103,14 @@ func (x *index) remove(w *window) {
 }
 
 // dispatch applies a change to the windows that contain its instance, or must now contain it, and adds them to changed.
-func (x *index) dispatch(r *row, changed windowSet) {
+// After the work for each window it calls charge, which may remove that window; see tracker.charge.
+func (x *index) dispatch(r *row, changed windowSet, charge func(w *window, began time.Time) time.Time) {
+	began := time.Now()
 	if old := x.byKey[r.key]; old != nil {
 		for w, key := range old.windows {
 			i := w.search(key)
 			w.entries, changed[w] = slices.Delete(w.entries, i, i+1), struct{}{}
+			began = charge(w, began)
 		}
 		delete(x.byKey, r.key)
 	}
@@ -114,16 +118,24 @@ func (x *index) dispatch(r *row, changed windowSet) {
 		return
 	}
 	for _, o := range x.byTerm {
-		for w := range o.byValue[o.read(&r.fields)] {
-			if x.contains(w, r.key) || !w.includes(r) { // a row can satisfy several terms of a window
-				continue
-			}
-			if e := w.entryOf(r); w.within(e.sort, w.bound) {
-				w.entries, changed[w] = slices.Insert(w.entries, w.search(e.sort), e), struct{}{}
-				x.link(w, e)
-				x.truncate(w, w.capacity)
-			}
+		windows := o.byValue[o.read(&r.fields)]
+		began = time.Now() // these windows must not pay for the operands of others
+		for w := range windows {
+			x.insert(w, r, changed)
+			began = charge(w, began)
 		}
+	}
+}
+
+// insert adds a row to a window if it belongs there, and then adds the window to changed.
+func (x *index) insert(w *window, r *row, changed windowSet) {
+	if x.contains(w, r.key) || !w.includes(r) { // a row can satisfy several terms of a window
+		return
+	}
+	if e := w.entryOf(r); w.within(e.sort, w.bound) {
+		w.entries, changed[w] = slices.Insert(w.entries, w.search(e.sort), e), struct{}{}
+		x.link(w, e)
+		x.truncate(w, w.capacity)
 	}
 }
 

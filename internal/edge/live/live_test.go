@@ -16,10 +16,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -274,6 +276,31 @@ func TestSubscribersShareTheCostOfRefills(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The test uses the real clock, because that of synctest stands still while a goroutine waits for a mutex.
+func TestSubscriberPaysForEvaluatingChanges(t *testing.T) {
+	var evaluated atomic.Int32
+	w := newWorld(t, concern.Definition{
+		Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(c txn.Caller, _ proto.Message) concern.Level {
+			if c.Name == "mallory" {
+				evaluated.Add(1)
+				time.Sleep(15 * time.Millisecond)
+			}
+			return concern.Full
+		},
+	})
+	w.budgets = budget.NewLedger()
+	w.budgets.SetLimits([]*platformv1.CallerLimit{{Caller: new("user:mallory"), BudgetMs: new(int32(1))}}) // 20 ms in all
+	h := w.edge(0)
+	ann, mallory := w.client(user("ann"), "").subscribe(h), w.client(user("mallory"), "").subscribe(h)
+	testkit.Until(t, "the lists have started", func() bool { return ann.received() == 1 && mallory.received() == 1 })
+	w.commit(ladder(0, 100, true))
+	testkit.Until(t, "Ann has the update", func() bool { return ann.received() == 2 })
+	mallory.disconnect()
+	if n := evaluated.Load(); n > 3 || mallory.received() != 1 || budget.WaitOf(txn.AsError(mallory.err)) == 0 {
+		t.Errorf("after %d evaluations, Mallory has %d events and the error %v", n, mallory.received(), mallory.err)
+	}
 }
 
 func TestRunningListDoesNotRetainThePositionsOfItsRequest(t *testing.T) {

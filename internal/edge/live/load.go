@@ -74,7 +74,13 @@ func (t *tracker) fill(w *window) error {
 	if err := w.ctx.Err(); err != nil {
 		return err
 	}
+	first, began := w.state.Load().number == 0, time.Now()
 	t.merge(w, s)
+	if first { // a load that has overdrawn the budget must still deliver its rows, or every retry would fail too
+		w.creator.Charge(time.Since(began))
+	} else {
+		t.charge(w, began)
+	}
 	return nil
 }
 
@@ -85,7 +91,7 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 	if first := w.state.Load().number == 0; first {
 		ctx = budget.With(ctx, w.creator)
 	} else {
-		defer t.shareCost(w, time.Now())
+		defer t.chargeRefill(w, time.Now())
 	}
 	t.mu.Lock()
 	s := &snapshot{floor: t.tail.floor}
@@ -138,11 +144,10 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 	return s, failure
 }
 
-// shareCost divides the time since began among the subscribers of a window.
-func (t *tracker) shareCost(w *window, began time.Time) {
+func (t *tracker) chargeRefill(w *window, began time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	w.dues.Add(int64(time.Since(began)) / int64(max(w.subscribers, 1)))
+	t.charge(w, began)
 }
 
 // merge sets the entries of a window from a snapshot and the tail. mu must be held.

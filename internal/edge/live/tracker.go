@@ -27,6 +27,8 @@ const (
 	trimInterval = 500 * time.Millisecond
 	// loadTimeout bounds each query of the database, and each wait for the log.
 	loadTimeout = 15 * time.Second
+	// minCharge is the least that a subscriber pays at once, so that charging takes far less time than the work.
+	minCharge = time.Millisecond
 )
 
 // tracker keeps the windows of one generation of a Concern up to date. Its goroutine, run, trims the tail. Two others
@@ -185,10 +187,14 @@ func (t *tracker) apply(to cut, changes []*rkcyv1.Change) error {
 			return err
 		}
 		t.tail.add(change{r, to})
-		t.index.dispatch(r, changed)
+		t.index.dispatch(r, changed, t.charge)
 	}
+	began := time.Now()
 	for w := range changed {
-		t.settle(w)
+		if w.ctx.Err() == nil { // otherwise its subscribers could not pay, and it has only a part of the cut
+			t.settle(w)
+			began = t.charge(w, began)
+		}
 	}
 	close(t.progress)
 	t.progress = make(chan struct{})
@@ -299,7 +305,7 @@ func (t *tracker) catchUp(ctx context.Context) error {
 
 // open subscribes to the window with the query of fresh, which becomes that window if there is none. It returns a
 // state that is at least as recent as the call. If it succeeds, the caller must call leave.
-func (t *tracker) open(ctx context.Context, fresh *window) (*window, *state, error) {
+func (t *tracker) open(ctx context.Context, sub *subscriber, fresh *window) (*window, *state, error) {
 	queued, cancel := context.WithTimeoutCause(ctx, admitTimeout, errQueued())
 	defer cancel()
 	if err := t.catchUp(queued); err != nil {
@@ -310,9 +316,9 @@ func (t *tracker) open(ctx context.Context, fresh *window) (*window, *state, err
 		return nil, nil, err
 	}
 	defer done()
-	fresh.creator = budget.From(ctx)
+	fresh.creator = sub.account
 	fresh.resize = t.hub.quota.Hold(ctx)
-	w, s, current := t.join(fresh)
+	w, s, current := t.join(sub, fresh)
 	if current {
 		return w, s, nil
 	}
@@ -320,12 +326,12 @@ func (t *tracker) open(ctx context.Context, fresh *window) (*window, *state, err
 	case <-s.replaced:
 		return w, w.state.Load(), nil
 	case <-ctx.Done():
-		t.leave(w)
+		t.leave(w, sub)
 		return nil, nil, context.Cause(ctx)
 	}
 }
 
-func (t *tracker) join(fresh *window) (w *window, s *state, current bool) {
+func (t *tracker) join(sub *subscriber, fresh *window) (w *window, s *state, current bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w = t.windows[fresh.query]
@@ -335,7 +341,7 @@ func (t *tracker) join(fresh *window) (w *window, s *state, current bool) {
 		w.replace(&state{})
 		t.load(w)
 	}
-	w.subscribers++
+	w.subscribers[sub] = struct{}{}
 	s, current = w.state.Load(), w.current
 	if t.ctx.Err() != nil { // close may have run already
 		t.endWindow(w, context.Cause(t.ctx))
@@ -343,12 +349,37 @@ func (t *tracker) join(fresh *window) (w *window, s *state, current bool) {
 	return w, s, current
 }
 
-func (t *tracker) leave(w *window) {
+func (t *tracker) leave(w *window, sub *subscriber) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	w.subscribers--
-	if w.subscribers == 0 {
-		t.endWindow(w, context.Canceled)
+	t.endSubscriber(w, sub, context.Canceled)
+}
+
+// charge divides the time since began among the subscribers of a window, and returns the current time. It ends the
+// subscriptions of those in debt, because a window takes time even while its streams are paused. mu must be held.
+func (t *tracker) charge(w *window, began time.Time) time.Time {
+	elapsed := time.Since(began)
+	w.unpaid += elapsed
+	each := w.unpaid / time.Duration(max(len(w.subscribers), 1))
+	if each < minCharge {
+		return began.Add(elapsed)
+	}
+	w.unpaid = 0
+	for sub := range w.subscribers {
+		sub.account.Charge(each)
+		if err := sub.account.Check(); err != nil {
+			t.endSubscriber(w, sub, err)
+		}
+	}
+	return time.Now()
+}
+
+// endSubscriber makes a subscriber fail with err, and ends the window if it has no other. mu must be held.
+func (t *tracker) endSubscriber(w *window, sub *subscriber, err error) {
+	sub.end(err)
+	delete(w.subscribers, sub)
+	if len(w.subscribers) == 0 {
+		t.endWindow(w, err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/time/rate"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -57,8 +58,6 @@ type window struct {
 	pace *rate.Limiter
 	// creator pays for the first load, even if it leaves meanwhile.
 	creator budget.Account
-	// dues is the time, in nanoseconds, that the later loads have taken per subscriber.
-	dues atomic.Int64
 
 	// ctx is done once the window has ended.
 	ctx    context.Context //nolint:containedctx // it sets the lifetime of the window
@@ -66,7 +65,9 @@ type window struct {
 
 	// The tracker's mutex guards the remaining fields.
 
-	subscribers int
+	subscribers map[*subscriber]struct{}
+	// unpaid is the time that the window has taken since its subscribers were last charged.
+	unpaid time.Duration
 	// resize counts the entries toward the memory of the first subscriber. Further subscribers add none.
 	resize func(bytes int) error
 	// entries holds all members up to and including bound, as of the tracker's cut. If bound is nil, there are no others.
@@ -78,6 +79,12 @@ type window struct {
 	loading bool
 }
 
+// subscriber is a stream that follows a window.
+type subscriber struct {
+	account budget.Account
+	end     context.CancelCauseFunc
+}
+
 // entry is a member of a window.
 type entry struct {
 	*row
@@ -87,6 +94,7 @@ type entry struct {
 // newWindow returns the window that a caller needs, without any entries.
 func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Caller) *window {
 	w := &window{query: query{s.Where, s.OrderBy, limit, caller}, Selection: s, rule: rules.Concern(s.Concern), level: access.Shared}
+	w.subscribers = map[*subscriber]struct{}{}
 	w.pace = rate.NewLimiter(rate.Limit(updatesPerCore*runtime.GOMAXPROCS(0)), burstUpdates)
 	w.need, w.capacity = limit, limit+limit/4+minReserve
 	if limit == 0 { // one more row than a list may have proves that it is too large
