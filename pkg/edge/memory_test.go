@@ -207,6 +207,22 @@ func TestIncompleteRequestsAreCounted(t *testing.T) {
 	}
 }
 
+// gRPC would buffer the further input of a call that has started.
+func TestEndUserCannotSendBeyondItsRequest(t *testing.T) {
+	s := startSized(t, edge.Config{})
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+s.token(auth.Principal{Name: "mallory"}))
+	stream, err := s.conn().NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, openNotes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		_ = stream.SendMsg(page("1")) // RecvMsg reports the error
+	}
+	if err := stream.RecvMsg(page("")); status.Code(err) != codes.InvalidArgument || s.ran.Load() != 0 {
+		t.Errorf("got %v after %d runs, want INVALID_ARGUMENT before any", err, s.ran.Load())
+	}
+}
+
 func TestResponseSizeLimit(t *testing.T) {
 	s := startSized(t, edge.Config{})
 	s.each(t, s.token(auth.Principal{Name: "root", Role: auth.Admin}), func(t *testing.T, conn grpc.ClientConnInterface) {

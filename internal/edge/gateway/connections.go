@@ -98,10 +98,17 @@ type meter struct {
 	closed  atomic.Bool
 	// unanswered is the number of bytes that were read since the last write, or the start of the last request.
 	unanswered atomic.Int64
-	input      atomic.Int64 // what is counted for unanswered
-	header     atomic.Int64 // what is counted for the header of the last HTTP/1 request
-	requests   atomic.Int64 // in progress
-	unhandled  atomic.Int64 // what is counted for HTTP/2 requests that have not reached the handler
+	// unparsed is the decrypted HTTP/1 input that has not reached the handler. A write does not reset it, because a client
+	// can provoke one while its header is still held: with an unknown Expect header, or by updating its TLS keys.
+	unparsed  atomic.Int64
+	input     atomic.Int64 // what is counted for unanswered and unparsed
+	header    atomic.Int64 // what is counted for the header of the last HTTP/1 request
+	requests  atomic.Int64 // in progress
+	unhandled atomic.Int64 // what is counted for streams
+
+	mu      sync.Mutex
+	streams int64 // HTTP/2 requests that have not reached the handler
+	largest int64 // the size of the largest HTTP/2 header so far, as it was sent
 }
 
 // meter returns the meter of a new connection, which has counted nothing yet.
@@ -177,19 +184,21 @@ func (m *meter) set(part *atomic.Int64, n int64) {
 	}
 }
 
-// addUnhandled counts n more HTTP/2 requests, or fewer, as if they had the largest header. One that never reaches the
-// handler counts until its connection closes.
-func (m *meter) addUnhandled(n int64) {
-	m.unhandled.Add(n * maxHeaderBytes)
-	m.add(int(n * maxHeaderBytes))
-	if m.closed.Load() { // nobody else would take it back
-		m.set(&m.unhandled, 0)
-	}
+// addUnhandled counts n more HTTP/2 requests, or fewer, as if each had the largest header that has been reported. One
+// that never reaches the handler counts until its connection closes.
+func (m *meter) addUnhandled(n, header int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.streams += n
+	m.largest = min(max(m.largest, header), maxHeaderBytes)
+	// A few bytes can repeat earlier lines up to the limit, and a list of trailers grows like the shortest lines.
+	m.set(&m.unhandled, m.streams*max(maxHeaderBytes, headerGrowth*m.largest))
 }
 
 // read reads from the connection's socket. That the server asks for more shows that it may still hold the earlier input.
 func (m *meter) read(socket net.Conn, p []byte) (int, error) {
-	held := min(m.unanswered.Load(), maxHeaderBytes) / inputStep * inputStep
+	pending := max(m.unanswered.Load(), m.unparsed.Load())
+	held := min(pending, maxHeaderBytes) / inputStep * inputStep
 	if m.requests.Load() == 0 { // then it is not a body
 		held *= headerGrowth
 	}
@@ -214,6 +223,7 @@ func (m *meter) awaitTurn() {
 func (m *meter) begin(header int) bool {
 	m.requests.Add(1)
 	m.unanswered.Store(0)
+	m.unparsed.Store(0)
 	m.set(&m.input, 0)
 	return m.add(openBytes + header)
 }
@@ -240,10 +250,13 @@ func serveMetered(next http.Handler, w http.ResponseWriter, r *http.Request) {
 		next.ServeHTTP(w, r)
 		return
 	}
-	size := len(r.RequestURI) + headerBytes(r.Header) + valueBytes*len(r.Trailer)
+	size := len(r.Method) + len(r.Host) + len(r.RequestURI) + headerBytes(r.Header)
+	for name := range r.Trailer {
+		size += valueBytes + len(name)
+	}
 	// net/http passes the line "PRI * HTTP/2.0" on as a request even if no frame follows, so nothing was counted for it.
 	if r.ProtoMajor == 2 && r.Method != "PRI" {
-		m.addUnhandled(-1)
+		m.addUnhandled(-1, 0)
 	} else { // the header counts until the next one replaces it
 		m.set(&m.header, int64(size))
 		size = 0
@@ -258,8 +271,12 @@ func serveMetered(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// callHeaderKey is the context key of a gRPC call's metadata.MD, of which gRPC itself hands out only copies.
+type callHeaderKey struct{}
+
 // admitCall counts a gRPC call. An interceptor would be too late, because thousands of calls can wait for their goroutines.
 func admitCall(ctx context.Context, call *tap.Info) (context.Context, error) {
+	ctx = context.WithValue(ctx, callHeaderKey{}, call.Header)
 	m := meterOf(ctx)
 	if m == nil {
 		return ctx, nil

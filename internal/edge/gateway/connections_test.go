@@ -59,7 +59,7 @@ func TestAddressGetsShareOfMemory(t *testing.T) {
 		"idle":                 {flood, idle, 0, 13000, 12288},
 		"unfinished headers":   {flood, send, 0, 200, 126},
 		"large headers":        {flood, bomb, 0, 30, 17},
-		"rejected by net/http": {flood, func(_ context.Context, m *meter) { m.addUnhandled(250) }, 0, 80, 12},
+		"rejected by net/http": {flood, func(_ context.Context, m *meter) { m.addUnhandled(250, 30) }, 0, 80, 12},
 		"uploads":              {flood, upload, 0, 1000, 1000},
 		"full heap":            {flood, idle, 1 << 30, 1000, 576},
 		"proxy":                {proxy, bomb, 0, 30, 30},

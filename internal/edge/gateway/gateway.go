@@ -232,6 +232,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 		ReadTimeout:    s.calls.cfg.DefaultTimeout,
 		WriteTimeout:   s.calls.cfg.DefaultTimeout + writeGrace,
 		MaxHeaderBytes: maxHeaderBytes,
+		ConnState:      meterState,
 		BaseContext:    func(net.Listener) context.Context { return work },
 		ErrorLog:       slog.NewLogLogger(s.calls.cfg.Logger.Handler(), slog.LevelDebug),
 	}

@@ -97,7 +97,7 @@ func (s *remoteStream) SendMsg(m any) error {
 func (s *remoteStream) track(data mem.Buffer) *unsent {
 	var header metadata.MD
 	if s.who.untrusted && !s.responded {
-		header, _ = metadata.FromIncomingContext(s.ServerStream.Context())
+		header, _ = s.ServerStream.Context().Value(callHeaderKey{}).(metadata.MD)
 	}
 	s.responded = true
 	return s.conn.track(s.who, data, headerBytes(header))
@@ -169,9 +169,10 @@ func (s *remoteStream) read(r *request) error {
 		}
 		return s.ServerStream.RecvMsg(r)
 	}
+	inStream := s.receiveTimeout == 0
 	var prefix [5]byte // a flag for compression, and the length
 	if err := wire.ReadMessageHeader(prefix[:]); err != nil {
-		if inStream := s.receiveTimeout == 0; inStream && errors.Is(err, io.EOF) {
+		if inStream && errors.Is(err, io.EOF) {
 			return io.EOF
 		}
 		return incomplete(err)
@@ -192,6 +193,14 @@ func (s *remoteStream) read(r *request) error {
 		return incomplete(err)
 	}
 	defer data.Free()
+	if !inStream { // gRPC would buffer a window of further input, uncounted, for as long as the call lasts
+		switch err := wire.ReadMessageHeader(prefix[:]); {
+		case err == nil:
+			return newStatus(codes.InvalidArgument, "", nil, "the method takes one request, but the call has several").Err()
+		case !errors.Is(err, io.EOF):
+			return incomplete(err)
+		}
+	}
 	return s.conn.codec.Unmarshal(data, r)
 }
 

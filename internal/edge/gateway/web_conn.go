@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"time"
@@ -15,7 +16,7 @@ import (
 // has read the answer. Thirty bytes can pin 64 KiB in that way. The only place to count such requests is the decrypted
 // input, so this file terminates TLS, and net/http sees every connection as unencrypted.
 
-// headerTimeout limits a TLS handshake, and then the arrival of each HTTP/1 header.
+// headerTimeout limits the arrival of each HTTP/1 header. For the first one, it includes the TLS handshake.
 const headerTimeout = 10 * time.Second
 
 // webListener is the listener of the HTTP port.
@@ -36,7 +37,7 @@ func (l webListener) Accept() (net.Conn, error) {
 	case l.tls == nil:
 		return &webConn{halfCloser: socket, addr: &socket.addr}, nil
 	}
-	return &webConn{halfCloser: tls.Server(socket, l.tls), addr: &socket.addr}, nil
+	return &webConn{halfCloser: tls.Server(socket, l.tls), addr: &socket.addr, logger: l.connections.logger}, nil
 }
 
 // halfCloser has the method with which net/http keeps a reset from overtaking its last response.
@@ -49,21 +50,43 @@ type webConn struct {
 	halfCloser
 	addr   *layerAddr
 	frames frameScanner
+	logger *slog.Logger
 }
 
 // Read implements net.Conn.
 func (c *webConn) Read(p []byte) (int, error) {
 	if encrypted, ok := c.halfCloser.(*tls.Conn); ok && c.addr.tls == nil {
 		if err := handshake(encrypted); err != nil {
+			if first := encrypted.Close() == nil; first { // net/http reads again after an error
+				c.logger.Debug("a TLS handshake has failed", "address", c.RemoteAddr().String(), "error", err)
+			}
 			return 0, err
 		}
 		c.addr.tls = new(encrypted.ConnectionState())
 	}
 	n, err := c.halfCloser.Read(p)
 	if m := c.addr.meter; m != nil {
-		m.addUnhandled(c.frames.countStreams(p[:n]))
+		opened := c.frames.countStreams(p[:n])
+		switch {
+		case !c.frames.isHTTP1:
+			m.addUnhandled(opened, c.frames.largest)
+		case m.requests.Load() == 0:
+			m.unparsed.Add(int64(n))
+		}
 	}
 	return n, err
+}
+
+// meterState is the http.Server's ConnState. It keeps a meter from taking other input for a header.
+func meterState(conn net.Conn, state http.ConnState) {
+	addr, ok := conn.LocalAddr().(*layerAddr)
+	switch {
+	case !ok || addr.meter == nil:
+	case state == http.StateIdle: // net/http may have discarded a body since the handler returned
+		addr.meter.unparsed.Store(0)
+	case state == http.StateHijacked: // a WebSocket is a request that outlasts its handler
+		addr.meter.requests.Add(1)
+	}
 }
 
 func handshake(conn *tls.Conn) error {
@@ -72,7 +95,6 @@ func handshake(conn *tls.Conn) error {
 	err := conn.HandshakeContext(ctx)
 	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil {
 		_, _ = io.WriteString(plain.Conn, "HTTP/1.0 400 Bad Request\r\n\r\nThis port requires TLS; use https://.\n")
-		_ = plain.Conn.Close()
 	}
 	return err
 }
@@ -94,6 +116,8 @@ type frameScanner struct {
 	header  [9]byte // length (3 bytes), type, flags and stream (4 bytes)
 	filled  int     // bytes of header that have arrived
 	payload int     // bytes until the next frame
+	// block is the size of the last request's header, which can span frames, and largest is its maximum so far.
+	block, largest int64
 }
 
 // countStreams returns the number of streams that the next part of the input opens.
@@ -117,10 +141,15 @@ func (s *frameScanner) countStreams(input []byte) (opened int64) {
 		}
 		s.filled = 0
 		s.payload = int(binary.BigEndian.Uint32(s.header[:]) >> 8)
-		const typeHeaders = 1
-		if s.header[3] == typeHeaders { // trailers count too, but none of our protocols sends any
+		const typeHeaders, typeContinuation = 1, 9
+		switch s.header[3] {
+		case typeHeaders: // trailers count too, but none of our protocols sends any
 			opened++
+			s.block = int64(s.payload)
+		case typeContinuation:
+			s.block += int64(s.payload)
 		}
+		s.largest = max(s.largest, s.block)
 	}
 	return opened
 }
