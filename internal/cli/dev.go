@@ -64,7 +64,7 @@ including embedded files and the modules that go.mod replaces with directories.
 After each change, the command generates the code, builds the web page and the program, drafts
 and applies a migration for new tables, columns and indexes, and replaces the running program.
 The broker and PostgreSQL keep running. If a step other than the page fails, the previous
-program stays. A program that is killed is restarted.
+program stays. After "kill -9", the program is built and started again.
 
 Drafts are written to --migrations; review and commit them. A draft that needs a decision,
 such as for a renamed field, is not applied until you have edited it.
@@ -106,6 +106,7 @@ func (d *devLoop) run(ctx context.Context) error {
 			// A program that has failed by itself would only fail again.
 			if d.app.killed() {
 				d.printf("the program was killed; restarting it")
+				// The output may be a later build that has failed to start, so take all steps again.
 				d.seen = nil
 			} else {
 				d.printf("the program has exited; waiting for a change")

@@ -45,8 +45,8 @@ func (s sources) add(root string, match func(path string) bool) {
 	})
 }
 
-// buildInputs holds the patterns of the files that a build reads, by absolute directory. Unlike a list of files,
-// patterns also match the files that are added later.
+// buildInputs holds the patterns of the files that a build reads, by directory. Unlike a list of files, patterns
+// also match the files that are added later.
 type buildInputs map[string][]string
 
 // listBuildInputs asks the go command for the inputs of the program in the working directory. It omits the standard
@@ -87,18 +87,25 @@ func listBuildInputs(ctx context.Context) (buildInputs, error) {
 	return inputs, nil
 }
 
-// scan returns the files that match the patterns, by absolute path, and the Go and other matching files below the
-// working directory, by relative path. The latter include the packages that the go command has failed to find.
+// scan returns the files that match the patterns, and the Go and other matching files below the working directory. The
+// latter include the packages that the go command has failed to find. Only paths outside that directory are absolute.
 func (b buildInputs) scan(other func(path string) bool) sources {
 	all := sources{}
 	all.add(".", func(path string) bool {
 		return slices.Contains([]string{".go", ".mod", ".sum", ".work"}, filepath.Ext(path)) || other(path)
 	})
+	project, _ := os.Getwd() // without it, the directories stay absolute
 	for dir, patterns := range b {
+		if relative, err := filepath.Rel(project, dir); err == nil && filepath.IsLocal(relative) {
+			dir = relative
+		}
 		for _, pattern := range patterns {
 			names, _ := fs.Glob(os.DirFS(dir), strings.TrimPrefix(pattern, "all:")) // the build reports a malformed pattern
 			for _, name := range names {
-				all.add(filepath.Join(dir, name), func(string) bool { return true })
+				path := filepath.Join(dir, name)
+				if _, known := all[path]; !known {
+					all.add(path, func(string) bool { return true })
+				}
 			}
 		}
 	}

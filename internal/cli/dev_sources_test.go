@@ -36,6 +36,9 @@ var files embed.FS
 		t.Fatal(err)
 	}
 	isProto := func(path string) bool { return filepath.Ext(path) == ".proto" }
+	if found := inputs.scan(isProto).only(func(path string) bool { return filepath.Base(path) == "main.go" }); len(found) != 1 {
+		t.Errorf("main.go must be watched once: %v", found)
+	}
 	for name, want := range map[string]bool{
 		"app/main.go": true, "app/go.sum": true, "app/proto/a.proto": true, "app/missing/new.go": true,
 		"app/prices.json": true, "app/assets/.hidden": true, "app/assets/new/logo.png": true,
