@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -46,7 +47,7 @@ func Compile(ctx context.Context, dirs []string, files ...string) (*pluginpb.Cod
 	}
 	compiled, err := compiler.Compile(ctx, files...)
 	if err != nil {
-		return nil, fmt.Errorf("compile: %w", err)
+		return nil, fmt.Errorf("compile: %w%s", err, importHint(err))
 	}
 	request := &pluginpb.CodeGeneratorRequest{FileToGenerate: files}
 	seen := map[string]bool{}
@@ -56,6 +57,22 @@ func Compile(ctx context.Context, dirs []string, files ...string) (*pluginpb.Cod
 		}
 	}
 	return request, nil
+}
+
+// unknownName matches the compiler's errors for an undeclared option or type, which have no error type of their own.
+var unknownName = regexp.MustCompile(`unknown (?:extension|(?:\w+ )?type) \.?([\w.]+)`)
+
+// importHint names the linked file that declares what the compiler has not found. It returns "" if there is none.
+func importHint(err error) string {
+	match := unknownName.FindStringSubmatch(err.Error())
+	if match == nil {
+		return ""
+	}
+	desc, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(match[1]))
+	if err != nil {
+		return ""
+	}
+	return fmt.Sprintf("\nto use %s, the file needs this line: import %q;", desc.FullName(), desc.ParentFile().Path())
 }
 
 func linked(path string) (protocompile.SearchResult, error) {

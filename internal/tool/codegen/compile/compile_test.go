@@ -32,6 +32,26 @@ func TestErrorsNameFileAndLine(t *testing.T) {
 	}
 }
 
+func TestErrorsNameMissingImport(t *testing.T) {
+	const service = `import "rkcy/v1/options.proto"; message M {} service S `
+	for source, want := range map[string]string{
+		`message M { option (rkcy.v1.concern) = {}; }`:                              `import "rkcy/v1/options.proto";`,
+		`message M { .google.protobuf.Timestamp at = 1; }`:                          `import "google/protobuf/timestamp.proto";`,
+		service + `{ rpc R(M) returns (google.protobuf.Empty); }`:                   `import "google/protobuf/empty.proto";`,
+		service + `{ rpc R(M) returns (M) { option (rkcy.edge.v1.method) = {}; } }`: `import "rkcy/edge/v1/options.proto";`,
+		`import "shop/gone.proto";`:                                                 "shop/gone.proto",
+	} {
+		dir := t.TempDir()
+		if err := compile.Write(dir, []compile.File{{Name: "a.proto", Content: `syntax = "proto3"; package p; ` + source}}); err != nil {
+			t.Fatal(err)
+		}
+		_, err := compile.Compile(t.Context(), []string{dir}, "a.proto")
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %s", source, err, want)
+		}
+	}
+}
+
 func TestGeneratorCannotWriteOutsideDirectory(t *testing.T) {
 	dir := t.TempDir()
 	source := `syntax = "proto3"; package p; option go_package = "example.com/p"; message M {}`
