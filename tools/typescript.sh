@@ -68,7 +68,8 @@ bundle() {
 	touch "node_modules/.built-$1"
 }
 
-sources=$(find proto examples/{rpg,exchange}/{proto,web} clients/typescript tools/{typescript.sh,bundle.mjs} \
+tickets=test/guide/testdata/tickets
+sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,seats.ts} clients/typescript tools/{typescript.sh,bundle.mjs} \
 	\( -name gen -o -name dist -o -name build -o -name node_modules \) -prune -o -type f ! -name '*.go' -exec cksum {} + | sort | cksum)
 if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/typescript/dist ]; then
 	progress "Building the code generator and the TypeScript client."
@@ -79,6 +80,9 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/
 	types examples/rpg/web/src/gen -I examples/rpg/proto rpg/v1/{edge,model}.proto "${imports[@]}"
 	types examples/exchange/web/src/gen -I examples/exchange/proto exchange/v1/exchange.proto "${imports[@]}"
 	types clients/typescript/test/gen -I clients/typescript/test test.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
+	# The README's example is type-checked with the client's tests.
+	types clients/typescript/test/gen/readme/gen -I "$tickets/proto" tickets/v1/app.proto "${imports[@]}"
+	cp "$tickets/seats.ts" clients/typescript/test/gen/readme
 	npm run --silent build --workspace clients/typescript
 	echo "$sources" >node_modules/.built
 fi

@@ -130,6 +130,9 @@ function conditionText(schema: DescMessage, key: string, value: unknown): string
     case "contains":
       return `${path}:"${escaped(key, value)}"`;
     case "isSet":
+      if (typeof value !== "boolean") { // the text "false" would count as true
+        throw invalid(`"${key}" must be true or false`);
+      }
       return value ? `${path}:*` : `NOT ${path}:*`;
     default:
       throw invalid(`"${key}" has an unknown operator; use none for equality, or one of != < <= > >= startsWith contains isSet`);

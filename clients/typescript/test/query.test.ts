@@ -36,6 +36,7 @@ test("an invalid query fails without a request", async (t) => {
     { filter: { owner: undefined } },
     { filter: { owner: JSON.parse('["a"]') } },
     { filter: { openedAt: new Date(NaN) } },
+    { filter: { "owner isSet": JSON.parse('"false"') } },
     { filter: { $or: [] } },
     { filter: { $not: {} } },
     // @ts-expect-error
