@@ -32,6 +32,8 @@ const (
 	fewCallers, maxCallers = 1000, 100_000
 	// sweepInterval is the minimum time between searches for idle callers while maxCallers are being tracked.
 	sweepInterval = time.Second
+	// rankInterval is how long a ranking of more than fewCallers callers is reused.
+	rankInterval = 5 * time.Second
 
 	// kindUser and kindTenant are the kinds of callers that are not kinds of principals.
 	kindUser, kindTenant = budget.User, "tenant"
@@ -67,6 +69,14 @@ type callers struct {
 	budgets *budget.Ledger
 	// frames paces WebSockets. It is separate, so that a caller in debt is told so without delay.
 	frames *budget.Ledger
+
+	// ranking holds the last result of busiest. Its lock is taken before mu.
+	ranking struct {
+		sync.Mutex
+		list    []CallerUse
+		at      time.Time
+		scanned int // including the idle callers
+	}
 
 	mu       sync.Mutex
 	limits   map[string]*platformv1.CallerLimit
@@ -372,14 +382,32 @@ type CallerUse struct {
 
 // Callers returns up to n of the recently most active callers: first those who are being limited, then the busiest.
 func (s *Gateway) Callers(n int) []CallerUse {
-	c := s.calls.limit.callers
+	return s.calls.limit.callers.busiest(s.calls.limit.pool, n)
+}
+
+func (c *callers) busiest(requests *pool, n int) []CallerUse {
+	r := &c.ranking
+	r.Lock()
+	defer r.Unlock()
+	// No request is admitted while the callers are copied, and every open tab of the portal polls this list.
+	if now := c.now(); r.scanned <= fewCallers || now.Sub(r.at).Abs() >= rankInterval {
+		r.list, r.scanned = c.active(requests, now)
+		r.at = now
+		slices.SortFunc(r.list, func(a, b CallerUse) int {
+			return cmp.Or(b.Rejected-a.Rejected, b.Requests+b.InFlight-a.Requests-a.InFlight, strings.Compare(a.Caller, b.Caller))
+		})
+	}
+	return slices.Clone(r.list[:min(n, len(r.list))])
+}
+
+// active returns the callers that have recently been active, in no particular order, and the number of all known ones.
+func (c *callers) active(requests *pool, now time.Time) ([]CallerUse, int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.now()
-	var out []CallerUse
+	out := make([]CallerUse, 0, len(c.known))
 	for who, own := range c.known {
 		u := CallerUse{
-			Caller: who.name, Limit: own.limit.GetCaller(), InFlight: own.permits[s.calls.limit.pool],
+			Caller: who.name, Limit: own.limit.GetCaller(), InFlight: own.permits[requests],
 			Requests: int(math.Round(own.requests.count(now))), Rejected: int(math.Round(own.rejected.count(now))),
 			BudgetUsed: c.budgetOf(who).Used(),
 		}
@@ -387,10 +415,7 @@ func (s *Gateway) Callers(n int) []CallerUse {
 			out = append(out, u)
 		}
 	}
-	slices.SortFunc(out, func(a, b CallerUse) int {
-		return cmp.Or(b.Rejected-a.Rejected, b.Requests+b.InFlight-a.Requests-a.InFlight, strings.Compare(a.Caller, b.Caller))
-	})
-	return out[:min(n, len(out))]
+	return out, len(c.known)
 }
 
 // LimitCallers replaces the per-caller limits, initially Config.Callers, while the gateway is running.

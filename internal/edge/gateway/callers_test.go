@@ -180,3 +180,25 @@ func TestAccounts(t *testing.T) {
 		}
 	}
 }
+
+// Ranking the callers holds up all requests, so polling must not repeat it if they are many.
+func TestRankingOfManyCallersIsReused(t *testing.T) {
+	s := newShop(t, 10*fewCallers)
+	wantFirst := func(name string) {
+		t.Helper()
+		if got := s.busiest(s.requests, 1); len(got) != 1 || got[0].Caller != name {
+			t.Errorf("the busiest caller is %v, want %s", got, name)
+		}
+	}
+	s.want("key:a", 2, 2, "")
+	wantFirst("key:a")
+	for i := range fewCallers {
+		s.want(fmt.Sprint("key:", i), 1, 1, "")
+	}
+	s.want("key:b", 3, 3, "")
+	wantFirst("key:b")
+	s.want("key:c", 4, 4, "")
+	wantFirst("key:b")
+	s.at = s.at.Add(rankInterval)
+	wantFirst("key:c")
+}
