@@ -139,6 +139,10 @@ func (l *statusCollector) judge(ctx context.Context, out *adminv1.PlatformStatus
 		l.concern(out, c.GetName(), owners)
 	}
 	for _, t := range p.GetStorageTargets() {
+		// One worker writes all Concerns of a target.
+		if len(l.members(l.cfg.Router.Names().TargetGroup(t))) == 0 && l.state.TargetPaused(t) == nil {
+			l.report("no_storage_worker", "no storage worker is writing to storage target "+t, l.cfg.startRemedy("storage")).Target = t
+		}
 		for _, c := range p.GetConcerns() {
 			l.storage(out, c, t)
 		}
@@ -508,17 +512,13 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 	s.Storage = append(s.Storage, out)
 	group := names.ReaderGroup(c, target)
 	out.Members = l.members(group)
-	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		format := "no storage worker is writing changes of %s to storage target %s"
-		isHandler := !slices.Contains(router.Config().GetStorageTargets(), target)
-		if isHandler {
-			format = "no process is delivering changes of %s to change handler %s"
-		}
-		if isHandler && l.isUndefined(concern) { // it gets no new changes
-			l.report("handler_dormant", fmt.Sprintf(format, concern, target),
-				"the changes wait for a release that defines the Concern").Target = target
+	isHandler := !slices.Contains(router.Config().GetStorageTargets(), target)
+	if isHandler && len(out.GetMembers()) == 0 && !out.GetPaused() {
+		cause := fmt.Sprintf("no process is delivering changes of %s to change handler %s", concern, target)
+		if l.isUndefined(concern) { // it gets no new changes
+			l.report("handler_dormant", cause, "the changes wait for a release that defines the Concern").Target = target
 		} else {
-			l.report("no_storage_worker", fmt.Sprintf(format, concern, target), l.cfg.startRemedy("storage")).Target = target
+			l.report("no_storage_worker", cause, l.cfg.startRemedy("storage")).Target = target
 		}
 	}
 	for _, fault := range l.positions.handlerErrors[group] {

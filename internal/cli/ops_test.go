@@ -197,7 +197,7 @@ func TestInspectionCommands(t *testing.T) {
 	s := newServers(t).with(t, "routing: log", allActive)
 	s.want(t, 3, []string{"platform update"}, "status")
 	s.want(t, 0, nil, "platform", "update")
-	s.want(t, 1, []string{"no processor is running", "no storage worker is writing changes of character", " none "}, "status")
+	s.want(t, 1, []string{"no processor is running", "no storage worker is writing to storage target main", " none "}, "status")
 	s.want(t, 1, []string{"db migrate", "no processor is running"}, "status", "--deep")
 	s.want(t, 0, nil, "db", "migrate")
 
@@ -418,7 +418,7 @@ func TestInspectionCommands(t *testing.T) {
 	made := s.submit(t, 5*time.Minute, rpgv1.PlayerCreate(&rpgv1.Player{Id: "p3", Username: "carl"}).Step)
 	s.shows(t, "of the change feed", "instance", "show", "player", "p3")
 	s.want(t, 0, []string{made, "the database has no row"}, "instance", "show", "player", "p3")
-	s.want(t, 1, []string{"no storage worker is writing changes of player to storage target main"}, "status")
+	s.want(t, 1, []string{"no storage worker is writing to storage target main"}, "status")
 
 	// Once characters have a processor again, all of these transactions end.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")

@@ -78,6 +78,9 @@ func TestDeepStatusReportsMisconfigurations(t *testing.T) {
 	expect(found, "database_unavailable", "does not exist", "db migrate")
 	expect(found, "no_processor", `no processor is running ► start "game run --role process"`)
 	expect(found, "no_storage_worker", `storage target main ► start "game run --role storage"`)
+	if text := found["no_storage_worker"]; strings.Count(text, "storage target main") != 1 {
+		t.Errorf("one missing worker is reported as %q", text)
+	}
 
 	// The file is older, and then newer, than the published version.
 	expect(status(s.rewrite(t, "partitions: 2", "partitions: 3")), "unpublished",
