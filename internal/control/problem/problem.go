@@ -53,8 +53,16 @@ func Severity(reason string) string {
 
 // New returns a problem.
 func New(reason, cause, remedy string) *rkcyv1.Problem {
+	p := &rkcyv1.Problem{Reason: reason, Cause: cause, Remedy: remedy}
+	Normalize(p)
+	return p
+}
+
+// Normalize sets the severity of p, and makes its cause valid UTF-8.
+func Normalize(p *rkcyv1.Problem) {
+	p.Severity = Severity(p.GetReason())
 	// A cause can quote a key or an error, and invalid UTF-8 would keep the whole list from being encoded.
-	return &rkcyv1.Problem{Reason: reason, Severity: Severity(reason), Cause: strings.ToValidUTF8(cause, "\uFFFD"), Remedy: remedy}
+	p.Cause = strings.ToValidUTF8(p.GetCause(), "\uFFFD")
 }
 
 // FromError returns the problem for an error whose message has the form "CAUSE; REMEDY".

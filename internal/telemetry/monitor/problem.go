@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -86,8 +85,8 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 		latest(&m.failingRequests), m.rejectionStalls(now), processorStalls(&status), m.cfg.EdgeProblems(), s.found, latest(&m.unmoved),
 	) {
 		p = proto.CloneOf(p) // other goroutines read the previous result
-		p.Severity = problem.Severity(p.GetReason())
-		p.Cause = strings.ToValidUTF8(pg.Redact(p.GetCause()), "\uFFFD")
+		p.Cause = pg.Redact(p.GetCause())
+		problem.Normalize(p)
 		out = append(out, p)
 	}
 	problem.Sort(out) // a member record holds only the first ones
