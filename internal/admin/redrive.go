@@ -133,7 +133,7 @@ func (s *deadLetterAPI) redrive(ctx context.Context, in *adminv1.RedriveRequest,
 	if discard {
 		action = "discard"
 	}
-	op, err := s.audit.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d dead letters: %s", len(selected), filterText(in)), nil)
+	op, err := s.audit.Begin(ctx, in.GetReason(), action, count(len(selected), "dead letter")+": "+filterText(in), nil)
 	if err != nil {
 		return nil, err
 	}

@@ -158,6 +158,9 @@ func (s *transactionAPI) commands(concern, command string, keyed bool) (out []hi
 	return out, nil
 }
 
+// shortName returns the name of a function without its package and its service.
+func shortName(function string) string { return function[strings.LastIndex(function, ".")+1:] }
+
 // isFunction reports whether given, a name that a user has entered, matches the full name of a function. The match
 // ignores case, and given may omit leading components such as the package.
 func isFunction(full, given string) bool {
@@ -173,7 +176,8 @@ func (t Types) functionsNamed(name string) (out []string, err error) {
 	}
 	var short []string
 	for _, full := range slices.Sorted(maps.Keys(t.Functions)) {
-		if short = append(short, full[strings.LastIndex(full, ".")+1:]); isFunction(full, name) {
+		short = append(short, shortName(full))
+		if isFunction(full, name) {
 			out = append(out, full)
 		}
 	}

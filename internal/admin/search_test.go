@@ -114,3 +114,11 @@ func TestEndedScheduledCallShowsItsCauseAndCountsFromItsDueTime(t *testing.T) {
 		}
 	}
 }
+
+// A scheduled call has no request to be named after.
+func TestSummaryShortensFunctionName(t *testing.T) {
+	got := Summary(&adminv1.TransactionTrace{Function: "shop.v1.Shop.Expire", State: txnlog.StateDelayed})
+	if want := "Expire has not ended; it is delayed."; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

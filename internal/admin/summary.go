@@ -55,7 +55,7 @@ func Outcomes(calls []*rkcyv1.Step, state string, saga, undoing bool) []string {
 // Summary describes a transaction in a few sentences: the request, the caller, the outcome and its
 // cause.
 func Summary(t *adminv1.TransactionTrace) string {
-	what := cmp.Or(t.GetRequest(), t.GetFunction())
+	what := cmp.Or(t.GetRequest(), shortName(t.GetFunction()))
 	if what == "" && len(t.GetSteps()) > 0 {
 		what = t.GetSteps()[0].GetCommand()
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -118,7 +119,8 @@ func correct(ctx context.Context, runner txn.Runner, x *rkcyv1.IndexState, batch
 			Payload: &rkcyv1.Reindex{Index: x.GetName(), Value: e.Value, Order: e.Order},
 		}
 	}
-	_, err := txn.Do(ctx, runner, function.List(steps...))
+	named := txnctx.WithRequest(ctx, "BuildIndex", "") // for the history
+	_, err := txn.Do(named, runner, function.List(steps...))
 	switch half := len(batch) / 2; {
 	case err == nil:
 		return nil
