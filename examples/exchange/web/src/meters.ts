@@ -11,7 +11,8 @@ export async function showMeters(edge: EdgeClient, markets: () => Market[], sign
   let recent: { at: number; orders: number; latency: number }[] = [];
   for (;;) {
     const [market] = markets();
-    const latency = market && (await probe(edge, market.id).catch(() => undefined));
+    // A hidden tab does not update the markets, so all orders of that time would count toward the second of its return.
+    const latency = market && !document.hidden ? await probe(edge, market.id).catch(() => undefined) : undefined;
     if (signal.aborted) {
       return;
     }
