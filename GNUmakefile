@@ -122,7 +122,7 @@ exchange-screenshot: ## regenerate the picture of the exchange in the README (ne
 .PHONY: portal-screenshots
 portal-screenshots: ## save pictures of the portal in build/portal, and update those in docs/portal (needs Chromium)
 	mkdir -p build/portal
-	$(GO) test -C test ./platform -run 'TestBrowserOverview|TestBrowserPages' -count=1 -screenshots $(CURDIR)/build/portal
+	$(GO) test -C test ./platform -run 'TestBrowser(Overview|Pages|Roles)' -count=1 -screenshots $(CURDIR)/build/portal
 	cp build/portal/overview.png build/portal/transaction.png docs/portal
 
 .PHONY: generate

@@ -75,6 +75,22 @@ func TestBrowserStatusIsMarkedStaleDuringOutage(t *testing.T) {
 		p.await("the data is current again",
 			"!document.querySelector('main .stale') && document.querySelector('main').innerText.includes("+quote(text)+")")
 	}
+
+	// A section that is loaded only once still repeats a failed refresh.
+	p.visit("#/platform")
+	p.shows("As published")
+	p.refuse("/v1/platform")
+	p.key("r")
+	p.shows("Cannot refresh")
+	p.allow()
+	p.await("it recovers by itself", "!document.querySelector('main .stale')")
+
+	// A server that hangs is no evidence of health, nor of a mistake in the configuration of gossip.
+	p.visit("#/overview")
+	p.shows("No problems", "at 1 edge")
+	eval[string](p, "window.fetch = (url, {signal}) => new Promise((_, fail) => { signal.onabort = () => fail(signal.reason); }); ''")
+	p.shows("As of ", "waiting for the portal")
+	p.await("it does not claim health", "!document.body.innerText.includes('No problems')")
 }
 
 // An instance's history can be long, so it is read once, and again only on request. The test makes

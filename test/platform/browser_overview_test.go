@@ -27,8 +27,7 @@ func TestBrowserOverview(t *testing.T) {
 		return eval[bool](p, "new Promise((done) => setTimeout(() => done(Boolean("+ready+")), 200))")
 	})
 	p.shows("failed precondition", "Database lag")
-	p.accessible("overview")
-	p.picture("overview")
+	p.inspect("overview")
 
 	// Edge a answers 10 requests per second and b 30, all within 0.71 to 1 ms. The totals of a new edge are not a rate.
 	got := eval[string](p, `import('/assets/js/traffic.js').then(({rates, quantile}) => {
@@ -52,7 +51,7 @@ func TestBrowserOverview(t *testing.T) {
 	if strings.Contains(eval[string](p, "document.body.innerText"), "No problems") {
 		t.Error("the overview denies the problem that it shows")
 	}
-	p.narrow("a problem")
+	p.inspect("overview-critical")
 
 	// Reading the state topics takes long if they have many timers. The rest of a page must not wait for that.
 	eval[string](p, `window.fetch = (url, o) => /\/status|\/transactions\?/.test(url) ? new Promise(() => {}) : asked(url, o); ''`)

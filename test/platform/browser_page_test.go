@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -178,7 +177,7 @@ func (p *page) accessible(name string) {
 	if len(unnamed) > 0 {
 		p.t.Errorf("%s: without a name: %q", name, unnamed)
 	}
-	if n := eval[int](p, "document.querySelectorAll('main h1').length"); n != 1 {
+	if n := eval[int](p, "document.querySelectorAll('h1').length"); n != 1 {
 		p.t.Errorf("%s: %d main headings", name, n)
 	}
 	faint := eval[[]string](p, contrastScript)
@@ -187,19 +186,21 @@ func (p *page) accessible(name string) {
 	}
 }
 
-// narrow checks that the page fits a phone's screen and is still accessible.
-func (p *page) narrow(name string) {
+// inspect checks that the page is accessible and fits a phone's screen. It takes a picture at each width.
+func (p *page) inspect(name string) {
 	p.t.Helper()
-	p.do(chromedp.EmulateViewport(390, 800))
+	p.accessible(name)
+	p.picture(name)
+	p.do(chromedp.EmulateViewport(390, 1200))
 	p.accessible("narrow " + name)
-	wide := eval[[]string](p, `[...document.querySelectorAll('aside *, main *')]
+	wide := eval[[]string](p, `[...document.querySelectorAll('#app *, dialog *')]
 		.filter((e) => e.checkVisibility() && !e.closest('.scrollx, .record, pre') &&
 			e.getBoundingClientRect().right > (e.parentElement.closest('.card')?.getBoundingClientRect().right ?? innerWidth))
 		.map((e) => e.outerHTML.slice(0, 120)).slice(0, 5)`)
 	if len(wide) > 0 {
 		p.t.Errorf("narrow %s: too wide: %q", name, wide)
 	}
-	p.picture("phone " + name)
+	p.picture(name + "-phone")
 	p.do(chromedp.EmulateViewport(1280, 860))
 }
 
@@ -247,7 +248,7 @@ func (p *page) picture(name string) {
 		raw, err = smaller(raw)
 	}
 	if err == nil {
-		err = os.WriteFile(filepath.Join(*screenshots, strings.ReplaceAll(name, "/", " ")+".png"), raw, 0o600)
+		err = os.WriteFile(filepath.Join(*screenshots, name+".png"), raw, 0o600)
 	}
 	if err != nil {
 		p.t.Fatal(err)

@@ -35,13 +35,11 @@ func TestBrowserPages(t *testing.T) {
 
 	p.visit("#/transactions")
 	p.shows("committed", "aborted", "Next")
-	p.accessible("transactions")
-	p.picture("transactions")
+	p.inspect("transactions")
 
 	p.visit("#/transactions?state=aborted&q=error:has")
 	p.shows("gold, not 1000000")
-	p.accessible("refused transactions")
-	p.picture("transactions-aborted")
+	p.inspect("transactions-aborted")
 	p.visit("#/transactions?q=nobody")
 	p.shows("No transactions found")
 	p.visit("#/transactions?function=rpg.v1.RpgService.Trade")
@@ -52,28 +50,24 @@ func TestBrowserPages(t *testing.T) {
 	p.visit("#/instances/character/" + heroes[1] + "/history")
 	p.await("changes are listed, the newest first", "document.querySelector('.changes > li .diff td.is')")
 	trade := eval[string](p, "document.querySelector('.changes > li a').textContent")
-	p.accessible("history")
-	p.picture("instance-history")
+	p.inspect("instance-history")
 	p.visit("#/transactions/" + trade)
 	p.shows("rpg.v1.RpgService.Trade", "request", "Steps", "DebitFunds", "currency.gold", "Timeline", "visit", "change",
 		"response", "process character[")
 	p.await("the instances are shown before and after",
 		"document.querySelectorAll('.diff td.was').length >= 2 && document.querySelectorAll('.diff td.is').length >= 2")
-	p.accessible("transaction")
-	p.picture("transaction")
+	p.inspect("transaction")
 	p.key("j")
 	p.press(kb.Enter)
 	p.await("its first record is decoded", "document.querySelector('.timeline details[open] .tree')?.innerText.includes('txn')")
 	eval[string](p, "document.querySelector('.timeline').scrollIntoView(); ''")
-	p.picture("transaction-timeline")
+	p.inspect("transaction-timeline")
 	p.press(kb.Escape)
 	p.await("Esc goes back to the search", "location.hash.includes('function=') && document.querySelector('#ended')")
 
 	p.visit("#/instances?concern=character&order_by=currency.gold")
 	p.await("there is a list", "document.querySelectorAll('tbody tr').length >= 5")
-	p.accessible("a list of instances")
-	p.narrow("a list of instances")
-	p.picture("instances-list")
+	p.inspect("instances-list")
 	eval[string](p, `document.querySelector('th a[title="Sort by currency.gold"]').click(); ''`)
 	p.shows("currency.gold ↓")
 	p.visit("#/instances?concern=character&filter=currency.golt > 1")
@@ -85,35 +79,33 @@ func TestBrowserPages(t *testing.T) {
 	p.shows("Committed", "In the databases")
 
 	p.visit("#/instances")
-	p.shows("brock-00")
+	p.shows("brock-00", "username")
 	if tabs := eval[string](p, "document.querySelector('.tabs').textContent"); tabs != "playercharacter" {
 		t.Errorf("the tabs are %q, want only the application's Concerns", tabs)
 	}
-	p.accessible("instances")
-	p.picture("instances")
+	p.inspect("instances")
 	p.visit("#/instances?concern=character")
 	p.search("key", heroes[3])
 	p.shows("Committed", "a rusty sword", "In the databases", "equal")
-	p.accessible("instance")
-	p.picture("instance")
+	p.inspect("instance")
 	p.visit("#/instances/character/nobody")
 	p.shows("Not found", `"nobody" does not exist`)
 
 	p.visit("#/cluster")
 	p.shows("Workers", "alive")
+	p.inspect("cluster-processes")
 	w.load(1, heroes...) // callers are listed for only a minute
 	p.visit("#/cluster/callers")
 	p.shows("address:127.0.0.1")
+	p.inspect("cluster-callers")
 	p.visit("#/cluster/partitions")
 	p.shows("player_username", "4 partitions")
 	p.await("all partitions have an owner",
 		"document.querySelectorAll('tbody tr').length >= 8 && !document.querySelector('main').innerText.includes('no owner')")
-	p.accessible("Concerns")
-	p.picture("concerns")
+	p.inspect("cluster-partitions")
 	p.visit("#/cluster/storage")
 	p.await("the target is up to date", "document.querySelector('.card h2 .muted')?.innerText === '0 to write'")
-	p.accessible("storage")
-	p.picture("storage")
+	p.inspect("cluster-storage")
 
 	p.visit("#/flows")
 	p.shows("salary", "waiting", "No runs yet")
@@ -122,32 +114,30 @@ func TestBrowserPages(t *testing.T) {
 	p.press(kb.Enter)
 	p.await("it has run", "!document.querySelector('dialog') && "+
 		"document.querySelector('main').innerText.includes('failed') && document.querySelector('tbody tr')")
-	p.accessible("flows")
-	p.picture("flows")
+	p.inspect("flows")
 	p.visit("#/overview")
 	p.shows("salary") // the status reports the failed run
-	p.picture("problem")
+	p.inspect("overview-problem")
 
 	p.visit("#/dead-letters")
 	p.shows("the purse has a hole", "aborted", heroes[2])
-	p.accessible("dead-letters")
-	p.picture("dead-letters")
+	p.inspect("dead-letters")
 	eval[string](p, "document.querySelector('tbody input').click(); ''")
 	p.button("main", "Redrive")
 	p.await("the dialog previews the outcome", "document.querySelector('dialog .outcomes')")
-	p.picture("dead-letters-redrive")
+	p.inspect("dead-letters-redrive")
 	p.press("the purse is fixed")
 	p.press(kb.Enter)
 	p.await("it is redriven", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('redriven')")
 	p.key("j")
 	p.press(kb.Enter)
 	p.shows("It was redriven", "Record", "Fund")
-	p.accessible("error")
+	p.await("no action is left", "!document.querySelector('main [data-role]:not([aria-disabled])')")
+	p.inspect("dead-letter")
 
 	p.visit("#/platform")
 	p.shows("idempotency keys", "As published", "7 d")
-	p.accessible("platform")
-	p.picture("platform")
+	p.inspect("platform")
 	p.visit("#/platform/change")
 	p.shows("A new platform file")
 	eval[string](p, "document.querySelector('textarea').value = 'name: other'; ''")
@@ -161,8 +151,10 @@ func TestBrowserPages(t *testing.T) {
 	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
 	p.button("main", "Preview changes")
 	p.shows("Planned actions", "publish version 2")
-	p.accessible("a change")
-	p.picture("platform-change")
+	p.inspect("platform-change")
+	eval[string](p, "document.querySelector('textarea').dispatchEvent(new Event('input')); ''")
+	p.await("an edit withdraws the preview", "!document.querySelector('main').innerText.includes('Publish…')")
+	p.button("main", "Preview changes")
 	p.button("main", "Publish")
 	p.reason("two days are enough")
 	p.await("it is published", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('Version 2')")
@@ -170,12 +162,10 @@ func TestBrowserPages(t *testing.T) {
 	p.shows("version 2", "two days are enough", "Compare")
 	p.await("the versions are compared",
 		"[...document.querySelectorAll('.diff th')].some((th) => th.textContent.includes('character.process_retention_ms'))")
-	p.accessible("history of the platform")
-	p.picture("platform-history")
+	p.inspect("platform-history")
 	p.visit("#/platform/audit")
 	p.shows("redrive", "offsets=0", "the purse is fixed", "two days are enough")
-	p.accessible("audit log")
-	p.picture("platform-audit")
+	p.inspect("platform-audit")
 
 	p.visit("#/messages?since=3600000&kind=storage")
 	p.await("records are shown", "document.querySelectorAll('[data-row]').length > 3")
@@ -185,10 +175,10 @@ func TestBrowserPages(t *testing.T) {
 	}
 	written := "[...document.querySelectorAll('[data-row]')].find((r) => r.innerText.includes('change') && r.innerText.includes('late'))"
 	p.await("a record that is written appears", written)
+	p.inspect("messages")
 	// Look up the row again on each attempt, because newer records may have moved it.
 	p.await("it is decoded", "("+written+"?.click(), document.querySelector('dialog .tree'))")
-	p.accessible("messages")
-	p.picture("messages")
+	p.inspect("message")
 
 	p.scheme("dark")
 	for _, hash := range []string{
@@ -199,7 +189,6 @@ func TestBrowserPages(t *testing.T) {
 		p.visit(hash)
 		p.await("it is loaded", "!document.querySelector('[aria-busy]') && document.querySelector('.card')")
 		p.accessible("dark " + hash)
-		p.narrow(hash)
 	}
 
 	// A purge shows a preview, and then deletes the old records.
@@ -207,7 +196,7 @@ func TestBrowserPages(t *testing.T) {
 	p.visit("#/platform")
 	p.button("main", "Purge")
 	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('No records are old enough')")
-	p.accessible("a purge")
+	p.inspect("platform-purge")
 	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); "+
 		"s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
 	p.await("the dialog previews the deletion", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
@@ -236,6 +225,28 @@ func TestBrowserListFiltersAllTransactions(t *testing.T) {
 	p.await("a key is found", "document.querySelectorAll('#ended [data-row]').length === 1")
 	p.shows("CreateCharacter", heroes[0])
 	p.await("it is in the address", "location.hash.includes('q="+heroes[0]+"')")
+
+	// Users choose keys. This one must not become markup, a path, or terms that widen the search and its bulk actions.
+	hostile := `error:a "b" <img src=x>/c?d#e%`
+	if _, err := w.game.CreatePlayer(t.Context(),
+		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: hostile, Username: "mallory"}}); err != nil {
+		t.Fatal(err)
+	}
+	p.visit("#/instances")
+	p.search("key", "..")
+	p.shows("Use the command line")
+	p.visit("#/instances")
+	p.search("key", hostile)
+	p.shows(hostile, "mallory")
+	eval[string](p, "document.querySelector('.sub a').click(); ''")
+	p.await("its transaction is found", "document.querySelectorAll('#ended [data-row]').length === 1")
+	p.shows("CreatePlayer")
+
+	// They also choose the keys of maps.
+	eval[string](p, `window.asked = fetch; window.fetch = async (url, o) => url.includes('/instances/')
+		? Response.json({instances: [{key: 'k', instance: {labels: {...Array(1000).fill(1)}, name: 'n'}}]}) : asked(url, o); ''`)
+	p.visit("#/instances")
+	p.await("a large map has no columns", "document.querySelector('thead')?.textContent === 'Keyname'")
 }
 
 // Every page can be used with the keyboard.
@@ -322,7 +333,7 @@ func TestBrowserRoles(t *testing.T) {
 	w.characters(heroes...)
 	p := w.open(t, "status of 401", "status of 403")
 	p.await("the page asks for credentials", "document.querySelector('.signin #token')")
-	p.picture("sign-in")
+	p.inspect("sign-in")
 	signIn := func(key string) {
 		eval[string](p, "document.querySelector('#token').value = "+quote(key)+"; document.querySelector('.signin').requestSubmit(); ''")
 	}
@@ -348,7 +359,7 @@ func TestBrowserRoles(t *testing.T) {
 	}
 	p.visit("#/cluster/partitions")
 	p.await("the disabled action names the required role", "document.querySelector('main [data-role]')?.title.includes('operator')")
-	p.picture("viewer")
+	p.inspect("viewer")
 	ask := func(path string, body string) int {
 		return eval[int](p, fmt.Sprintf(`fetch(%q, {method: 'POST', body: %s, headers: {'Content-Type': 'application/json', `+
 			`Authorization: 'Bearer ' + sessionStorage.token}}).then((r) => r.status)`, path, quote(body)))
@@ -370,7 +381,7 @@ func TestBrowserRoles(t *testing.T) {
 	p.visit("#/cluster/storage")
 	p.button("main", "Pause")
 	p.await("it asks for a reason", "document.querySelector('dialog #reason')")
-	p.picture("pause")
+	p.inspect("pause")
 	p.press("the database moves")
 	p.press(kb.Enter)
 	p.await("it is paused", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('the "+
@@ -395,9 +406,11 @@ func TestBrowserRoles(t *testing.T) {
 	ended := w.later(heroes[0], 5)
 	p.visit("#/transactions?state=delayed")
 	p.await("it waits", "document.querySelector('#open [data-row]')")
+	p.inspect("transactions-open")
 	p.key("j")
 	p.press(kb.Enter)
 	p.await("it is shown", "location.hash.startsWith('#/transactions/0') && document.querySelector('main [data-role]')")
+	p.inspect("transaction-open")
 	p.button("main", "Cancel…")
 	p.reason("a wrong amount")
 	p.await("it is cancelled", "!document.querySelector('dialog') && document.querySelector('main .badge').innerText.includes('aborted')")

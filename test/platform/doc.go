@@ -6,6 +6,6 @@
 //   - world is the rpg, for tests of how nodes start, cooperate, repartition and clean up.
 //   - scene adds sagas, a schedule and a movable clock, for tests of features over gRPC, HTTP and the command line.
 //   - site adds the web portal, for the tests named TestBrowser…, which need Chromium. With -screenshots DIR, they
-//     save the screenshots in docs/portal.
+//     save pictures of every page, at desktop and phone widths.
 //   - depot runs different releases of an application with indexes, for the tests in index_*_test.go.
 package platform

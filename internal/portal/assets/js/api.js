@@ -30,6 +30,8 @@ function address(path, query) {
 }
 
 async function send(method, path, { query, body, signal, timeout } = {}) {
+  // Browsers resolve these segments even if they are escaped, so the response would be about something else.
+  if (/\/\.\.?(\/|$)/.test(path)) throw new ApiError(400, { message: 'A browser cannot ask for the keys "." and "..". Use the command line.' });
   const headers = {};
   if (token()) headers.Authorization = `Bearer ${token()}`;
   if (timeout) headers['Grpc-Timeout'] = timeout;

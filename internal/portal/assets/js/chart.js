@@ -1,5 +1,6 @@
 // A line chart of the last minutes.
 import { h, s } from './dom.js';
+import { keptMs } from './traffic.js';
 
 // ceiling rounds up to a number that suits the top of an axis.
 function ceiling(n) {
@@ -9,9 +10,10 @@ function ceiling(n) {
 
 // chart draws the lines { name, tone, value(point) } through points, which have their time in "at". An undefined value
 // leaves a gap. The headline is the latest value of the first line.
-export function chart(title, points, format, lines) {
+export function chart(title, all, format, lines) {
   const end = Date.now();
-  const minutes = Math.min(10, Math.floor((end - (points[0]?.at ?? end)) / 60_000) + 1);
+  const points = all.filter((p) => end - p.at < keptMs);
+  const minutes = Math.floor((end - (points[0]?.at ?? end)) / 60_000) + 1;
   const top = ceiling(Math.max(1, ...lines.flatMap((line) => points.map((p) => line.value(p) ?? 0))));
   const latest = (line) => {
     const value = points.length ? line.value(points.at(-1)) : undefined;

@@ -8,6 +8,9 @@ export function href(page, params) {
   return `#/${page}${query.size ? `?${query}` : ''}`;
 }
 
+// term returns a term for the search of transactions. The quotes keep a value from being read as further terms.
+export const term = (name, value) => `${name}:"${value.replaceAll('"', '""')}"`;
+
 // filters returns a form that opens the page of route r again, with the values of its controls.
 export function filters(r, ...controls) {
   const onsubmit = (e) => {

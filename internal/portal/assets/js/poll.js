@@ -3,6 +3,9 @@ import { h, put } from './dom.js';
 import { clock } from './format.js';
 import { callout, failure, loading } from './ui.js';
 
+// After patienceMs without a response, what a page shows no longer counts as current.
+export const patienceMs = 10_000;
+
 let page = new AbortController();
 
 // leave stops all requests and timers of the current page.
@@ -27,12 +30,14 @@ function redraw(el, content) {
 }
 
 // section returns an element that shows draw(await load(signal)). It loads again every few seconds, unless the tab is
-// hidden or settled(data) is true. If the server fails, the last content stays, and is marked as stale.
+// hidden or settled(data) is true. If the server fails or hangs, the last content stays, and is marked as stale.
 export function section(load, draw, settled = () => false) {
   const notice = h('div');
   const content = h('div', null, loading());
   const left = page.signal;
   let request, timer, data, loadedAt;
+  const markStale = (why) => put(notice, callout('warn stale', `As of ${clock(loadedAt).slice(0, 8)}`, why));
+  const isStale = () => notice.hasChildNodes();
 
   async function update() {
     clearTimeout(timer);
@@ -40,6 +45,7 @@ export function section(load, draw, settled = () => false) {
     request = new AbortController();
     const signal = AbortSignal.any([left, request.signal]);
     const began = Date.now();
+    const overdue = setTimeout(() => { if (data && !isStale()) markStale('Still waiting for the server…'); }, patienceMs);
     try {
       const next = await load(signal);
       signal.throwIfAborted();
@@ -51,19 +57,21 @@ export function section(load, draw, settled = () => false) {
       if (signal.aborted) return;
       if (err.status === undefined) console.error(err); // a bug in the page
       if (data && (err.status === 0 || err.status >= 500)) {
-        put(notice, callout('warn stale', `As of ${clock(loadedAt).slice(0, 8)}`, `Cannot refresh: ${err.message}`));
+        markStale(`Cannot refresh: ${err.message}`);
       } else {
         data = undefined;
         put(notice);
         put(content, failure(err, update));
       }
       if (err.status === 400 || err.status === 403) return;
+    } finally {
+      clearTimeout(overdue);
     }
     wait(Math.max(3000, Date.now() - began)); // a slow server gets time for its real work
   }
   function wait(ms) {
     if (left.aborted) return;
-    timer = setTimeout(() => (document.hidden || (data && settled(data)) ? wait(1000) : update()), ms);
+    timer = setTimeout(() => (document.hidden || (data && !isStale() && settled(data)) ? wait(1000) : update()), ms);
   }
   addEventListener('refresh', update, { signal: left });
   update();

@@ -1,6 +1,7 @@
 // Rates and latencies, computed from the counters of the edges. They are sampled for as long as the portal is open.
 import { get } from './api.js';
 import { sum } from './format.js';
+import { patienceMs } from './poll.js';
 
 export const keptMs = 600_000;
 const intervalMs = 2000;
@@ -8,19 +9,20 @@ const intervalMs = 2000;
 const windowMs = 10_000;
 
 // points holds { at, edges, codes, durations }, oldest first. The last two are the counters of EdgeTraffic, per second.
+// If the request has failed, a point has only its time.
 export const points = [];
 let timer;
 
 export async function sample() {
-  let edges = [];
+  let edges;
   try {
-    ({ edges } = await get('/v1/cluster/callers'));
+    ({ edges } = await get('/v1/cluster/callers', {}, { signal: AbortSignal.timeout(patienceMs) }));
   } catch (err) {
     if (err.status === 401) return; // any other failure leaves a gap in the charts
   }
   const at = Date.now();
   const first = Math.max(0, points.findLastIndex((p) => at - p.at >= windowMs));
-  points.push({ at, edges, ...rates(points.slice(first).flatMap((p) => p.edges), edges) });
+  points.push({ at, edges, ...rates(points.slice(first).flatMap((p) => p.edges ?? []), edges ?? []) });
   while (at - points[0].at > keptMs) points.shift();
   dispatchEvent(new Event('sample'));
   clearTimeout(timer);

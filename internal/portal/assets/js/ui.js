@@ -78,7 +78,7 @@ export function facts(...pairs) {
 }
 
 export function card(title, { actions, flush, id } = {}, ...body) {
-  return h('section', { class: `card${flush ? ' flush' : ''}`, id }, title ? h('header', null, h('h2', null, title), h('div', { class: 'spring' }), actions) : null, h('div', { class: 'body' }, body));
+  return h('section', { class: `card${flush ? ' flush' : ''}`, id }, title ? h('header', null, h('h2', null, title), actions && h('div', { class: 'actions' }, actions)) : null, h('div', { class: 'body' }, body));
 }
 
 export const td = (content, className) => h('td', { class: className }, content);

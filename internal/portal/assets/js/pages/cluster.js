@@ -95,5 +95,5 @@ function callers(res) {
   return card(['Busiest callers', aside('in the last minute; edge.callers in the platform file sets their limits')], { flush: true },
     table('Callers', ['Caller', 'Requests', 'Rejected', 'In flight', 'Budget used', 'Limit', 'Edge'], res.callers.map((c) => h('tr', null,
       td(c.caller, 'mono'), [c.requests, c.rejected, c.in_flight].map((n) => td(num(n), 'num')),
-      td([`${c.budget_used}%`, meter(c.budget_used / 100)], 'num'), td(c.limit ? chip(c.limit) : 'none'), td(c.edge, 'mono muted')))));
+      td([`${c.budget_used}%`, meter(c.budget_used / 100)], 'num'), td(c.limit ? chip(c.limit) : 'none'), td(c.edge, 'mono muted nowrap')))));
 }

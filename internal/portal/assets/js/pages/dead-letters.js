@@ -46,8 +46,10 @@ export function deadLetters(r) {
 
 function actions(list) {
   const open = list.filter((e) => !e.redrive_state);
+  const unfinished = list.filter((e) => !e.redrive_state || e.redrive_state === 'redriving');
   const why = list.length ? null : 'Choose records first.';
-  return [act('Redrive…', 'operator', () => redrive(list), { tone: 'primary', why, icon: icon('retry') }),
+  return [act('Redrive…', 'operator', () => redrive(unfinished),
+    { tone: 'primary', why: why ?? (unfinished.length ? null : 'Already redriven or discarded.'), icon: icon('retry') }),
     act('Discard…', 'operator', () => discard(open), { why: why ?? (open.length ? null : 'A redrive or a discard has already begun.') })];
 }
 

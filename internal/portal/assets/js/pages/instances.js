@@ -1,9 +1,9 @@
 // The application's data: a table for each Concern, and the state and history of one instance.
 import { h, icon } from '../dom.js';
 import { get, segment } from '../api.js';
-import { full, plural } from '../format.js';
+import { full, functionName, plural } from '../format.js';
 import { badge, callout, card, diff, empty, facts, ident, instanceHref, pageHead, shortKey, table, tabs, td, tree, when } from '../ui.js';
-import { filters, href, row, searchBox } from '../list.js';
+import { filters, href, row, searchBox, term } from '../list.js';
 import { portal } from '../session.js';
 import { once, paged, section } from '../poll.js';
 
@@ -11,6 +11,10 @@ export function instances(r) {
   const [concern, key, tab = 'state'] = r.parts;
   return key === undefined ? list(r) : one(concern, key, tab);
 }
+
+// Each key of a map field becomes a column, and users may choose those keys. Beyond maxColumns, a table therefore
+// omits the nested fields.
+const maxColumns = 40;
 
 // scalars returns an instance's scalar fields by path. These are the fields that a list can sort
 // by.
@@ -37,7 +41,10 @@ function list(r) {
     const warning = missingIndex ? callout('warn', 'This list scans most of a large table, and needs an index', h('code', null, missingIndex)) : null;
     if (!found.length) return [warning, empty('instances', filter ? `No ${concern} matches the filter` : `There is no ${concern} yet`)];
     const values = found.map((i) => scalars(i.instance));
-    const paths = [...new Set(values.flatMap(Object.keys))].filter((path) => values.some((v, n) => v[path] !== found[n].key));
+    const fields = [...new Set(values.flatMap(Object.keys))];
+    const keyField = fields.find((path) => values.every((v, n) => v[path] === found[n].key));
+    const all = fields.filter((path) => path !== keyField);
+    const paths = all.length > maxColumns ? all.filter((path) => !path.includes('.')) : all;
     const example = paths.find((path) => values[0][path]);
     if (example) filterBox.lastChild.placeholder = `Filter, such as ${example} = ${JSON.stringify(values[0][example]).replace(/^"(-?\d+)"$/, '$1')}`;
     const rows = found.map(({ key }, n) => row(instanceHref(concern, key), [
@@ -56,7 +63,7 @@ function one(concern, key, tab) {
   const path = `/v1/platform/instances/${segment(concern)}/${segment(key)}`;
   return [
     pageHead([h('span', { class: 'muted' }, concern), h('span', { class: 'mono' }, key)],
-      h('a', { href: href('transactions', { q: `${key} concern:${concern}` }) }, 'Its transactions')),
+      h('a', { href: href('transactions', { q: `${term('key', key)} concern:${concern}` }) }, 'Its transactions')),
     tabs('Instance', [['state', 'State'], ['history', 'History']], tab, (t) => `${instanceHref(concern, key)}/${t}`),
     tab === 'history' ? section((signal) => get(`${path}/history`, { page_size: 200 }, { signal }), history, once) // too expensive to poll
       : section((signal) => get(path, {}, { signal }), state)];
@@ -74,7 +81,7 @@ function state(v) {
       card('Write intent', {}, held ? h('div', null, h('p', { class: 'small' }, badge('prepared'), ' ', h('a', { class: 'mono', href: `#/transactions/${held.txn_id}` }, held.txn_id.slice(-12)), ` since `, when(held.submitted_ms)), diff(value(v.committed), value(held.intent), { labels: ['committed', 'intent'] }))
         : h('p', { class: 'muted' }, 'No transaction has an uncommitted change.'))),
     card('Locks and waiters', { flush: v.holders.length + v.queue.length > 0 }, v.holders.length + v.queue.length ? table('Locks and waiters', ['State', 'Transaction', 'Access', 'Function', 'Attempt', 'Since'],
-      [...v.holders, ...v.queue].map((w) => h('tr', null, h('td', null, badge(w.state)), h('td', null, h('a', { class: 'mono', href: `#/transactions/${w.txn_id}` }, w.txn_id)), h('td', null, w.access || '—'), h('td', null, w.function || '—'), h('td', { class: 'num' }, w.attempt), h('td', { class: 'num muted' }, when(w.submitted_ms)))))
+      [...v.holders, ...v.queue].map((w) => h('tr', null, h('td', null, badge(w.state)), h('td', null, h('a', { class: 'mono', href: `#/transactions/${w.txn_id}` }, w.txn_id)), h('td', null, w.access || '—'), h('td', null, functionName(w.function) || '—'), h('td', { class: 'num' }, w.attempt), h('td', { class: 'num muted' }, when(w.submitted_ms)))))
       : h('p', { class: 'muted' }, 'The instance has no locks or waiters.')),
     card('In the databases', {}, v.databases.length ? v.databases.map((d) => h('div', { class: 'database' },
       h('div', { class: 'step-head' }, icon('storage', 17), h('b', null, d.target), d.error ? badge('query failed', 'warn') : d.differs.length ? badge(Number(d.version) < Number(v.version) ? 'behind' : 'differs', 'warn') : v.source === 'feed' ? badge('equal', 'good') : badge('not checked'), h('span', { class: 'muted small' }, Number(d.version) ? `version ${d.version}` : 'no row')),

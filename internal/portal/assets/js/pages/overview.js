@@ -25,7 +25,9 @@ export function overview() {
   const details = h('div', { class: 'cols' });
   const drawCharts = () => put(charts, trafficCharts(), lagChart());
   addEventListener('sample', drawCharts, { signal: pageSignal() });
-  addLag(); // a gap
+  // The lag was not sampled while another page or tab was shown, so the chart gets a gap.
+  addLag();
+  addEventListener('visibilitychange', () => addLag(), { signal: pageSignal() });
   const load = async (signal) => {
     let status;
     try {
@@ -58,8 +60,9 @@ function problems(status) {
 
 function trafficCharts() {
   const perSecond = (n) => `${figure(n)}/s`;
-  const edges = points.at(-1)?.edges.length;
-  const source = edges === 0 ? 'no edge is reporting; is gossip configured?' : `at ${plural(edges ?? 0, 'edge')}`;
+  const edges = points.at(-1)?.edges;
+  let source = 'waiting for the portal';
+  if (edges) source = edges.length ? `at ${plural(edges.length, 'edge')}` : 'no edge is reporting; is gossip configured?';
   const commonErrors = grpcCodes.map((name, code) => ({ name, value: (p) => p.codes?.[code] })).slice(1)
     .map((line) => ({ ...line, total: sum(points.map((p) => line.value(p) ?? 0)) }))
     .filter((line) => line.total > 0).sort((a, b) => b.total - a.total).slice(0, 2);
@@ -81,10 +84,9 @@ function lagChart() {
 }
 
 function hottest(status) {
-  const all = status.workers.flatMap((w) => w.loads).flatMap((load) => load.hottest);
+  const all = status.workers.flatMap((w) => w.loads).flatMap((load) => load.hottest).sort((a, b) => b.visits_per_second - a.visits_per_second);
   // The pages of an index mean nothing to an operator, so only its hottest one is shown, under the name of the index.
-  const list = all.filter((i) => portal.concerns.includes(i.concern) || i === all.find((other) => other.concern === i.concern))
-    .sort((a, b) => b.visits_per_second - a.visits_per_second).slice(0, 5);
+  const list = all.filter((i) => portal.concerns.includes(i.concern) || i === all.find((other) => other.concern === i.concern)).slice(0, 5);
   const rows = list.map((i) => h('tr', null,
     td(portal.concerns.includes(i.concern) ? instanceLink(i.concern, i.key, { short: true }) : [i.concern, ' ', chip('internal', 'An index, or the state of a job')]),
     td([figure(i.visits_per_second), meter(i.visits_per_second / list[0].visits_per_second)], 'num')));

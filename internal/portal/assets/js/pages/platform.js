@@ -102,6 +102,7 @@ function change(current) {
   const result = h('div');
   const file = h('textarea', { rows: '18', spellcheck: 'false', class: 'mono', 'aria-label': 'Platform file', placeholder: 'name: …\nconcerns:\n  - name: …' });
   const pick = h('input', { type: 'file', 'aria-label': 'Choose a file', accept: '.yaml,.yml,.json', onchange: async () => { if (pick.files[0]) file.value = await pick.files[0].text(); } });
+  for (const input of [file, pick]) input.addEventListener('input', () => put(result)); // Publish must match its preview
   const dry = h('button', {
     type: 'button', class: 'primary', onclick: async () => {
       put(result, loading(2));

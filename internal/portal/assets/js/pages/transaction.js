@@ -5,7 +5,7 @@ import { code, duration, full, functionName, now, plural } from '../format.js';
 import { badge, callout, card, chip, diff, empty, errorCallout, facts, ident, instanceLink, note, pageHead, tree, when } from '../ui.js';
 import { confirm } from '../dialog.js';
 import { act, portal } from '../session.js';
-import { href } from '../list.js';
+import { href, term } from '../list.js';
 import { section } from '../poll.js';
 
 const over = ['committed', 'aborted', 'unknown'];
@@ -30,14 +30,14 @@ export function transaction(id) {
 }
 
 function head(t) {
-  const commands = functionName(t.function) || t.steps[0]?.command || 'Transaction';
+  const name = t.request || functionName(t.function) || t.steps[0]?.command || 'Transaction';
   const took = Number(t.ended_ms) ? duration(t.ended_ms - Math.max(t.submitted_ms, t.not_before_ms)) : '';
   const trace = t.trace_id && portal.trace_url ? h('a', { href: portal.trace_url.replaceAll('{trace_id}', t.trace_id), target: '_blank', rel: 'noreferrer' }, 'Open the trace', icon('external', 13)) : t.trace_id ? ident(t.trace_id, { short: true }) : null;
   return h('div', null,
-    pageHead([badge(t.state), commands], ident(t.txn_id),
+    pageHead([badge(t.state), name], ident(t.txn_id),
       over.includes(t.state) ? null : act('Cancel…', 'operator', () => cancel(t), { tone: 'danger', icon: icon('cross') }),
       t.state === 'stuck' ? act('Try again…', 'operator', () => retry(t), { icon: icon('retry') }) : null),
-    facts(t.request ? ['Request', t.request] : null, t.caller ? ['Caller', h('a', { href: href('transactions', { q: `caller:"${t.caller}"` }) }, t.caller)] : null, ['Submitted', when(t.submitted_ms)], took ? ['Took', took] : over.includes(t.state) ? null : ['Running for', duration(Date.now() - t.submitted_ms)], ['Attempts', String(t.attempts || 0)],
+    facts(t.caller ? ['Caller', h('a', { href: href('transactions', { q: term('caller', t.caller) }) }, t.caller)] : null, ['Submitted', when(t.submitted_ms)], took ? ['Took', took] : null, ['Attempts', String(t.attempts || 0)],
       ['Isolation', t.saga ? 'saga' : 'isolated'], Number(t.not_before_ms) ? ['Not before', full(t.not_before_ms)] : null, !over.includes(t.state) && Number(t.deadline_ms) ? ['Deadline', when(t.deadline_ms)] : null,
       t.idempotency_key ? ['Idempotency key', h('span', { class: 'mono' }, t.idempotency_key)] : null,
       t.original_txn_id ? ['Retry of', h('a', { href: `#/transactions/${t.original_txn_id}`, class: 'mono' }, t.original_txn_id)] : null, trace ? ['Trace', trace] : null));

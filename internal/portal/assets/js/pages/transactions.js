@@ -13,9 +13,10 @@ const states = [['', 'Any state'], ['committed', 'Committed'], ['aborted', 'Abor
 // An age is a number of seconds: a minimum, or a maximum if it is negative.
 const ages = [['', 'Any time'], ['-3600', 'Last hour'], ['-86400', 'Last 24 hours'], ['-604800', 'Last 7 days'],
   ['10', 'Older than 10 s'], ['600', 'Older than 10 min'], ['86400', 'Older than a day']];
-// The search box takes a key, and any of these terms. Only the first two apply to open transactions.
-const terms = { concern: 'NAME', error: 'WORD', caller: 'NAME', request: 'NAME', command: 'NAME', text: 'WORD', slower: 'MS', before: 'DATE' };
-const termPattern = new RegExp(`(?:^|\\s)(${Object.keys(terms).join('|')}):(?:"([^"]*)"|(\\S+))`, 'g');
+// The search box takes a key, and any of these terms. Only the first three apply to open transactions.
+// A value may be in quotes, within which a quote is doubled.
+const terms = { key: 'KEY', concern: 'NAME', error: 'WORD', caller: 'NAME', request: 'NAME', command: 'NAME', text: 'WORD', slower: 'MS', before: 'DATE' };
+const termPattern = new RegExp(`(?:^|\\s)(${Object.keys(terms).join('|')}):(?:"((?:[^"]|"")*)"|(\\S+))`, 'g');
 
 // The API lists the locks and waiting visits of open transactions, and some of their states have other names.
 const waitStates = { running: ['prepared'], waiting: ['waiting', 'restarting'] };
@@ -23,8 +24,9 @@ export const stateOfWait = (state) => Object.keys(waitStates).find((s) => waitSt
 
 export function transactions(r) {
   const { q = '', state = '', age = 0 } = r.query;
-  const { concern, error, ...endedOnly } = Object.fromEntries([...q.matchAll(termPattern)].map((m) => [m[1], m[2] ?? m[3]]));
-  const common = { key: q.replace(termPattern, '').trim(), concern, error, function: r.query.function };
+  const given = Object.fromEntries([...q.matchAll(termPattern)].map((m) => [m[1], m[2]?.replaceAll('""', '"') ?? m[3]]));
+  const { key = q.replace(termPattern, '').trim(), concern, error, ...endedOnly } = given;
+  const common = { key, concern, error, function: r.query.function };
   const isEnded = state === 'committed' || state === 'aborted';
   // Bulk actions must never reach beyond the search, so the open transactions are left out if they cannot honor it.
   const canSearchOpen = age >= 0 && !Object.keys(endedOnly).length;
