@@ -34,6 +34,9 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = E
  cut_number = EXCLUDED.cut_number, diverged = EXCLUDED.diverged
 WHERE p.log_id = $6 AND p.cut_number = $7`
 	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
+	// distrustIndexes makes resetIndexes discard all indexes if the position, which says whether each was active, is lost.
+	distrustIndexes = `UPDATE ` + appliedOffsetTable + ` SET next_offset = 1
+WHERE partition = -1 AND NOT EXISTS (SELECT FROM ` + positionTable + `)`
 
 	// resetAppliedOffsets deletes the offsets of the old log. It keeps the rows with partition -1, which mark a
 	// unique index as backfilled; see markComplete.
@@ -114,7 +117,12 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 // to.CutNumber and to.Diverged, and otherwise it returns sink.ErrStale. If to.Diverged is not empty, no
 // process can use the database until Rebind is called.
 func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
-	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
+	err := t.transact(ctx, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, distrustIndexes); err != nil {
+			return err
+		}
+		return setPosition(ctx, tx, from, to)
+	})
 	if err != nil {
 		return fmt.Errorf("postgres: detach the database from its log: %w", Describe(err))
 	}

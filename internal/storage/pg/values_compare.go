@@ -163,8 +163,8 @@ func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []str
 func resetIndexes(ctx context.Context, tx pgx.Tx, mappings []storage.Mapping) error {
 	var raw []byte
 	var added bool
-	const query = `SELECT frontier, EXISTS (SELECT FROM ` + appliedOffsetTable +
-		` WHERE partition = -1 AND next_offset = 1) FROM ` + positionTable
+	const query = `SELECT (SELECT frontier FROM ` + positionTable + `), EXISTS (SELECT FROM ` + appliedOffsetTable +
+		` WHERE partition = -1 AND next_offset = 1)`
 	if err := tx.QueryRow(ctx, query).Scan(&raw, &added); err != nil {
 		return err
 	}

@@ -107,6 +107,35 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 	}
 }
 
+// Only the position proves that an index was always maintained.
+func TestRebindWithoutPositionDiscardsIndexes(t *testing.T) {
+	k, ctx := storagetest.NewKind(), t.Context()
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
+	target := readyAt(t, cfg)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	rebind := func() {
+		t.Helper()
+		at := positionOf(t, target)
+		must(target.CanRebind(ctx, false))
+		must(target.Detach(ctx, at, at))
+		must(target.Rebind(ctx, at, at.Log, false))
+	}
+	must(storagetest.Write(ctx, target, batch(storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))))
+	must(target.CompleteValues(ctx, positionOf(t, target)))
+	rebind()
+	if got := owner(t, target, "zoe"); got != "a" {
+		t.Errorf("with a position, the owner is %q, want a", got)
+	}
+	execute(t, cfg.DSN, "TRUNCATE "+positionTable)
+	rebind()
+	checkIncomplete(t, target)
+}
+
 // Values of preexisting rows are reserved, even if the table of values is partly filled. A released
 // value is not reserved again, even if its row has not been updated yet.
 func TestUniqueValuesAreBackfilled(t *testing.T) {
