@@ -73,7 +73,7 @@ func (v *WaitView[T]) Read(ctx context.Context, r Reader, concern, key string) (
 }
 
 // WaitsOf returns the live waits of one transaction that the view does not omit. The view only locates their records,
-// which r then reads, so the cost does not depend on the number of other waits.
+// and r then reads from the first to the last of them in each partition.
 //
 // The view catches up from the log shared. Other requests wait meanwhile, so that log must not throttle the caller.
 func (v *WaitView[T]) WaitsOf(ctx context.Context, r Reader, shared Log, id txn.ID) ([]*Wait, error) {
@@ -111,6 +111,10 @@ func (v *WaitView[T]) WaitsOf(ctx context.Context, r Reader, shared Log, id txn.
 	return slices.Collect(maps.Values(t.Waits)), err
 }
 
+// minTurn is how long a view reads even if the request has ended. Otherwise, requests with short deadlines could keep
+// taking the turn without making progress.
+const minTurn = time.Second
+
 // catchUp reads the part of s that the view lacks, and then calls inspect, which may read v.live. The end of s is fixed
 // before the wait for the turn, so that one read can satisfy many waiting requests.
 func (v *WaitView[T]) catchUp(ctx context.Context, r Reader, s Range, inspect func()) error {
@@ -120,11 +124,16 @@ func (v *WaitView[T]) catchUp(ctx context.Context, r Reader, s Range, inspect fu
 	case <-ctx.Done():
 		return txn.Errorf(errcode.Unavailable, "reading the log: %w", ctx.Err())
 	}
+	reading, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	grace := time.AfterFunc(minTurn, func() { context.AfterFunc(ctx, cancel) })
+	defer grace.Stop()
+
 	maps.Copy(s.From, v.next) // Scan skips the partitions for which s has no end
 	for tp, end := range s.Until {
 		if s.From[tp] < end {
 			// Requests that have arrived meanwhile need later records, and would each open a consumer for them.
-			until, err := r.Log.End(ctx, slices.Collect(maps.Keys(s.Until)))
+			until, err := r.Log.End(reading, slices.Collect(maps.Keys(s.Until)))
 			if err != nil {
 				return err
 			}
@@ -132,7 +141,7 @@ func (v *WaitView[T]) catchUp(ctx context.Context, r Reader, s Range, inspect fu
 			break
 		}
 	}
-	err := r.Scan(ctx, s, func(in *record.Record) error {
+	err := r.Scan(reading, s, func(in *record.Record) error {
 		v.decoder.Decode(in, v.apply)
 		v.next[LocationOf(in).TopicPartition] = in.Offset + 1
 		return nil

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
@@ -40,8 +41,12 @@ func TestWaitViewDecodesEachRecordOnce(t *testing.T) {
 	// Without a stamp, the decoder cannot tell that it has seen these records before.
 	l.append(state0, "a", 0, timer)
 	l.append(state1, "b", 0, timer)
-	if _, err := view.Read(first, txnlog.Reader{Log: l}, "", ""); err == nil {
+	began := time.Now()
+	if _, err := view.Read(first, txnlog.Reader{Log: endlessLog{l}}, "", ""); err == nil {
 		t.Error("an interrupted read has succeeded")
+	}
+	if took := time.Since(began); took < time.Second {
+		t.Errorf("the request's timeout has ended the read after %v, before it could help other requests", took)
 	}
 	expect("after a timeout", "", "ab", 0)
 
@@ -55,6 +60,15 @@ func TestWaitViewDecodesEachRecordOnce(t *testing.T) {
 	l.append(state0, order.SnapshotKey, 3, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: 1}}})
 	l.append(state0, "d", 3, timer)
 	expect("after an unread tombstone was deleted", "", "bd", 1)
+}
+
+// endlessLog does not end a read before its context is done.
+type endlessLog struct{ txnlog.Log }
+
+func (l endlessLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	err := l.Log.Read(ctx, from, until, fn)
+	<-ctx.Done()
+	return err
 }
 
 // spiedLog calls before at the start of each read.
