@@ -342,11 +342,11 @@ func (t *tracker) join(sub *subscriber, fresh *window) (w *window, s *state, cur
 		t.load(w)
 	}
 	w.subscribers[sub] = struct{}{}
-	s, current = w.state.Load(), w.current
 	if t.ctx.Err() != nil { // close may have run already
 		t.endWindow(w, context.Cause(t.ctx))
+		return w, w.state.Load(), true // the state with the error; the previous one may lack the last cut
 	}
-	return w, s, current
+	return w, w.state.Load(), w.current
 }
 
 func (t *tracker) leave(w *window, sub *subscriber) {
