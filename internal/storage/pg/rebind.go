@@ -146,7 +146,13 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, d
 
 // CanRebind returns an error if the database would reject the changes of Rebind. It changes nothing.
 func (t *Target) CanRebind(ctx context.Context, discardPending bool) error {
-	if err := t.rehearse(ctx, func(tx pgx.Tx) error { return t.forgetLog(ctx, tx, discardPending) }); err != nil {
+	err := t.rehearse(ctx, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, distrustIndexes); err != nil { // as Detach will
+			return err
+		}
+		return t.forgetLog(ctx, tx, discardPending)
+	})
+	if err != nil {
 		return fmt.Errorf("postgres: the database cannot be bound to a new log: %w", Describe(err))
 	}
 	return nil
