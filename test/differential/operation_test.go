@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/known/timestamppb"
+	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -141,7 +141,11 @@ func fieldValue(fd protoreflect.FieldDescriptor, s string) protoreflect.Value {
 	case protoreflect.BytesKind:
 		return protoreflect.ValueOfBytes([]byte(s))
 	case protoreflect.MessageKind:
-		return protoreflect.ValueOfMessage(timestamppb.New(must(time.Parse(time.RFC3339, s))).ProtoReflect())
+		// The compiled schema has its own descriptor of Timestamp, so a row with the generated type could not be cloned.
+		at, stamp, fields := must(time.Parse(time.RFC3339, s)), dynamicpb.NewMessage(fd.Message()), fd.Message().Fields()
+		stamp.Set(fields.ByName("seconds"), protoreflect.ValueOfInt64(at.Unix()))
+		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(at.Nanosecond()))) //nolint:gosec // it is below 1e9
+		return protoreflect.ValueOfMessage(stamp)
 	}
 	return protoreflect.ValueOfString(s)
 }
