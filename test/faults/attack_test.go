@@ -188,7 +188,11 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 			}
 		}
 	})
-	during(t, *duration, func() {
+	lasting := *duration
+	if users > 1 { // it takes a while to fill the memory
+		lasting *= 5
+	}
+	during(t, lasting, func() {
 		began := time.Now()
 		if err := b.writeRow(ctx); err != nil {
 			t.Errorf("no row has reached the database within %v: %v", rowTimeout, err)

@@ -69,6 +69,8 @@ type callers struct {
 	budgets *budget.Ledger
 	// frames paces WebSockets. It is separate, so that a caller in debt is told so without delay.
 	frames *budget.Ledger
+	// shortOfMemory is the result of watchShortage.
+	shortOfMemory func() bool
 
 	// ranking holds the last result of busiest. Its lock is taken before mu.
 	ranking struct {
@@ -121,7 +123,7 @@ func (r *decayingCounter) add(n int, now time.Time) { r.n, r.at = r.count(now)+f
 
 func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers {
 	c := &callers{
-		now: now, budgets: budget.NewLedger(), frames: budget.NewLedger(),
+		now: now, budgets: budget.NewLedger(), frames: budget.NewLedger(), shortOfMemory: watchShortage(),
 		known: map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{},
 	}
 	c.limit(limits)
@@ -218,28 +220,44 @@ func (c *callers) sweep(now time.Time) {
 // enter takes a permit in p for a caller. It returns an error status if the pool is full or
 // the caller is over its limit.
 func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
+	account := c.budgetOf(who)
+	debt := account.Check()
+	rationed := account != (budget.Account{}) && c.shortOfMemory()
+	own, why := c.tryEnter(p, who, debt != nil, rationed)
+	if why.kind == overBudget {
+		return own, StatusOf(debt)
+	}
+	return own, why.status(p)
+}
+
+// tryEnter is the part of enter that needs the lock. It builds no message: a goroutine that allocates may have to wait
+// for the garbage collector, and a flood would meanwhile pile up behind the lock, with all of its input.
+func (c *callers) tryEnter(p *pool, who account, inDebt, rationed bool) (*caller, refusal) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.now()
 	own := c.of(who, now)
-	if p.taken >= p.max { // first, because an overloaded edge must not spend time on a message
+	if p.taken >= p.max {
 		p.shed++
-		return own, p.full
+		return own, refusal{kind: poolFull}
 	}
-	limited, st := own, own.admissionError(p, now)
-	if err := c.budgetOf(who).Check(); err != nil {
-		st = StatusOf(err)
+	limited, why := own, own.refusal(p, now)
+	switch {
+	case inDebt:
+		why.kind = overBudget
+	case rationed && own.permits[p] >= shortagePermits:
+		why = refusal{kind: overMemory, permits: own.permits[p]}
 	}
-	if st == nil && own.tenant != nil {
-		limited, st = own.tenant, own.tenant.admissionError(p, now)
+	if why.kind == "" && own.tenant != nil {
+		limited, why = own.tenant, own.tenant.refusal(p, now)
 	}
-	if st != nil {
+	if why.kind != "" {
 		c.countRejection(limited, now)
-		return own, st
+		return own, why
 	}
 	own.spend(now)
 	own.take(p)
-	return own, nil
+	return own, refusal{}
 }
 
 // countRejection counts a request that the limit of o has rejected. c.mu must be held.
@@ -318,25 +336,58 @@ func (o *caller) aboveShare(p *pool) bool {
 	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.permits[p] >= max(1, p.max*int(o.limit.GetShare())/100)
 }
 
-// admissionError returns an error status if the caller has too many permits in p or is over its rate.
-func (o *caller) admissionError(p *pool, now time.Time) *status.Status {
-	reject := func(wait time.Duration, kind, format string, args ...any) *status.Status {
-		entry := o.limit.GetCaller()
-		return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": kind},
-			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file",
-			fmt.Sprintf(format, args...), entry))
+// refusal is the reason why a caller gets no permit. The zero value means that it gets one.
+type refusal struct {
+	kind    string
+	limit   *platformv1.CallerLimit
+	permits int
+	wait    time.Duration
+}
+
+// These are the kinds of refusals. Clients see all but the first two.
+const (
+	poolFull    = "full"
+	overMemory  = "memory"
+	overBudget  = "budget"
+	overMaximum = "concurrent"
+	overShare   = "share"
+	overRate    = "rate"
+)
+
+// refusal checks whether the caller has too many permits in p or is over its rate.
+func (o *caller) refusal(p *pool, now time.Time) refusal {
+	switch wait := o.wait(now); {
+	case o.atMaximum(p):
+		return refusal{overMaximum, o.limit, o.permits[p], retryDelay}
+	case o.aboveShare(p):
+		return refusal{overShare, o.limit, o.permits[p], retryDelay}
+	case wait > 0:
+		return refusal{overRate, o.limit, o.permits[p], wait}
 	}
-	if o.atMaximum(p) {
-		return reject(retryDelay, "concurrent", "the caller has %d %s, its maximum", o.permits[p], p.what)
+	return refusal{}
+}
+
+// status describes any refusal but overBudget. It returns nil for the zero value.
+func (r refusal) status(p *pool) *status.Status {
+	var cause string
+	switch r.kind {
+	case "":
+		return nil
+	case poolFull:
+		return p.full
+	case overMemory:
+		return retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
+			"the edge is short of memory, and the caller already has %d %s; nothing was done, try again later", r.permits, p.what))
+	case overMaximum:
+		cause = fmt.Sprintf("the caller has %d %s, its maximum", r.permits, p.what)
+	case overShare:
+		cause = fmt.Sprintf("the edge is nearly full and the caller has reached its share, with %d of %d %s", r.permits, p.max, p.what)
+	case overRate:
+		cause = fmt.Sprintf("the caller sends more than %d requests per second", r.limit.GetRate())
 	}
-	if o.aboveShare(p) {
-		return reject(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s",
-			o.permits[p], p.max, p.what)
-	}
-	if wait := o.wait(now); wait > 0 {
-		return reject(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())
-	}
-	return nil
+	entry := r.limit.GetCaller()
+	return retriableIn(r.wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": r.kind},
+		"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file", cause, entry))
 }
 
 // wait returns the time until the caller's rate allows another request.

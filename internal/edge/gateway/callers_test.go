@@ -60,6 +60,18 @@ func (s *shop) empty(taken []*caller) {
 	}
 }
 
+func TestEndUsersAreRationedWhileMemoryIsShort(t *testing.T) {
+	s := newShop(t, 1000)
+	s.want("user:mallory", 100, 100, "")
+	s.shortOfMemory = func() bool { return true }
+	s.want("user:mallory", 1, 0, errreason.Overloaded)
+	s.want("user:ann", 100, 16, errreason.Overloaded)
+	s.want("visitor:192.0.2.1", 100, 16, errreason.Overloaded)
+	s.want("key:ops", 100, 100, "")
+	s.shortOfMemory = func() bool { return false }
+	s.want("user:ann", 100, 100, "")
+}
+
 func TestShares(t *testing.T) {
 	s := newShop(t, 100, &platformv1.CallerLimit{Caller: new("*"), Share: new(int32(10))},
 		&platformv1.CallerLimit{Caller: new("tenant:*"), Share: new(int32(20))}, &platformv1.CallerLimit{Caller: new("key:ops")})

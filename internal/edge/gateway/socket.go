@@ -40,16 +40,18 @@ type sockets struct {
 
 // enter admits a connection, unless the server is stopping or take denies it a permit in p.
 func (c *sockets) enter(p *pool, who account, take func(*pool, account) (*caller, *status.Status)) (*caller, *status.Status) {
+	own, st := take(p, who) // outside c.mu, or connections would queue for the callers' lock one after the other
+	if st != nil {
+		return nil, st
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
+		c.limit.callers.leave(p, own)
 		return nil, stopping(retryDelay)
 	}
-	own, st := take(p, who)
-	if st == nil {
-		c.open++
-	}
-	return own, st
+	c.open++
+	return own, nil
 }
 
 func (c *sockets) leave(p *pool, own *caller) {
