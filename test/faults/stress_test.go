@@ -180,17 +180,12 @@ func duplicates(t *testing.T) {
 	conns := []grpc.ClientConnInterface{l.edges[0], l.streams[1], l.streams[0], l.edges[1]}
 	var wg sync.WaitGroup
 	var repeats, conflicts atomic.Int64
-	run := make(chan struct{})
-	time.AfterFunc(*duration, func() { close(run) })
+	end := time.Now().Add(*duration)
 	for i := range 8 {
 		wg.Go(func() {
 			rng := source(uint64(200 + i))
-			for {
-				select {
-				case <-run:
-					return
-				default:
-				}
+			// On a busy machine, the takeover alone can outlast the duration.
+			for sent := 0; sent < 10 || time.Now().Before(end); sent++ {
 				o := l.begin(l.choose(rng))
 				pending := l.recorder.Begin(i, recorded(o)...)
 				ctx := metadata.AppendToOutgoingContext(context.Background(), edge.IdempotencyKey, rand.Text())
