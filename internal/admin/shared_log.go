@@ -16,11 +16,11 @@ import (
 
 const (
 	// maxStaffReads and maxEndUserReads limit the concurrent reads of the shared log. Each takes a thread, or a Kafka
-	// consumer that prefetches about 10 MiB outside the Go heap. The limits are separate, so that end users cannot keep
+	// consumer that can hold about 10 MiB outside the Go heap. The limits are separate, so that end users cannot keep
 	// an operator from cancelling a transaction.
-	maxStaffReads, maxEndUserReads = 32, 8
+	maxStaffReads, maxEndUserReads = 32, 4
 	// maxReadsPerUser keeps one end user from holding all the permits of end users.
-	maxReadsPerUser = 2
+	maxReadsPerUser = 1
 	// requestPrice and consumerPrice are what an end user pays for a request to the brokers, and for starting a read.
 	requestPrice, consumerPrice = 500 * time.Microsecond, 5 * time.Millisecond
 )

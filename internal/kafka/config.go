@@ -20,6 +20,9 @@ type Config struct {
 	ClientID string
 	// Security configures TLS and authentication.
 	Security Security
+	// FetchBytes, unless it is 0, makes consumers fetch only that many compressed bytes at once, and read less far ahead.
+	// A larger batch is still returned, by itself. It must be at least 1,000.
+	FetchBytes int
 	// Extra holds librdkafka settings that override all others.
 	Extra map[string]string
 	// SendTimeout limits the wait for a record's acknowledgement, even if the context allows
@@ -145,6 +148,11 @@ func (c Config) consumer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"fetch.max.bytes":            4 << 20, // before decompression, which can multiply it
 		"receive.message.max.bytes":  128 << 20,
 		"enable.partition.eof":       false,
+	}
+	if c.FetchBytes > 0 {
+		m["fetch.max.bytes"] = c.FetchBytes
+		m["message.max.bytes"] = c.FetchBytes // the library refuses a larger value, although a consumer does not use it
+		m["queued.max.messages.kbytes"] = 1 << 10
 	}
 	maps.Copy(m, more)
 	return c.with(m)

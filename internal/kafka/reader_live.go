@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// liveRecords is the number of records at which a batch is passed to the callback.
-	liveRecords = 5000
+	// liveRecords and liveBytes are the sizes at which a batch is passed to the callback.
+	liveRecords, liveBytes = 5000, 1 << 20
 	// manyWait is how long FollowMany collects records before it passes them to the callback.
 	manyWait = 100 * time.Millisecond
 )
@@ -106,10 +106,11 @@ func (g *multiRead) done() bool { return g.left != nil && len(g.left) == 0 }
 // batch waits for a record, and returns it with all others that arrive within the given duration.
 func (g *multiRead) batch(ctx context.Context, gather time.Duration) (batch []record.Record, err error) {
 	wait, deadline := idleWait, time.Time{}
-	for len(batch) < liveRecords && !g.done() {
+	for size := 0; len(batch) < liveRecords && size < liveBytes && !g.done(); {
 		switch e := g.c.poll(ctx, wait).(type) {
 		case *kafka.Message:
 			batch = recordOf(e).SplitTo(batch)
+			size += len(e.Value)
 			g.reached(record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition},
 				int64(e.TopicPartition.Offset)+1)
 			if deadline.IsZero() {

@@ -2,6 +2,7 @@ package kafka_test
 
 import (
 	"context"
+	"crypto/rand"
 	"runtime/pprof"
 	"slices"
 	"strings"
@@ -53,6 +54,32 @@ func TestReadToEnds(t *testing.T) {
 	}
 	if low := must[map[record.TopicPartition]int64](t)(b.admin.LowWatermarks(ctx, []record.TopicPartition{b.tp(0)})); low[b.tp(0)] != 4 {
 		t.Errorf("low watermark %d", low[b.tp(0)])
+	}
+}
+
+// Partition 0 has records that are much larger than a fetch, and partition 1 has records that share one when compressed.
+func TestLiveReadsLargeRecordsInSmallBatches(t *testing.T) {
+	t.Parallel()
+	const records, size = 6, 600_000
+	b, ctx := newFixture(t, 2), within(t, time.Minute)
+	noise := make([]byte, size)
+	_, _ = rand.Read(noise)
+	for range records {
+		b.write(ctx, t, b.record(0, string(noise)), b.record(1, strings.Repeat(" ", size)))
+	}
+	cfg, read := b.cfg, 0
+	cfg.FetchBytes = 16 << 10
+	from := map[record.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}
+	until := map[record.TopicPartition]int64{b.tp(0): records, b.tp(1): records}
+	noError(t, cfg.Live(ctx, from, until, func(batch []record.Record) error {
+		read += len(batch)
+		if len(batch) > 2 {
+			t.Errorf("a batch has %d records of %d bytes, want at most 2", len(batch), size)
+		}
+		return nil
+	}))
+	if read != 2*records {
+		t.Errorf("read %d records, want %d", read, 2*records)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -153,6 +154,10 @@ func (l *Log) Since(ctx context.Context, tps []record.TopicPartition, at time.Ti
 	return offsets, Unavailable(err)
 }
 
+// These limit each fetch of a search. The client decompresses a whole fetch outside the Go heap, and an end user can
+// store data that LZ4 shrinks 250-fold. The second limit is lower, because end users can keep several searches running.
+const searchFetchBytes, endUserFetchBytes = 256 << 10, 16 << 10
+
 // Read implements txnlog.Log.
 func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
 	var callbackErr error
@@ -160,11 +165,19 @@ func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]re
 		callbackErr = fn(batch)
 		return callbackErr
 	}
+	client := l.cfg.Kafka
+	switch {
+	case until == nil: // a follower gets the records as they are written
+	case access.CallerFrom(ctx).EndUser:
+		client.FetchBytes = endUserFetchBytes
+	default:
+		client.FetchBytes = searchFetchBytes
+	}
 	var err error
 	if l.cfg.Batch {
-		err = l.readBatched(ctx, from, until, deliver)
+		err = readBatched(ctx, client, from, until, deliver)
 	} else {
-		err = l.cfg.Kafka.Live(ctx, from, until, deliver)
+		err = client.Live(ctx, from, until, deliver)
 	}
 	if callbackErr != nil {
 		return callbackErr
@@ -172,8 +185,8 @@ func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]re
 	return Unavailable(err)
 }
 
-func (l *Log) readBatched(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
-	reader, err := kafka.NewReader(l.cfg.Kafka)
+func readBatched(ctx context.Context, client kafka.Config, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	reader, err := kafka.NewReader(client)
 	if err != nil {
 		return err
 	}
