@@ -188,16 +188,16 @@ func (s *system) checkRecovered(l *ledger) {
 	if ops := state.OperationsOfLog(); len(ops) == 0 || ops[0].GetAction() != "recover" || ops[0].GetOutcome() == "" {
 		s.t.Errorf("the audit log is %v, want a finished recovery first", ops)
 	}
-	for i := range ledgerPlayers {
+	p := l.resume(s)
+	l.retryFirst(p)
+	l.trade(p)
+	l.check(s, p)
+	for i := range ledgerPlayers { // only now, because the start may have had to backfill the index
 		entries, err := value[[]byte](s, "SELECT entries FROM character_by_player_id WHERE value = $1", fmt.Sprint("owner", i))
 		if n := len(slices.Collect(indextree.Entries(entries))); err != nil || n != 4 {
 			s.t.Errorf("owner%d has %d characters in its list, want 4 (%v)", i, n, err)
 		}
 	}
-	p := l.resume(s)
-	l.retryFirst(p)
-	l.trade(p)
-	l.check(s, p)
 	_, err = audit.Call(s.t.Context(), p.client().CreatePlayer,
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "impostor", Username: "owner0"}})
 	if status.Code(err) != codes.AlreadyExists {
