@@ -6,6 +6,8 @@ import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync/atomic"
+	"time"
 )
 
 // Capacity returns the bytes that the process can use: GOMEMLIMIT if that is set, and otherwise three quarters of the
@@ -29,9 +31,23 @@ func readSize(path, format string, unit uint64) uint64 {
 	return n * unit
 }
 
-// Live returns the bytes of the stacks, and of the objects that survived the last collection.
-func Live() int {
+// gaugeInterval is the time for which a Gauge reuses a measurement.
+const gaugeInterval = 10 * time.Millisecond
+
+// Gauge measures the process's memory cheaply enough to be read for every request. The zero value is ready to use.
+type Gauge struct{ period, live atomic.Int64 }
+
+// Live returns the bytes of the stacks, and of the objects that survived the last collection. It never waits for a
+// concurrent call, but returns the previous measurement instead.
+func (g *Gauge) Live() int {
+	if now := time.Now().UnixNano() / int64(gaugeInterval); g.period.Swap(now) != now {
+		g.live.Store(measureLive())
+	}
+	return int(g.live.Load())
+}
+
+func measureLive() int64 {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	metrics.Read(samples)
-	return int(samples[0].Value.Uint64() + samples[1].Value.Uint64()) //nolint:gosec // it fits in the address space
+	return int64(samples[0].Value.Uint64() + samples[1].Value.Uint64()) //nolint:gosec // it fits in the address space
 }

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -34,6 +35,8 @@ const (
 	sweepInterval = time.Second
 	// rankInterval is how long a ranking of more than fewCallers callers is reused.
 	rankInterval = 5 * time.Second
+	// shortagePermits is the number of permits that an end user gets in each pool while memory is short.
+	shortagePermits = 16
 
 	// kindUser and kindTenant are the kinds of callers that are not kinds of principals.
 	kindUser, kindTenant = budget.User, "tenant"
@@ -69,8 +72,10 @@ type callers struct {
 	budgets *budget.Ledger
 	// frames paces WebSockets. It is separate, so that a caller in debt is told so without delay.
 	frames *budget.Ledger
-	// shortOfMemory is the result of watchShortage.
-	shortOfMemory func() bool
+	// rationAbove is the live memory above which end users get only shortagePermits. The pools have fixed sizes, and
+	// together can hold more. The garbage collector would then take the CPU that is needed to reject further input.
+	rationAbove int
+	memory      heap.Gauge
 
 	// ranking holds the last result of busiest. Its lock is taken before mu.
 	ranking struct {
@@ -123,8 +128,9 @@ func (r *decayingCounter) add(n int, now time.Time) { r.n, r.at = r.count(now)+f
 
 func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers {
 	c := &callers{
-		now: now, budgets: budget.NewLedger(), frames: budget.NewLedger(), shortOfMemory: watchShortage(),
-		known: map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{},
+		now: now, budgets: budget.NewLedger(), frames: budget.NewLedger(),
+		rationAbove: int(min(heap.Capacity(), 1<<40) / 3 * 2), //nolint:gosec // it is below 1<<40
+		known:       map[account]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{},
 	}
 	c.limit(limits)
 	return c
@@ -221,18 +227,14 @@ func (c *callers) sweep(now time.Time) {
 // the caller is over its limit.
 func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 	account := c.budgetOf(who)
-	debt := account.Check()
-	rationed := account != (budget.Account{}) && c.shortOfMemory()
-	own, why := c.tryEnter(p, who, debt != nil, rationed)
-	if why.kind == overBudget {
-		return own, StatusOf(debt)
-	}
+	rationed := account != (budget.Account{}) && c.memory.Live() > c.rationAbove
+	own, why := c.tryEnter(p, who, account.Debt(), rationed)
 	return own, why.status(p)
 }
 
 // tryEnter is the part of enter that needs the lock. It builds no message: a goroutine that allocates may have to wait
 // for the garbage collector, and a flood would meanwhile pile up behind the lock, with all of its input.
-func (c *callers) tryEnter(p *pool, who account, inDebt, rationed bool) (*caller, refusal) {
+func (c *callers) tryEnter(p *pool, who account, debt time.Duration, rationed bool) (*caller, refusal) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.now()
@@ -243,8 +245,8 @@ func (c *callers) tryEnter(p *pool, who account, inDebt, rationed bool) (*caller
 	}
 	limited, why := own, own.refusal(p, now)
 	switch {
-	case inDebt:
-		why.kind = overBudget
+	case debt > 0:
+		why = refusal{kind: overBudget, wait: debt}
 	case rationed && own.permits[p] >= shortagePermits:
 		why = refusal{kind: overMemory, permits: own.permits[p]}
 	}
@@ -367,7 +369,7 @@ func (o *caller) refusal(p *pool, now time.Time) refusal {
 	return refusal{}
 }
 
-// status describes any refusal but overBudget. It returns nil for the zero value.
+// status describes the refusal. It returns nil for the zero value.
 func (r refusal) status(p *pool) *status.Status {
 	var cause string
 	switch r.kind {
@@ -375,6 +377,8 @@ func (r refusal) status(p *pool) *status.Status {
 		return nil
 	case poolFull:
 		return p.full
+	case overBudget:
+		return StatusOf(budget.Exhausted(r.wait))
 	case overMemory:
 		return retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"the edge is short of memory, and the caller already has %d %s; nothing was done, try again later", r.permits, p.what))

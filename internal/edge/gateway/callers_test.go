@@ -63,12 +63,12 @@ func (s *shop) empty(taken []*caller) {
 func TestEndUsersAreRationedWhileMemoryIsShort(t *testing.T) {
 	s := newShop(t, 1000)
 	s.want("user:mallory", 100, 100, "")
-	s.shortOfMemory = func() bool { return true }
+	s.rationAbove = 0
 	s.want("user:mallory", 1, 0, errreason.Overloaded)
 	s.want("user:ann", 100, 16, errreason.Overloaded)
 	s.want("visitor:192.0.2.1", 100, 16, errreason.Overloaded)
 	s.want("key:ops", 100, 100, "")
-	s.shortOfMemory = func() bool { return false }
+	s.rationAbove = 1 << 40
 	s.want("user:ann", 100, 100, "")
 }
 

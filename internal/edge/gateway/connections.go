@@ -43,16 +43,16 @@ type connections struct {
 	proxies proxies
 	logger  *slog.Logger
 	// limit is the memory for all addresses, and price is what an idle connection takes of it.
-	limit, price  int
-	measure, warn rate.Sometimes
-	shed          atomic.Uint64 // connections that were refused or closed
-	turns         semaphore.Keyed[account]
+	limit, price int
+	live         func() int // the memory that the whole process uses
+	warn         rate.Sometimes
+	shed         atomic.Uint64 // connections that were refused or closed
+	turns        semaphore.Keyed[account]
 
 	mu      sync.Mutex
 	by      map[account]int
 	refused map[account]bool
 	used    int // the sum of by
-	live    int // the memory that the whole process was last seen to use
 }
 
 func newConnections(p proxies, logger *slog.Logger) *connections {
@@ -64,16 +64,15 @@ func newConnections(p proxies, logger *slog.Logger) *connections {
 	return &connections{
 		proxies: p, logger: logger, by: map[account]int{}, refused: map[account]bool{}, turns: semaphore.Keyed[account]{Permits: 1},
 		limit: int(limit), price: int(price), //nolint:gosec // both are below 1<<40
-		measure: rate.Sometimes{Interval: 10 * time.Millisecond}, warn: rate.Sometimes{Interval: 10 * time.Second},
+		live: new(heap.Gauge).Live, warn: rate.Sometimes{Interval: 10 * time.Second},
 	}
 }
 
 // share returns what one address may hold: twice as much as is still free. mu must be held.
 func (c *connections) share() int {
-	c.measure.Do(func() { c.live = heap.Live() })
 	// The estimates miss what HTTP/2 buffers, so the real memory counts too. Something else may have filled it, which
 	// must not lock out an office.
-	reallyFree := max(c.limit-c.live, c.limit/64)
+	reallyFree := max(c.limit-c.live(), c.limit/64)
 	return max(2*min(c.limit-c.used, reallyFree), minConnections*c.price)
 }
 

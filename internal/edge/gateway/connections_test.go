@@ -68,7 +68,7 @@ func TestAddressGetsShareOfMemory(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			all := newConnections(proxies{netip.MustParsePrefix("10.1.0.0/16")}, slog.New(slog.DiscardHandler))
 			all.limit, all.price = 288<<20, openBytes
-			all.measure.Do(func() { all.live = c.live }) // the clock stands still
+			all.live = func() int { return c.live }
 			ctx, closeAll := context.WithCancel(t.Context())
 			connect := func(from string, n int, use use) (open int) {
 				for range n {

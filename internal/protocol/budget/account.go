@@ -46,9 +46,12 @@ func (a Account) Charge(cost time.Duration) { a.charge(cost, window) }
 // Used returns the percentage of the budget that is spent. Above 100, the caller is in debt.
 func (a Account) Used() int { return int(100 * a.charge(0, 0) / window) }
 
+// Debt returns the time until the caller is out of debt, or 0.
+func (a Account) Debt() time.Duration { return max(a.charge(0, 0)-window, 0) }
+
 // Check returns the error Exhausted if the caller is in debt.
 func (a Account) Check() error {
-	if wait := a.charge(0, 0) - window; wait > 0 {
+	if wait := a.Debt(); wait > 0 {
 		return Exhausted(wait)
 	}
 	return nil
