@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -212,13 +213,14 @@ func (s *topicAPI) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.Server
 	}
 }
 
-// maxSortedRecords limits the number of records that are buffered for sorting.
-const maxSortedRecords = 50_000
+// maxSortedBytes limits the size of the records that are buffered for sorting.
+const maxSortedBytes = 32 << 20
 
 // inOrder returns a function that buffers records, and one that sends the buffer in time order. A
 // full buffer is flushed automatically.
 func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.WatchedRecord) error, flush func() error) {
 	var list []*adminv1.WatchedRecord
+	size := 0
 	flush = func() error {
 		slices.SortStableFunc(list, func(a, b *adminv1.WatchedRecord) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
 		for _, r := range list {
@@ -226,11 +228,13 @@ func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.Watched
 				return err
 			}
 		}
-		list = list[:0]
+		list, size = nil, 0
 		return nil
 	}
 	return func(r *adminv1.WatchedRecord) error {
-		if list = append(list, r); len(list) < maxSortedRecords {
+		list = append(list, r)
+		size += proto.Size(r)
+		if size < maxSortedBytes {
 			return nil
 		}
 		return flush()

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -20,8 +21,8 @@ type Config struct {
 	ClientID string
 	// Security configures TLS and authentication.
 	Security Security
-	// FetchBytes, unless it is 0, makes consumers fetch only that many compressed bytes at once, and read less far ahead.
-	// A larger batch is still returned, by itself. It must be at least 1,000.
+	// FetchBytes is the number of compressed bytes that a consumer fetches from a broker at once. A larger batch is still
+	// returned, by itself. It must be at least 1,000. The default is 512 KiB.
 	FetchBytes int
 	// Extra holds librdkafka settings that override all others.
 	Extra map[string]string
@@ -132,8 +133,13 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 	return c.with(m)
 }
 
+// defaultFetchBytes is small, because the library decompresses a whole fetch at once, and an end user can store data that
+// LZ4 shrinks 250-fold.
+const defaultFetchBytes = 512 << 10
+
 // consumer returns the librdkafka settings of a consumer.
 func (c Config) consumer(more kafka.ConfigMap) *kafka.ConfigMap {
+	fetchBytes := cmp.Or(c.FetchBytes, defaultFetchBytes)
 	m := kafka.ConfigMap{
 		"isolation.level":            "read_uncommitted",
 		"enable.auto.commit":         false,
@@ -143,16 +149,11 @@ func (c Config) consumer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"fetch.min.bytes":            1,
 		"fetch.error.backoff.ms":     50,
 		"fetch.queue.backoff.ms":     10,
-		"queued.max.messages.kbytes": 8 << 10,
-		"fetch.message.max.bytes":    4 << 20,
-		"fetch.max.bytes":            4 << 20, // before decompression, which can multiply it
+		"queued.max.messages.kbytes": max(16*fetchBytes, 1<<20) >> 10, // after decompression
+		"fetch.max.bytes":            fetchBytes,
+		"message.max.bytes":          fetchBytes, // the library refuses a larger value, but still reads larger messages
 		"receive.message.max.bytes":  128 << 20,
 		"enable.partition.eof":       false,
-	}
-	if c.FetchBytes > 0 {
-		m["fetch.max.bytes"] = c.FetchBytes
-		m["message.max.bytes"] = c.FetchBytes // the library refuses a larger value, although a consumer does not use it
-		m["queued.max.messages.kbytes"] = 1 << 10
 	}
 	maps.Copy(m, more)
 	return c.with(m)

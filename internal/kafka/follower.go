@@ -22,16 +22,18 @@ type Follower struct {
 // reachable.
 func NewFollower(cfg Config) (*Follower, error) {
 	// A newly started partition must wait for the fetch in progress, so keep fetches short. Limit the
-	// bytes fetched per partition, so that a few partitions with a backlog cannot fill the queue and
-	// starve the others.
-	return newFollower(cfg, kafka.ConfigMap{"fetch.wait.max.ms": 100, "fetch.message.max.bytes": 512 << 10})
+	// bytes fetched per partition, so that several partitions with a backlog share a fetch. That does not
+	// make reading fair: a caller that falls behind must stop the partitions that are ahead.
+	return newFollower(cfg, kafka.ConfigMap{"fetch.wait.max.ms": 100, "fetch.message.max.bytes": defaultFetchBytes / 4})
 }
 
 // NewBulkFollower is like NewFollower, but trades latency for CPU time: the brokers collect records for up to the
 // given duration before they respond to a fetch.
 func NewBulkFollower(cfg Config, wait time.Duration) (*Follower, error) {
 	return newFollower(cfg, kafka.ConfigMap{
-		"fetch.wait.max.ms": int(wait.Milliseconds()), "fetch.min.bytes": 512 << 10, "fetch.message.max.bytes": 1 << 20,
+		"fetch.wait.max.ms":       int(wait.Milliseconds()),
+		"fetch.min.bytes":         defaultFetchBytes / 4, // a backlog in a single partition must reach it
+		"fetch.message.max.bytes": defaultFetchBytes / 2,
 	})
 }
 

@@ -3,6 +3,9 @@ package kafka_test
 import (
 	"context"
 	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
 	"runtime/pprof"
 	"slices"
 	"strings"
@@ -80,6 +83,36 @@ func TestLiveReadsLargeRecordsInSmallBatches(t *testing.T) {
 	}))
 	if read != 2*records {
 		t.Errorf("read %d records, want %d", read, 2*records)
+	}
+}
+
+// The backlog has 515 MiB, but only 2 MiB when compressed. The test is not parallel, because it measures the process.
+func TestBacklogOfPaddingIsDecompressedInParts(t *testing.T) {
+	residentMiB := func() int {
+		text, err := os.ReadFile("/proc/self/statm")
+		if err != nil {
+			t.Skip("resident memory can only be measured on Linux")
+		}
+		var virtual, resident int
+		_, err = fmt.Sscan(string(text), &virtual, &resident)
+		noError(t, err)
+		return resident * os.Getpagesize() >> 20
+	}
+	b, ctx := newFixture(t, 1), within(t, 2*time.Minute)
+	padded := b.record(0, strings.Repeat(" ", 900_000))
+	for range 60 {
+		b.write(ctx, t, slices.Repeat([]record.Record{padded}, 10)...)
+	}
+	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
+	defer r.Close()
+	before, growth := residentMiB(), 0
+	_, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error {
+		growth = residentMiB() - before
+		return context.Canceled
+	})
+	t.Logf("the first fetch took %d MiB", growth)
+	if !errors.Is(err, context.Canceled) || growth > 300 {
+		t.Errorf("got %v and %d MiB, want the callback's error and at most 300 MiB", err, growth)
 	}
 }
 

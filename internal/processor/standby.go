@@ -20,8 +20,8 @@ import (
 const (
 	// standbyFetchWait is how long the brokers collect records for one fetch of a standby.
 	standbyFetchWait = 100 * time.Millisecond
-	// standbyBatch is the number of records that a standby applies at a time.
-	standbyBatch = 2000
+	// standbyBatchBytes is the size of the records that a standby collects before it applies them.
+	standbyBatchBytes = 512 << 10
 	// standbyGrace is how long a processor that has become active keeps following the partitions that it was not
 	// assigned. It may receive more slots in a later round of the rebalance.
 	standbyGrace = 10 * time.Second
@@ -233,14 +233,19 @@ func (s *standby) isFull() bool { return s.status().UnflushedBytes > s.p.cfg.Cac
 func (s *standby) read(ctx context.Context, until time.Time) (err error) {
 	var records []record.Record
 	for s.follower != nil && !s.isFull() && ctx.Err() == nil && time.Now().Before(until) {
+		clear(records)
 		records = records[:0]
-		for wait := min(time.Until(until)+time.Millisecond, standbyFetchWait); len(records) < standbyBatch; wait = 0 {
+		size := 0
+		for wait := min(time.Until(until)+time.Millisecond, standbyFetchWait); size < standbyBatchBytes; wait = 0 {
 			n := len(records)
 			if records, err = s.follower.Poll(records, max(wait, 0)); err != nil {
 				return fmt.Errorf("read the state and storage topics: %w", err)
 			}
 			if len(records) == n {
 				break
+			}
+			for _, rec := range records[n:] {
+				size += rec.Size()
 			}
 		}
 		if len(records) > 0 {

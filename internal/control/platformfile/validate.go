@@ -197,7 +197,7 @@ func (k *checker) cutReport(c Config) {
 var reservedSettings = []string{
 	"bootstrap.servers", "acks", "request.required.acks", "enable.idempotence", "transactional.id", "isolation.level",
 	"enable.auto.commit", "auto.commit.enable", "enable.auto.offset.store", "group.id", "group.protocol",
-	"partition.assignment.strategy", "partitioner", "message.max.bytes", "batch.size",
+	"partition.assignment.strategy", "partitioner", "message.max.bytes", "batch.size", "fetch.max.bytes",
 }
 
 func (k *checker) kafka(c Config) {

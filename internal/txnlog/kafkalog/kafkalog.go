@@ -154,8 +154,8 @@ func (l *Log) Since(ctx context.Context, tps []record.TopicPartition, at time.Ti
 	return offsets, Unavailable(err)
 }
 
-// These limit each fetch of a search. The client decompresses a whole fetch outside the Go heap, and an end user can
-// store data that LZ4 shrinks 250-fold. The second limit is lower, because end users can keep several searches running.
+// These limit each fetch of a search, which is decompressed outside the Go heap. They are lower than the default,
+// because many searches can run at once, and end users can keep theirs running.
 const searchFetchBytes, endUserFetchBytes = 256 << 10, 16 << 10
 
 // Read implements txnlog.Log.
