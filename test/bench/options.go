@@ -293,9 +293,13 @@ func parseOptions(args []string) (options, error) {
 			o.Kafka[name] = value
 		}
 	}
-	if o.Characters < hotCharacters || o.Partitions < 2 || o.Workers < 1 || o.Conns < 1 || o.Changes < 2 || o.Takeover < 1 {
-		faults = append(faults, fmt.Errorf("-characters must be at least %d, -partitions and -changes at least 2, "+
-			"and -workers, -pgx-connections and -takeover at least 1", hotCharacters))
+	if o.Characters < hotCharacters || o.Partitions < 1 || o.Workers < 1 || o.Conns < 1 || o.Changes < 2 || o.Takeover < 1 {
+		faults = append(faults, fmt.Errorf("-characters must be at least %d, -changes at least 2, "+
+			"and -partitions, -workers, -pgx-connections and -takeover at least 1", hotCharacters))
+	}
+	singleProcessor := []string{wlService, wlCeiling, wlTPCC, wlExchange, wlReplicated, wlBytes, wlDelayedTrades}
+	if o.Partitions == 1 && slices.ContainsFunc(o.Workloads, func(w string) bool { return !slices.Contains(singleProcessor, w) }) {
+		faults = append(faults, fmt.Errorf("-partitions 1 supports only the workloads %s", strings.Join(singleProcessor, ", ")))
 	}
 	if o.Workers > o.Partitions {
 		faults = append(faults, fmt.Errorf("-workers %d exceeds -partitions %d; each worker needs at least one partition",
