@@ -9,12 +9,12 @@ func TestGarbageIsNotLive(t *testing.T) {
 	const capacity = 256 << 20
 	data := make([]byte, capacity)
 	runtime.GC()
-	if Live() < capacity {
+	if new(Gauge).Live() < capacity {
 		t.Error("live data does not count")
 	}
 	runtime.KeepAlive(data)
 	runtime.GC()
-	if Live() >= capacity {
+	if new(Gauge).Live() >= capacity {
 		t.Error("garbage counts")
 	}
 }
