@@ -366,6 +366,8 @@ func (d *Decoder) state(e *Record, r record.Record) {
 		}
 	case *rkcyv1.StateRecord_IdempotencyBounds:
 		e.What, e.Text = "keys", "bounds of the completed idempotency records"
+	case *rkcyv1.StateRecord_CallCursor:
+		e.What, e.Text = "cursor", "where the scheduled calls begin that may be only in the database"
 	case *rkcyv1.StateRecord_Cancel:
 		e.What, e.TxnId = "cancel", idText(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_Received:

@@ -65,7 +65,7 @@ func TestAcceptedWorkOutlastsOutage(t *testing.T) {
 		"database, with a key":         {unreadable: "alpha", key: "once"},
 		"database, saga":               {unreadable: "alpha", saga: true},
 		"database, saga with effects":  {unreadable: "beta", saga: true},
-		"database, timers are full":    {unreadable: "beta", configure: func(c *Config) { c.waitingBytes = -1 }},
+		"database, timers are full":    {unreadable: "beta", configure: func(c *Config) { c.timerBytes = -1 }},
 		"too many unflushed changes":   {configure: func(c *Config) { c.UnflushedBytes = -1 }},
 		"too many idempotency records": {key: "once", configure: func(c *Config) { c.IdempotencyBytes = -1 }},
 		"too many records, then changes": {key: "once", saga: true, configure: func(c *Config) {
@@ -222,7 +222,7 @@ func TestAcceptedCallOutlastsOutage(t *testing.T) {
 
 func TestRetriesLeaveRoomForTimers(t *testing.T) {
 	x := newTable(t)
-	x.database.unreadable, x.engines["alpha"].engine.env.cfg.waitingBytes = "alpha", 1
+	x.database.unreadable, x.engines["alpha"].engine.env.cfg.timerBytes = "alpha", 1
 	x.submitAs(request{accepted: true}, "alpha/k0 Append")
 	x.rest()
 	later := x.submitAs(request{notBefore: x.now.Add(time.Hour)}, "alpha/k0 Append")

@@ -55,7 +55,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	mayWrite := write || writesElsewhere
 	// Changes and outcome records stay in memory until the database has them. While it lags, only refusing writes
 	// bounds that memory. Reads continue.
-	tooManyChanges := env.cache.PinnedBytes() > env.cfg.UnflushedBytes
+	tooManyChanges := env.hasTooManyChanges()
 	tooManyOutcomes := p.keys.completed.Bytes() > env.outcomeLimit(p)
 	switch {
 	case err != nil: // this program lacks one of the commands
@@ -360,7 +360,13 @@ func (env *environment) shares(p *partition) int64 {
 	return int64(max((env.cfg.MinShares+n-1)/n, 1))
 }
 
-// waitingLimit returns the limit in bytes of a partition's waiters, and separately of its timers.
+// hasTooManyChanges reports whether the changes that the database lacks have reached their limit. Those of scheduled calls
+// get only half of it, because they take memory in addition to the cache.
+func (env *environment) hasTooManyChanges() bool {
+	return env.cache.PinnedBytes() > env.cfg.UnflushedBytes || env.unflushedCallBytes > env.cfg.UnflushedBytes/2
+}
+
+// waitingLimit returns the limit in bytes of a partition's waiters.
 func (env *environment) waitingLimit(p *partition) int64 { return env.cfg.waitingBytes * env.shares(p) }
 
 // outcomeLimit returns the limit in bytes of a partition's outcome and idempotency records.

@@ -86,7 +86,7 @@ func TestWaitingSagasLimitOnlyTheirUser(t *testing.T) {
 		})
 	}
 	first := submit("mallory", false)
-	env.cfg.waitingBytes = (x.part("alpha").timers.Bytes() - 1) * timers.UserShare
+	env.cfg.timerBytes = (x.part("alpha").timers.Bytes() - 1) * timers.UserShare
 	wantSaga(t, submit("mallory", false), errcode.ResourceExhausted, "")
 	postponed, other := submit("mallory", true), submit("ann", false)
 	x.wantPaths(postponed, 0, "alpha/k0")

@@ -264,7 +264,7 @@ func TestExternalCallIsNotMade(t *testing.T) {
 	versioned := x.submitAs(request{saga: true, require: &txn.Precondition{Versions: []uint64{77}}}, "beta/k0 Pay")
 	x.restAll()
 	wantSaga(t, versioned, errcode.FailedPrecondition, "")
-	x.engines["beta"].engine.env.cfg.waitingBytes = -1
+	x.engines["beta"].engine.env.cfg.timerBytes = -1
 	full := x.submitAs(request{saga: true}, "beta/k0 Pay")
 	x.restAll()
 	wantSaga(t, full, errcode.ResourceExhausted, "")

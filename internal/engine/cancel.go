@@ -73,15 +73,8 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		x.scheduleWake(p, s)
 	})
 	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, protocol.ErrCancelled(v)) })
-	for _, t := range p.timers.Of(id) {
-		// If the brokers have lost the visit of a scheduled call, nothing else would end its holder, and the later calls
-		// of its instance would wait forever. A lock may belong to the call's own claim, whose marker then decides.
-		if t.Started() && p.locks.Exclusive(t.Key) == nil {
-			p.timers.Remove(t)
-			x.out.endPending(p, c.GetTxnId())
-			continue
-		}
-		x.follow(p, x.env.cfg.driverOf(t.Visit).Cancel(p.site, t))
+	if found := x.cancelTimers(p, id); !found {
+		p.cancelStored(id)
 	}
 	if m := x.env.current; m != nil && !m.record.Time.IsZero() {
 		// Extend the expiry by the time that the cancel request spent in the log. Accepted work
@@ -93,6 +86,21 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		p.cancels.add(c)
 		x.out.expireCancels(p)
 	}
+}
+
+// cancelTimers cancels the timers of a transaction in p, and reports whether it has any.
+func (x *executor) cancelTimers(p *partition, id txn.ID) (found bool) {
+	all := p.timers.Of(id)
+	for _, t := range all {
+		// If the brokers have lost the visit of a scheduled call, nothing else would end its holder, and the later calls
+		// of its instance would wait forever. A lock may belong to the call's own claim, whose marker then decides.
+		if t.Started() && p.locks.Exclusive(t.Key) == nil {
+			x.out.dropCall(p, t)
+			continue
+		}
+		x.follow(p, x.env.cfg.driverOf(t.Visit).Cancel(p.site, t))
+	}
+	return len(all) > 0
 }
 
 // expireCancels drops expired and excess cancel requests, until the batch is full.

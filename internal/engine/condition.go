@@ -17,6 +17,8 @@ const (
 	ReasonDatabaseBehind = "database_behind"
 	ReasonLockOverdue    = "lock_overdue"
 	ReasonCallBlocked    = "scheduled_call_blocked"
+	ReasonCallsLate      = "scheduled_calls_late"
+	ReasonTimersFilling  = "timers_near_limit"
 	ReasonSequenceGap    = "sequence_gap"
 )
 
@@ -71,7 +73,18 @@ func (e *Engine) Conditions() (out []Condition) {
 					"\"txn show %s\" shows the call, and \"txn cancel\" gives it up", t.ID()),
 			})
 		}
-		if e.env.cache.PinnedBytes() > e.env.cfg.UnflushedBytes && p.instances.Unflushed() > 0 {
+		if c, ok := e.env.lateCalls(p); ok {
+			out = append(out, c)
+		}
+		if limit := e.env.timerLimit(p); p.timers.Bytes() > limit/2 {
+			out = append(out, Condition{
+				Partition: p.tp, Reason: ReasonTimersFilling, Grace: time.Second,
+				Cause: fmt.Sprintf("delayed transactions and waiting sagas take more than half of the partition's %d MiB, "+
+					"at which new ones are rejected", limit>>20),
+				Remedy: "\"txn list\" shows them; replace long waits with scheduled calls, which wait in the database",
+			})
+		}
+		if e.env.hasTooManyChanges() && (p.instances.Unflushed() > 0 || p.timers.UnflushedBytes() > 0) {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
 				Cause: fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database",

@@ -86,6 +86,8 @@ type Config struct {
 	EdgeWaiters int
 	// Paused, if not nil, reports whether a partition of a Concern is paused; see rkcyv1.ReplyTo.Busy.
 	Paused func(concern string, partition int32) bool
+	// KeepCalls keeps all scheduled calls in memory, so that Database.LoadCalls is never called.
+	KeepCalls bool
 	// If StrictReplay is true, a transaction function is suspended and replayed whenever it needs a result, and the
 	// first replay that differs fails the transaction. Tests use it to find functions that are not deterministic.
 	StrictReplay bool
@@ -101,8 +103,10 @@ type Config struct {
 	// Only tests set the remaining fields.
 
 	limits sizeLimits
-	// waitingBytes bounds the waiters of a partition, and separately its timers.
-	waitingBytes int64
+	// waitingBytes bounds the waiters of a partition, and timerBytes its timers.
+	waitingBytes, timerBytes int64
+	// A partition keeps the scheduled calls that are due within callWindowMs in memory, up to callBytes.
+	callWindowMs, callBytes int64
 	// turnMs is the time after which a turn to restart no longer holds other transactions back.
 	turnMs int64
 	// Each of these flags disables a mechanism, so that tests can verify that the simulation
@@ -111,10 +115,14 @@ type Config struct {
 	keyLookupsOff, keyBoundsOff, evictUnflushedKeys  bool
 	progressOff, outcomesOff, relayEpochsOff         bool
 	turnsOff                                         bool
+	callBarrierOff, callChangesOff, callOrderOff     bool
 }
 
 const (
 	defaultWaitingBytes     = 64 << 20
+	defaultTimerBytes       = 32 << 20
+	defaultCallBytes        = 8 << 20
+	defaultCallWindowMs     = 10 * 60_000
 	defaultIdempotencyBytes = 64 << 20
 	defaultStateRecords     = 20_000
 	defaultTurnMs           = 1000
@@ -128,6 +136,9 @@ func (c Config) withDefaults() Config {
 	c.IdempotencyFilterBytes = cmp.Or(c.IdempotencyFilterBytes, defaults.IdempotencyFilterBytes)
 	c.limits.record = cmp.Or(c.limits.record, c.RecordBytes, defaultRecordBytes)
 	c.waitingBytes = cmp.Or(c.waitingBytes, defaultWaitingBytes)
+	c.timerBytes = cmp.Or(c.timerBytes, defaultTimerBytes)
+	c.callBytes = cmp.Or(c.callBytes, defaultCallBytes)
+	c.callWindowMs = cmp.Or(c.callWindowMs, defaultCallWindowMs)
 	c.turnMs = cmp.Or(c.turnMs, defaultTurnMs)
 	c.locksOff = c.locksOff || failpoint.Off(failpoint.Locks)
 	c.cutNumbersOff = c.cutNumbersOff || failpoint.Off(failpoint.CutNumbers)
@@ -157,6 +168,8 @@ type Database interface {
 	Load(concern string, keys []string) Rows
 	// LoadKeys reads the idempotency records of keys that were written within the window.
 	LoadKeys(keys []string, window time.Duration) KeyLookup
+	// LoadCalls reads scheduled calls. It may return fewer than q allows, but none only if there are none.
+	LoadCalls(q protocol.CallQuery) ([]protocol.StoredCall, error)
 }
 
 // Rows is the result of Database.Load. An error rejects the transactions that need the instance, and

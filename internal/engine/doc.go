@@ -58,7 +58,7 @@
 //
 //	cache        instances, unflushed changes and the view for direct reads
 //	locktable    locks, write intents, waiters and turns to restart
-//	timers       visits that wait for a time, an external call or an operator
+//	timers       visits that wait for a time, an external call or an operator; the scheduled calls that are due soon
 //	idempotency  records of idempotency keys
 //	statelog     the state log itself
 //

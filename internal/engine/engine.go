@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -62,6 +63,10 @@ type environment struct {
 	indexes *seam.Indexes
 	// logRouting comes from Input.LogRouting.
 	logRouting bool
+	// callTotals comes from Input.CallTotals.
+	callTotals map[string]protocol.CallTotals
+	// unflushedCallBytes is the sum of timers.Queue.UnflushedBytes, as of the last Tick.
+	unflushedCallBytes int64
 	// current is the message being processed, or nil.
 	current *message
 	// halted is set while the crash tracker waits for a checkpoint. No further work may start; see Engine.Halted.

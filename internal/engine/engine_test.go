@@ -189,8 +189,13 @@ func (x *table) restAll() {
 		x.rest()
 		next := int64(never)
 		for _, c := range simConcerns {
-			if p := x.part(c); p != nil && p.timers.Next() != nil {
+			p := x.part(c)
+			if p != nil && p.timers.Next() != nil {
 				next = min(next, p.timers.Next().DueMs)
+			}
+			if p != nil && p.hasStoredCalls() {
+				x.database.persistEverything()
+				next = min(next, max(p.timers.Cursor().DueMs, p.calls.queryMs, p.calls.pageMs))
 			}
 		}
 		if next == never {

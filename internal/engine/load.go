@@ -13,7 +13,7 @@ const (
 	maxLoads = 4
 )
 
-// Load is one query of the database, for instances of one Concern or for idempotency records. The caller gets it
+// Load is one query of the database, for instances of one Concern, idempotency records or scheduled calls. The caller gets it
 // from Engine.Loads, calls Run on any goroutine, and then passes it to Step. Loads may end in any order.
 type Load struct {
 	// concern is the name of the Concern, or "" if the keys are idempotency keys.
@@ -22,6 +22,9 @@ type Load struct {
 	keys []string
 	// window is the time for which idempotency records are kept.
 	window time.Duration
+
+	// calls, if it is not nil, replaces the fields above.
+	calls *callLoad
 
 	// Run sets one of these results.
 	rows   Rows
@@ -37,9 +40,12 @@ type Load struct {
 
 // Run makes the query.
 func (l *Load) Run(db Database) {
-	if l.concern == "" {
+	switch {
+	case l.calls != nil:
+		l.calls.calls, l.calls.err = db.LoadCalls(l.calls.query)
+	case l.concern == "":
 		l.lookup = db.LoadKeys(l.keys, l.window)
-	} else {
+	default:
 		l.rows = db.Load(l.concern, l.keys)
 	}
 }
@@ -91,6 +97,7 @@ func (e *Engine) Loads() (loads []*Load) {
 		return nil
 	}
 	l := e.loader
+	loads, l.callLoads = l.callLoads, nil
 	for q := l.queues.next(); q != nil; q = l.queues.next() {
 		if load := l.start(q); load != nil {
 			loads = append(loads, load)
@@ -129,6 +136,10 @@ func (l *loader) start(q *loadQueue) *Load {
 func (e *Engine) endLoad(load *Load) {
 	l := e.loader
 	if load.loader != l {
+		return
+	}
+	if load.calls != nil {
+		e.env.endCallLoad(load.calls)
 		return
 	}
 	load.queue.running--

@@ -54,6 +54,8 @@ type loader struct {
 	env     *environment
 	queues  loadQueues
 	filters *keyFilters
+	// callLoads lists the queries for stored calls that have yet to start. A partition has at most one, so they are not queued.
+	callLoads []*Load
 	// fetches is the number of fetches, both queued and running.
 	fetches int
 	// ended lists the instances whose fetches have ended in the batch being built. They are retained until it is

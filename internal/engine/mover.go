@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
@@ -47,7 +48,7 @@ type Move struct {
 type Mover struct {
 	move  Move
 	parts []movedPartition
-	// changes maps each instance key to its last storage record that the primary target has not
+	// changes maps each record.Subject to its last storage record that the primary target has not
 	// applied. The order slice lists those keys in order of first appearance.
 	changes map[string]record.Record
 	order   []string
@@ -110,16 +111,23 @@ func (m *Mover) Change(r record.Record) error {
 	if block := c.GetOutcomes(); block != nil {
 		return m.moveBlock(block, c.GetCutNumber())
 	}
-	if c.GetPending() != nil { // do not move Pending records: only storage workers need them, and those read all generations
+	// A copy keeps the new owner from relying on the database until that has the original. This matters for instances and
+	// scheduled calls. Only storage workers need the other Pending records, and those read all generations.
+	subject, key := record.Subject(c), c.GetKey()
+	if subject == "" {
 		return nil
 	}
-	old, known := m.changes[c.GetKey()]
-	if !known {
-		m.order = append(m.order, c.GetKey())
+	recordKey := []byte(key)
+	if pending := c.GetPending(); pending != nil {
+		key, recordKey = pending.GetKey(), internalKey()
 	}
-	m.changes[c.GetKey()] = record.Record{
+	old, known := m.changes[subject]
+	if !known {
+		m.order = append(m.order, subject)
+	}
+	m.changes[subject] = record.Record{
 		// Do not retain the whole aggregated record.
-		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value),
+		Topic: m.move.To.Storage, Partition: m.partition(key), Key: recordKey, Value: bytes.Clone(r.Value),
 		Headers: append(r.Headers, record.Header{Key: record.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))
@@ -258,6 +266,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 				p.state.p.inbound.restore(k.Received)
 			case *rkcyv1.StateRecord_Deferred: // the state keys are sorted, so the deferred messages keep their order
 				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
+			case *rkcyv1.StateRecord_CallCursor: // see callCursor
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, rec) // the transaction may arrive at any partition
 			default:
@@ -270,6 +279,11 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 	}
 	if proto.Size(bounds) > 0 {
 		if err := everywhere(statelog.KeyIdempotencyBounds, boundsRecord(bounds)); err != nil {
+			return nil, n, err
+		}
+	}
+	if cursor := m.callCursor(waiting); cursor != nil {
+		if err := everywhere(statelog.KeyCallCursor, cursor); err != nil {
 			return nil, n, err
 		}
 	}
@@ -343,6 +357,24 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 		return nil, n, err
 	}
 	return out, n, nil
+}
+
+// callCursor returns the cursor of every new partition, or nil if the Concern has no scheduled calls. It is the earliest of
+// the old ones, because the stored calls of an old partition can belong to any new one.
+func (m *Mover) callCursor(waiting []*rkcyv1.SuspendedVisit) *rkcyv1.StateRecord {
+	first, base := protocol.LastCallOrder(), uint64(0)
+	for _, p := range m.parts {
+		c := p.state.p.state.Get(statelog.KeyCallCursor).GetCallCursor()
+		if cursor := timers.CursorOf(c); cursor.Before(first) {
+			first = cursor
+		}
+		base = max(base, callPosition(c.GetBase(), p.number, 0, m.move.FromPartitions))
+	}
+	hasHolders := slices.ContainsFunc(waiting, func(w *rkcyv1.SuspendedVisit) bool { return protocol.IsHolder(w.GetVisit()) })
+	if first == protocol.LastCallOrder() && !hasHolders {
+		return nil
+	}
+	return timers.CursorRecord(first, base)
 }
 
 // errGap reports that an old partition lacks messages. Only a processor can dead-letter them.

@@ -51,6 +51,7 @@ type partition struct {
 	// deferred lists, in order, the messages that were postponed because a batch was full.
 	deferred []*deferredMessage
 
+	calls       storedCalls
 	checkpoints checkpointState
 	reports     partitionReports
 	suspects    suspectList

@@ -65,28 +65,47 @@ func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.
 // writeCalls applies a committed change to the scheduled calls of its instance. Their Pending records are changes of
 // the transaction that has committed, so they have its id and its cut number.
 func (o *output) writeCalls(p *partition, change *rkcyv1.Change, cutNumber uint64) {
-	emit := func(id []byte, next *rkcyv1.SuspendedVisit) {
-		pending := &rkcyv1.Pending{TxnId: id, Next: next}
-		o.emitInternal(p, &rkcyv1.Change{Pending: pending, CutNumber: cutNumber, TxnId: change.GetTxnId(), Attempt: change.GetAttempt()})
-	}
 	for _, c := range change.GetCalls() {
-		if old := p.timers.Holder(change.GetKey(), c.GetName()); old != nil {
-			id := old.ID()
-			p.timers.Remove(old)
-			emit(id[:], nil)
+		var call *rkcyv1.Transaction
+		if len(c.GetTxn()) > 0 {
+			call = &rkcyv1.Transaction{}
+			if err := codec.Unmarshal(c.GetTxn(), call); err != nil {
+				invariant.Fail(p.tp, "the scheduled call %q of instance %q cannot be decoded: %v", c.GetName(), change.GetKey(), err)
+			}
 		}
-		if len(c.GetTxn()) == 0 {
-			continue
-		}
-		t := &rkcyv1.Transaction{}
-		if err := codec.Unmarshal(c.GetTxn(), t); err != nil {
-			invariant.Fail(p.tp, "the scheduled call %q of instance %q cannot be decoded: %v", c.GetName(), change.GetKey(), err)
-		}
-		t.Scheduled.Position = p.timers.NextPosition(change.GetKey())
-		v := &rkcyv1.Visit{Txn: t, Attempt: 1, Visit: protocol.HolderVisit}
-		emit(t.GetId(), &rkcyv1.SuspendedVisit{Visit: v, DueMs: t.GetNotBeforeMs()})
-		p.timers.Add(&timers.Timer{Sequence: p.nextSequence(), Visit: v, Key: t.GetScheduled().GetKey(), DueMs: t.GetNotBeforeMs()})
+		o.replaceCall(p, call, &rkcyv1.Change{
+			Pending:   &rkcyv1.Pending{Key: change.GetKey(), Name: c.GetName()},
+			CutNumber: cutNumber, TxnId: change.GetTxnId(), Attempt: change.GetAttempt(),
+		})
 	}
+}
+
+// dropCall ends the call of a holder without a transaction.
+func (o *output) dropCall(p *partition, t *timers.Timer) {
+	o.replaceCall(p, nil, &rkcyv1.Change{Pending: &rkcyv1.Pending{Key: t.Key, Name: t.Name()}, CutNumber: o.cutNumber})
+}
+
+// replaceCall gives the name in change.Pending to a call, or to none if that is nil. It completes and emits change.
+func (o *output) replaceCall(p *partition, call *rkcyv1.Transaction, change *rkcyv1.Change) {
+	pending := change.GetPending()
+	var holder *timers.Timer
+	if call != nil {
+		call.Scheduled.Position = callPosition(p.timers.Base(), p.changes, p.tp.Partition, p.concern.Partitions)
+		holder = timers.NewHolder(call, p.nextSequence())
+		pending.TxnId = call.GetId()
+		pending.Next = &rkcyv1.SuspendedVisit{Visit: holder.Visit, DueMs: holder.DueMs}
+	} else if old := p.timers.Holder(pending.GetKey(), pending.GetName()); old != nil {
+		id := old.ID()
+		pending.TxnId = id[:]
+	}
+	o.emitInternal(p, change)
+	p.timers.Replace(pending.GetKey(), pending.GetName(), holder, p.changes)
+}
+
+// callPosition returns Scheduled.position for a call that follows a number of changes in a partition. That number continues
+// across owners, so the call follows all others of its instance, including those that are only in the database.
+func callPosition(base, changes uint64, partition, partitions int32) uint64 {
+	return base + changes*uint64(max(partitions, 1)) + uint64(partition) //nolint:gosec // neither is negative
 }
 
 func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {

@@ -22,7 +22,11 @@ type simCut struct {
 	pending   map[txn.ID]*rkcyv1.SuspendedVisit
 }
 
-func (db *simDatabase) storePending(p *rkcyv1.Pending) {
+func (db *simDatabase) storePending(concern string, p *rkcyv1.Pending) {
+	if p.GetName() != "" {
+		db.calls.Apply(concern, p)
+		return
+	}
 	db.pending[txn.ID(p.GetTxnId())] = p.GetNext()
 	if p.GetNext() == nil {
 		delete(db.pending, txn.ID(p.GetTxnId()))
@@ -72,7 +76,7 @@ func (ch *simChecker) checkPending() (errs []error) {
 			}
 		}
 	}
-	if n := len(ch.sim.database.pending); n > 0 {
+	if n := len(ch.sim.database.pending) + len(ch.sim.database.calls.All()); n > 0 {
 		report("the database has %d pending transactions although all have ended", n)
 	}
 	return errs
@@ -84,6 +88,14 @@ func (x *table) loseLog() {
 	x.database.persistEverything()
 	r := Recovery{Concerns: map[string]*Concern{}, Coordinator: "alpha", ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{}}
 	r.Pending = slices.Collect(maps.Values(x.database.pending))
+	r.Calls = map[string]*rkcyv1.CallCursor{}
+	for _, call := range x.database.calls.All() {
+		concern := call.GetScheduled().GetConcern()
+		if r.Calls[concern] == nil {
+			r.Calls[concern] = &rkcyv1.CallCursor{DueMs: call.GetNotBeforeMs()}
+		}
+		r.Calls[concern].Base = max(r.Calls[concern].GetBase(), call.GetScheduled().GetPosition()+1)
+	}
 	for _, c := range simConcerns {
 		r.Concerns[c] = &Concern{Topics: x.part(c).concern.Topics, Partitions: 1}
 	}
@@ -106,8 +118,9 @@ func (x *table) loseLog() {
 
 func (x *table) wantPending(want int) {
 	x.t.Helper()
-	if len(x.database.pending) != want {
-		x.t.Errorf("the database has %d pending transactions, want %d", len(x.database.pending), want)
+	x.database.persistEverything()
+	if got := len(x.database.pending) + len(x.database.calls.All()); got != want {
+		x.t.Errorf("the database has %d pending transactions, want %d", got, want)
 	}
 }
 

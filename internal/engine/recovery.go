@@ -31,6 +31,8 @@ type Recovery struct {
 	Bounds *rkcyv1.IdempotencyBounds
 	// Pending lists the next visits of the pending transactions in the database.
 	Pending []*rkcyv1.SuspendedVisit
+	// Calls has a cursor for each Concern that has scheduled calls in the database. They stay there until they are due.
+	Calls map[string]*rkcyv1.CallCursor
 }
 
 // Records returns the first records of the state partitions, in order. Each pending transaction
@@ -48,6 +50,15 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	coordinator := r.Concerns[r.Coordinator]
 	for i := range coordinator.Partitions {
 		get(coordinator, i).state.Set(statelog.KeyIdempotencyBounds, boundsRecord(r.Bounds))
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Calls)) {
+		c := r.Concerns[name]
+		if c == nil {
+			return nil, fmt.Errorf("the database has scheduled calls of %s, but the platform has no such Concern", name)
+		}
+		for i := range c.Partitions {
+			get(c, i).state.Set(statelog.KeyCallCursor, timers.CursorRecord(timers.CursorOf(r.Calls[name]), r.Calls[name].GetBase()))
+		}
 	}
 	// begin restores the running idempotency record of a transaction, and returns its coordinator partition.
 	begin := func(rec *rkcyv1.IdempotencyRecord) *partition {

@@ -139,6 +139,9 @@ func (r *Restorer) AddState(rec record.Record) error {
 		}
 	}
 	r.state.Apply(key, rec.Sequence, record)
+	if protocol.IsHolder(record.GetSuspendedVisit().GetVisit()) { // a standby needs no more memory for it than its owner
+		r.p.state.Pack(key)
+	}
 	return nil
 }
 
@@ -155,7 +158,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received,
-		*rkcyv1.StateRecord_Snapshot:
+		*rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_CallCursor:
 	case *rkcyv1.StateRecord_Deferred:
 	default:
 		err = errors.New("unknown kind of state record")
@@ -177,7 +180,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		r.p.keys.completed.Restore(rec.Sequence, block)
 		return nil
 	}
-	if c.GetPending() != nil { // only storage workers need Pending records
+	if c.GetPending() != nil { // the state log has the rest; see storedCalls.barrier
 		return nil
 	}
 	r.p.instances.Restore(c.GetKey(), c.GetAfter(), rec.Sequence)
@@ -189,6 +192,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 func (r *Restorer) finish(e *Engine, next int64) {
 	p := r.p
 	p.next, p.offset = next, next-1
+	p.calls.barrier, p.calls.nextBarrier = p.changes, p.changes
 	r.state.Finish()
 	e.add(p)
 	var visits []*rkcyv1.SuspendedVisit
@@ -199,7 +203,13 @@ func (r *Restorer) finish(e *Engine, next int64) {
 		case *rkcyv1.StateRecord_Lock:
 			p.locks.Restore(k.Lock, e.env.cfg.sizeOfLock)
 		case *rkcyv1.StateRecord_SuspendedVisit:
+			if protocol.IsHolder(k.SuspendedVisit.GetVisit()) { // their order does not matter, so only one is decoded at a time
+				e.executor.restoreVisit(p, key, k.SuspendedVisit)
+				continue
+			}
 			visits, stateKeys[k.SuspendedVisit] = append(visits, k.SuspendedVisit), key
+		case *rkcyv1.StateRecord_CallCursor:
+			p.timers.RestoreCursor(k.CallCursor)
 		case *rkcyv1.StateRecord_IdempotencyRecord:
 			p.keys.running.Restore(k.IdempotencyRecord)
 		case *rkcyv1.StateRecord_Cancel:
@@ -239,7 +249,7 @@ func (x *executor) restoreVisit(p *partition, stateKey string, s *rkcyv1.Suspend
 			Call: s.GetCall(), Inherited: s.GetCall() != nil, Err: err,
 		}
 		x.env.cfg.driverOf(t.Visit).Classify(t, true)
-		p.timers.Restore(t)
+		p.timers.Restore(t, p.changes)
 		return
 	}
 	// Try to wake the waiter now. The previous owner may have released the lock in a batch that had

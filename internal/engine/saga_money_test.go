@@ -293,7 +293,7 @@ func TestFullTimersDoNotHoldUpStartedSaga(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
-			x.engines["beta"].engine.env.cfg.waitingBytes = 1
+			x.engines["beta"].engine.env.cfg.timerBytes = 1
 			x.submitAs(request{notBefore: x.now.Add(week)}, "beta/k0 Append")
 			s := x.submitSaga(request{}, func(s txn.Saga, call func(string) txn.Future[*list]) error {
 				call("alpha/k0 Append")
@@ -311,7 +311,7 @@ func TestFullTimersDoNotHoldUpStartedSaga(t *testing.T) {
 // Sagas that have begun may exceed the limit for timers, so new ones must be rejected before their first effect.
 func TestWaitingSagasAreBounded(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
+	x.engines["alpha"].engine.env.cfg.timerBytes = 1
 	submit := func() *simTxn {
 		defer x.rest()
 		return x.submitSaga(request{}, func(s txn.Saga, call func(string) txn.Future[*list]) error {

@@ -516,7 +516,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 // A saga that has had effects is not shed, however many visits are waiting.
 func TestStartedSagaIsNotShed(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
+	x.engines["alpha"].engine.env.cfg.timerBytes = 1
 	front := x.send(time.Hour, "alpha/k0 Append", "alpha/k1 Append <0", "beta/k0 Append <1")
 	x.work("alpha")
 	waits := x.send(time.Hour, "alpha/k0 Append")

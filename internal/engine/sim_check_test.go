@@ -467,6 +467,9 @@ func TestSimulationFinds(t *testing.T) {
 		"forgotten calls of previous owners":  func(s *sim) { s.bugs.forgetful = true },
 		"snapshots without a mark":            func(s *sim) { s.edge.plain, s.bugs.snapshotMarkOff = true, true },
 		"accepted work that fails":            func(s *sim) { s.bugs.acceptedOff = true },
+		"calls loaded right after a takeover": func(s *sim) { s.runScheduled(); s.bugs.callBarrierOff = true },
+		"calls loaded from outdated rows":     func(s *sim) { s.runScheduled(); s.bugs.callChangesOff = true },
+		"calls that overtake stored ones":     func(s *sim) { s.runScheduled(); s.bugs.callOrderOff = true },
 		"commits that are too large":          func(s *sim) { s.shrink(); s.sizes.off = true },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -143,7 +143,8 @@ func (s *sim) skipIdleTime() {
 	next := int64(never)
 	for _, w := range s.cluster.workers {
 		for _, p := range w.engine.env.sorted {
-			if t := p.timers.Next(); t != nil && t.Visit == nil { // a holder
+			next = min(next, p.timers.Cursor().DueMs)
+			if t := p.timers.Next(); t != nil && t.IsHolder() {
 				next = min(next, t.DueMs)
 			}
 			for t := range p.timers.All() {

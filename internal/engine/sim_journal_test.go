@@ -514,7 +514,8 @@ func (cl *simCluster) readState(r *Restorer) {
 // sequence numbers and idempotency bounds.
 func liveState(p *partition) (n int) {
 	for _, key := range p.state.Keys() {
-		if key[0] != statelog.KindReceived && key != statelog.KeyIdempotencyBounds {
+		onlyBase := key == statelog.KeyCallCursor && !p.hasStoredCalls()
+		if key[0] != statelog.KindReceived && key != statelog.KeyIdempotencyBounds && !onlyBase {
 			n++
 		}
 	}

@@ -1,12 +1,15 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -56,6 +59,9 @@ func advanceReads[T any](reads []*simRead[T], calm bool, read, end func(T)) []*s
 // testDatabase is a Database with the rows in a map, by "concern/key".
 type testDatabase struct {
 	rows map[string]*rkcyv1.Instance
+	// calls is needed only if calls are evicted. If pageCalls is not 0, a query returns at most that many.
+	calls     *memstore.Calls
+	pageCalls int
 	// If down is true, all loads fail. Otherwise only those of the unreadable Concern do.
 	down       bool
 	unreadable string
@@ -81,6 +87,17 @@ func (d testDatabase) LoadKeys(keys []string, _ time.Duration) KeyLookup {
 		return KeyLookup{}
 	}
 	return d.lookUp(keys)
+}
+
+func (d testDatabase) LoadCalls(q protocol.CallQuery) ([]protocol.StoredCall, error) {
+	if d.down || q.Concern == d.unreadable {
+		return nil, errDatabaseDown()
+	}
+	if d.calls == nil {
+		return nil, nil
+	}
+	q.Limit = cmp.Or(d.pageCalls, q.Limit)
+	return d.calls.Load(q)
 }
 
 // beginLoaded does what Step does before it processes its input, with a database that responds at once.
@@ -126,6 +143,10 @@ func (cl *simCluster) read(w *simWorker, inputs []*message, calm bool) {
 	cl.evictKeys(e)
 	db := testDatabase{rows: s.database.rows, down: !calm && s.rng.IntN(50) == 0, unreadable: s.database.unreadable}
 	db.lookUp = func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }
+	db.calls = &s.database.calls
+	if s.scheduled != nil && !calm {
+		db.pageCalls = s.rng.IntN(6)
+	}
 	e.prefetch(inputs)
 	if !calm && !s.database.fast {
 		cl.readDirectly(w)
@@ -136,6 +157,7 @@ func (cl *simCluster) read(w *simWorker, inputs []*message, calm bool) {
 		}
 		w.reads.loads = advanceReads(w.reads.loads, calm, func(load *Load) { load.Run(db) }, func(load *Load) {
 			cl.forEachRetained(load, func(f *fetch) { f.part.instances.Retain(f.key) })
+			s.scheduled.countLoad(load)
 			e.endLoad(load)
 		})
 		again = calm && e.loader.queues.size > 0

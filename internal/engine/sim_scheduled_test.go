@@ -43,17 +43,24 @@ type simScheduled struct {
 	cancelled map[string]bool
 	// waiting lists the calls that have not ended, in the order of their commits.
 	waiting []*rkcyv1.Transaction
+	// called maps the id of every call to its name.
+	called map[txn.ID]simCallName
 	// seen counts the kinds of events, to show that the runs exercise them.
 	seen map[string]int
 }
+
+type simCallName struct{ concern, key, name string }
 
 // runScheduled replaces the Concerns and the workload.
 func (s *sim) runScheduled() {
 	s.scheduled = &simScheduled{
 		sim: s, current: map[string]string{}, planned: map[string]uint64{}, noted: map[string]uint64{},
-		cancelled: map[string]bool{}, seen: map[string]int{},
+		cancelled: map[string]bool{}, called: map[txn.ID]simCallName{}, seen: map[string]int{},
 	}
 	s.concerns, s.edge.keys, s.env.steadiness = nil, 2*s.edge.keys, s.rng.IntN(4)
+	// Most runs evict nearly every call that the database has, because it is too distant or because memory is full.
+	s.database.callWindowMs = [...]int64{1, 100, 600, 0}[s.rng.IntN(4)]
+	s.database.callBytes = [...]int64{1500, 6000, 0}[s.rng.IntN(3)]
 	var err error
 	s.functions, err = function.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall),
 		txn.NewSaga(noteName, noteCall), txn.NewFunction(idleName, func(_ txn.Tx, in *list) (*list, error) { return in, nil }))
@@ -93,11 +100,18 @@ func scheduleToken(tx txn.Tx, key, token string) {
 		call = itemStep("alpha", "Set", item{key: key, group: token})
 	}
 	delay := time.Duration(draw(token, "delay", 8)) * 50 * time.Millisecond
+	if draw(token, "distant", 2) == 0 { // the database gets it in time
+		delay *= 10
+	}
 	txn.Call(tx, txn.ScheduleCall(scopeOf(key), key, "call", call.At(tx.Now().Add(delay))))
 	if draw(token, "idle", 2) == 0 { // it needs no other instance, so it would overtake the call if it could
 		idle := txn.Invoke[*list](txn.Function{Name: idleName}, item{key: key, group: token + "/idle"}.list())
 		later := time.Duration(draw(token, "later", 3)) * time.Millisecond
 		txn.Call(tx, txn.ScheduleCall(scopeOf(key), key, "", idle.At(tx.Now().Add(delay+later))))
+	}
+	if draw(token, "plain", 2) == 0 { // nothing replaces it, and it often has the same time as other calls of the instance
+		idle := txn.Invoke[*list](txn.Function{Name: idleName}, item{key: key, group: token + "/plain"}.list())
+		txn.Call(tx, txn.ScheduleCall(scopeOf(key), key, "", idle.At(tx.Now().Add(delay).Truncate(time.Second).Add(time.Second))))
 	}
 	if isSagaToken(token) {
 		note := txn.Invoke[*list](txn.Function{Name: noteName, Saga: true}, item{key: key, group: token}.list())
@@ -151,7 +165,7 @@ func (w *simScheduled) callOf(t *rkcyv1.Transaction) (key, token string, isNote 
 
 // remember checks and records a committed change.
 func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
-	w.checkOrder(c)
+	w.checkOrder(concern, c)
 	if t := c.GetPending().GetNext().GetVisit().GetTxn(); t.GetScheduled() != nil && !t.GetScheduled().GetSaga() {
 		w.holders = append(w.holders, c.GetPending())
 	}
@@ -184,14 +198,27 @@ func (w *simScheduled) remember(concern string, c *rkcyv1.Change) {
 	}
 }
 
-// checkOrder fails if c is the claim of a call that has overtaken another call of its instance. A call that was
+// checkOrder fails if c is the claim of a call that has ended, or has overtaken another call of its instance. A call that was
 // scheduled later may have come after the start, so it is not compared.
-func (w *simScheduled) checkOrder(c *rkcyv1.Change) {
-	if t := c.GetPending().GetNext().GetVisit().GetTxn(); t.GetScheduled() != nil {
-		w.waiting = append(w.waiting, t)
+func (w *simScheduled) checkOrder(concern string, c *rkcyv1.Change) {
+	pending := c.GetPending()
+	if pending.GetName() == "" {
 		return
 	}
-	at := slices.IndexFunc(w.waiting, func(t *rkcyv1.Transaction) bool { return bytes.Equal(t.GetId(), c.GetPending().GetTxnId()) })
+	if t := pending.GetNext().GetVisit().GetTxn(); t != nil {
+		defer func() { w.waiting = append(w.waiting, t) }()
+	}
+	at := slices.IndexFunc(w.waiting, func(t *rkcyv1.Transaction) bool {
+		s := t.GetScheduled()
+		return s.GetConcern() == concern && s.GetKey() == pending.GetKey() && s.GetName() == pending.GetName()
+	})
+	isWaiting := at >= 0 && bytes.Equal(w.waiting[at].GetId(), c.GetTxnId())
+	if id, _ := protocol.IDFromBytes(c.GetTxnId()); w.called[id] == (simCallName{concern, pending.GetKey(), pending.GetName()}) && !isWaiting {
+		w.sim.fail("the call %v has run after it had ended", id)
+	}
+	if t := pending.GetNext().GetVisit().GetTxn(); t != nil {
+		w.called[txn.ID(t.GetId())] = simCallName{concern, pending.GetKey(), pending.GetName()}
+	}
 	if at < 0 {
 		return
 	}
@@ -212,12 +239,27 @@ func (w *simScheduled) checkOrder(c *rkcyv1.Change) {
 	}
 }
 
+// countLoad counts a query for stored calls. w may be nil.
+func (w *simScheduled) countLoad(load *Load) {
+	switch l := load.calls; {
+	case w == nil, l == nil, len(l.calls) == 0:
+	case l.query.KeysOnly:
+		w.seen["filter"]++
+	case l.query.ID != txn.ID{}:
+		w.seen["loaded by id"]++
+	case len(l.parts) > 1:
+		w.seen["shared page"]++
+	default:
+		w.seen["page"]++
+	}
+}
+
 // cancelByID cancels a recent call, as an operator would.
 func (w *simScheduled) cancelByID() {
 	if len(w.holders) == 0 {
 		return
 	}
-	h := w.holders[max(0, len(w.holders)-1-w.sim.rng.IntN(3))]
+	h := w.holders[max(0, len(w.holders)-1-w.sim.rng.IntN(3)*w.sim.rng.IntN(8))]
 	_, token, _ := w.callOf(h.GetNext().GetVisit().GetTxn())
 	w.cancelled[token] = true
 	w.sim.edge.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
@@ -231,8 +273,11 @@ func (w *simScheduled) checkCut(cut uint64) {
 		return
 	}
 	calls, notes := map[string]string{}, map[string]int{}
+	pending := w.sim.database.calls.All()
 	for _, next := range w.sim.database.pending {
-		t := next.GetVisit().GetTxn()
+		pending = append(pending, next.GetVisit().GetTxn())
+	}
+	for _, t := range pending {
 		switch key, token, isNote := w.callOf(t); {
 		case t.GetCall().GetFunction() == planName, t.GetCall().GetFunction() == idleName:
 		case isNote:
@@ -285,6 +330,9 @@ func (w *simScheduled) check() error {
 			}
 		}
 	}
+	for _, t := range w.waiting {
+		errs = append(errs, fmt.Errorf("the call %v has never ended", t))
+	}
 	for _, token := range w.current {
 		if token != "" && letters[token] == 0 && !w.cancelled[token] {
 			errs = append(errs, fmt.Errorf("the call %s has neither run nor failed", token))
@@ -314,11 +362,13 @@ func TestSimulationScheduledCalls(t *testing.T) {
 		s, err := runSeed(t, seed, func(s *sim) {
 			s.verbose = *simSeed != 0
 			s.runScheduled()
-			switch seed % 3 {
+			switch seed % 4 {
 			case 1:
 				s.move()
 			case 2:
 				s.longRun(true)
+			case 3:
+				s.cluster.standbys.on = true
 			}
 		})
 		if err != nil {
@@ -329,7 +379,10 @@ func TestSimulationScheduledCalls(t *testing.T) {
 		}
 	}
 	t.Logf("%d seeds: %v", last-first+1, seen)
-	for _, kind := range []string{"ran", "cancelled or replaced", "saga", "dead letter", "in a cut", "ahead of a due call"} {
+	for _, kind := range []string{
+		"ran", "cancelled or replaced", "saga", "dead letter", "in a cut", "ahead of a due call",
+		"page", "shared page", "filter", "loaded by id",
+	} {
 		if seen[kind] == 0 && *simSeed == 0 {
 			t.Errorf("the runs had no event of kind %q", kind)
 		}

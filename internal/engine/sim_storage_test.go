@@ -256,13 +256,13 @@ func (db *simDatabase) store(tp record.TopicPartition, c *rkcyv1.Change) {
 		db.storeKeys(tp, c)
 		return
 	}
+	concern, _, _ := strings.Cut(strings.TrimPrefix(tp.Topic, "storage."), ".")
 	if p := c.GetPending(); p != nil {
-		if !db.sim.table { // see simChecker.remember
-			db.storePending(p)
+		if !db.sim.table || p.GetName() != "" { // see simChecker.remember
+			db.storePending(concern, p)
 		}
 		return
 	}
-	concern, _, _ := strings.Cut(strings.TrimPrefix(tp.Topic, "storage."), ".")
 	db.rows[concern+"/"+c.GetKey()] = c.GetAfter()
 }
 

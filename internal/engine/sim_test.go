@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/saga"
+	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -221,6 +222,9 @@ type simDatabase struct {
 	rows    map[string]*rkcyv1.Instance
 	applied map[record.TopicPartition]record.AppliedOffset
 	pending map[txn.ID]*rkcyv1.SuspendedVisit
+	calls   memstore.Calls
+	// callWindowMs and callBytes are the fields of Config.
+	callWindowMs, callBytes int64
 	// unreadable is a Concern whose instances cannot be loaded.
 	unreadable string
 	// If held is true, no load starts or ends.
@@ -275,6 +279,9 @@ type simBugs struct {
 	tableScansOff bool
 	// bidsOff makes every bid for an epoch win.
 	bidsOff bool
+	// These weaken stored calls: a new owner loads at once, a row overrides the changes in memory, or a call in memory
+	// ignores the stored ones of its instance.
+	callBarrierOff, callChangesOff, callOrderOff bool
 	// lateBids makes a bid refer to the end of the journal, past the undelivered batches.
 	lateBids bool
 }
@@ -520,6 +527,8 @@ func (cl *simCluster) newEngine() *Engine {
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8,
 		keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, turnMs: cl.turnMs(),
+		callWindowMs: cl.sim.database.callWindowMs, callBytes: cl.sim.database.callBytes,
+		callBarrierOff: cl.sim.bugs.callBarrierOff, callChangesOff: cl.sim.bugs.callChangesOff, callOrderOff: cl.sim.bugs.callOrderOff,
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	if cl.sim.relays.on {                                                           // engines need not agree on what is hot
@@ -578,8 +587,9 @@ func (ch *simChecker) remember(r record.Record) {
 	ch.sim.unmarshal(r.Value, c)
 	ch.checkCutNumber(c)
 	ch.sim.brokers.loss.checkChange(ch.sim, c)
-	if p := c.GetPending(); p != nil && ch.sim.table { // without cuts, only the order of commits shows which record is the last
-		ch.sim.database.storePending(p)
+	// Without cuts, only the order of commits shows which record of a transaction is the last.
+	if p := c.GetPending(); p != nil && p.GetName() == "" && ch.sim.table {
+		ch.sim.database.storePending(concern, p)
 	}
 	if ch.sim.scheduled != nil {
 		ch.sim.scheduled.remember(concern, c)
@@ -800,7 +810,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		cl.recordAttempts(e)
 		if db := cl.sim.database; cl.sim.table && !db.held && !db.late {
 			lookUp := func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }
-			for e.runLoads(testDatabase{rows: db.rows, unreadable: db.unreadable, lookUp: lookUp}) {
+			for e.runLoads(testDatabase{rows: db.rows, calls: &db.calls, unreadable: db.unreadable, lookUp: lookUp}) {
 				e.executor.drain()
 				cl.recordAttempts(e)
 			}
@@ -836,7 +846,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	if b.IsEmpty() && len(b.StateRecords) == 0 && b.Report == nil {
 		e.commit()
 		cl.sim.edge.acknowledge(b)
-		return e.loader.fetches > 0 && !cl.sim.database.held
+		return (e.loader.fetches > 0 || len(e.loader.callLoads) > 0) && !cl.sim.database.held
 	}
 	w.flight = b
 	if calm || cl.sim.rng.IntN(2) == 0 {
@@ -884,6 +894,9 @@ func (s *sim) run(events int) {
 		}
 		if s.clock%7 == 0 {
 			s.cluster.catchUp(s.cluster.workers[s.clock/7%len(s.cluster.workers)])
+		}
+		if s.scheduled != nil && s.database.callWindowMs != 0 && s.clock%4 == 0 { // only then are calls evicted
+			s.database.persist(false)
 		}
 		s.cluster.follow()
 		s.cluster.stray(false)
@@ -937,7 +950,7 @@ func (s *sim) rest() {
 			s.cluster.adopt(w, true)
 			busy = s.cluster.batch(w, true) || busy
 			for _, p := range w.engine.env.sorted {
-				busy = busy || p.timers.Next() != nil
+				busy = busy || p.timers.Next() != nil || p.hasStoredCalls()
 			}
 		}
 		busy = busy || len(s.cluster.lateReports) > 0

@@ -22,7 +22,7 @@ type site struct {
 func (s *site) Env() driver.Env {
 	cfg := &s.env.cfg
 	return driver.Env{
-		NowMs: s.env.nowMs, RecordBytes: cfg.limits.record, TimerBytes: s.env.waitingLimit(s.p),
+		NowMs: s.env.nowMs, RecordBytes: cfg.limits.record, TimerBytes: s.env.timerLimit(s.p),
 		Strict: cfg.StrictReplay, Config: s.env.configSet, Router: cfg.Router, Logger: cfg.Logger,
 	}
 }
@@ -64,7 +64,7 @@ func (s *site) ScheduledID(key, name string) (id txn.ID, found bool) {
 }
 
 func (s *site) CheckRoom(t *rkcyv1.Transaction) *txn.Error {
-	return s.p.timers.CheckRoom(t, s.env.waitingLimit(s.p))
+	return s.p.timers.CheckQuota(t, s.env.callTotals[s.p.concern.Name()].OverQuota)
 }
 
 func (s *site) Suspend(t *timers.Timer) { s.out.suspend(s.p, t) }

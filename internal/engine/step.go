@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -40,6 +41,8 @@ type Input struct {
 	// can insert. The value is not empty, and changes whenever rows may have been inserted nevertheless. Only these
 	// Concerns get filters of their existing keys.
 	Stamps map[string]string
+	// CallTotals, if not nil, replaces the previous map. It summarizes the database's scheduled calls by Concern.
+	CallTotals map[string]protocol.CallTotals
 
 	// CutLog is the worker's knowledge of the cut topic. If it is not nil, the batch being built may end with
 	// a cut report, which announces the cut numbers that the worker has closed. The caller limits the rate of
@@ -103,6 +106,9 @@ func (e *Engine) syncDatabase(in *Input) {
 	e.keys.evict()
 	if in.Stamps != nil {
 		e.loader.filters.update(in.Stamps)
+	}
+	if in.CallTotals != nil {
+		e.env.callTotals = in.CallTotals
 	}
 	for _, load := range in.Loads {
 		e.endLoad(load)
@@ -172,8 +178,8 @@ func (env *environment) assertResumed() {
 	}
 }
 
-// Tick fires the timers and deadlines that were due at the last Step. It can run handlers. Check Halted
-// afterwards.
+// Tick fires the timers and deadlines that were due at the last Step, and loads and evicts scheduled calls. It leaves
+// timers for the next Tick if they take long. It can run handlers. Check Halted afterwards.
 func (e *Engine) Tick() { e.guard(e.tick) }
 
 func (e *Engine) tick() {
@@ -181,12 +187,13 @@ func (e *Engine) tick() {
 	e.env.assertResumed()
 	e.crashes.updateRecording()
 	e.out.origin = origin.Origin{}
+	x.syncCalls()
+	x.fireTimers(e.env.sorted...)
+	e.ticking = e.env.halted
+	if e.ticking {
+		return
+	}
 	for _, p := range e.env.sorted {
-		x.fireTimers(p)
-		e.ticking = e.env.halted
-		if e.ticking {
-			return
-		}
 		e.crashes.review(p)
 		e.out.expireCancels(p)
 		x.expireWaiters(p)

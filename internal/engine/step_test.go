@@ -227,3 +227,5 @@ func TestViolationEndsOutputAndDirectReads(t *testing.T) {
 		t.Errorf("got batch %v and error %v, want a violation in %v", b, err, s.tp)
 	}
 }
+
+func (*fakeDatabase) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil }

@@ -7,10 +7,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	"time"
 )
 
 // maxTimerLoads is the number of due timers of a partition that may wait for loads. Later timers stay scheduled.
 const maxTimerLoads = 1000
+
+// timerSlice is the time after which a Tick fires no more timers, so that requests are served in between.
+const timerSlice = 10 * time.Millisecond
+
+// timerLimit returns the limit in bytes of a partition's timers, apart from its scheduled calls.
+func (env *environment) timerLimit(p *partition) int64 { return env.cfg.timerBytes * env.shares(p) }
 
 func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
 
@@ -20,11 +27,11 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	switch {
 	case p.site.Cancelled(v): // check now, because the cancel request may expire before the start time
 		x.reject(p, v, protocol.ErrCancelled(v))
-	case p.timers.Bytes() > env.waitingLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
+	case p.timers.Bytes() > env.timerLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
 		env.stats.Shed++
 		err := txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later",
-			env.waitingLimit(p)>>20)
+			env.timerLimit(p)>>20)
 		if startMs > env.nowMs {
 			x.reject(p, v, err)
 		} else { // the transaction is already due, and waits only because of the backlog after an outage
@@ -46,7 +53,7 @@ func (env *environment) exceedsTimerShare(v *rkcyv1.Visit) bool {
 	for _, p := range env.sorted {
 		bytes += p.timers.UserBytes(user)
 	}
-	return bytes > env.cfg.waitingBytes/timers.UserShare
+	return bytes > env.cfg.timerBytes/timers.UserShare
 }
 
 // shedSaga sheds a saga for which exceedsTimerShare is true.
@@ -55,30 +62,64 @@ func (x *executor) shedSaga(p *partition, v *rkcyv1.Visit) {
 		x.throttle(v, x.env.nowMs)
 	}
 	x.shed(p, v, "more than %d KiB of the caller's sagas are waiting, which is the limit of an end user; try again when some have ended",
-		x.env.cfg.waitingBytes/timers.UserShare>>10)
+		x.env.cfg.timerBytes/timers.UserShare>>10)
 }
 
-// fireTimers resumes the visits that are due, until the batch is full. After a takeover it does
-// nothing until the backlog has been processed, because a record in the backlog may cancel a
-// timer's transaction.
-func (x *executor) fireTimers(p *partition) {
-	if p.hasBacklog() {
+// fireTimers resumes the visits that are due, until the batch is full or timerSlice has passed. The partitions alternate,
+// so that the timers of one cannot starve the others.
+func (x *executor) fireTimers(parts ...*partition) {
+	clock := x.env.cfg.Watchdog
+	var until time.Time
+	for len(parts) > 0 {
+		var busy []*partition
+		for _, p := range parts {
+			t := x.dueTimer(p)
+			if t == nil {
+				continue
+			}
+			if clock != nil && until.IsZero() {
+				until = clock.Now().Add(timerSlice)
+			}
+			x.fire(p, t)
+			busy = append(busy, p)
+		}
+		if !until.IsZero() && clock.Now().After(until) {
+			return
+		}
+		parts = busy
+	}
+}
+
+// dueTimer returns the timer of p that can fire now, or nil.
+func (x *executor) dueTimer(p *partition) *timers.Timer {
+	t := p.timers.Next()
+	if t == nil || t.DueMs > x.env.nowMs {
+		return nil
+	}
+	// After a takeover, a record in the backlog may cancel the timer's transaction.
+	if p.hasBacklog() || p.loads.timers >= maxTimerLoads || !x.out.canStart() {
+		return nil
+	}
+	return t
+}
+
+// fire resumes a timer that is due, or makes it wait for the database.
+func (x *executor) fire(p *partition, t *timers.Timer) {
+	if p.timers.MayOvertake(t) && !x.env.cfg.callOrderOff {
+		p.timers.Block(t)
 		return
 	}
-	for t := p.timers.Next(); t != nil && t.DueMs <= x.env.nowMs && p.loads.timers < maxTimerLoads &&
-		x.out.canStart(); t = p.timers.Next() {
-		p.timers.Unpack(t)
-		if !x.loader.timerNeedsLoad(p, t) {
-			x.resume(p, t)
-			if t.Started() { // the next call of its instance waits for this one, and should not need another batch
-				x.drain()
-			}
-			continue
-		}
+	p.timers.Unpack(t)
+	if x.loader.timerNeedsLoad(p, t) {
 		f := x.loader.request(p, t.Key)
 		p.timers.Unschedule(t) // until the fetch ends
 		f.timers = append(f.timers, t)
 		p.loads.timers++
+		return
+	}
+	x.resume(p, t)
+	if t.Started() { // the next call of its instance waits for this one, and should not need another batch
+		x.drain()
 	}
 }
 
@@ -97,6 +138,9 @@ func (x *executor) resume(p *partition, t *timers.Timer) {
 	x.out.origin = t.Origin
 	x.out.origin.Follow(t.Visit)
 	switch {
+	case t.Err != nil && t.IsHolder():
+		x.out.dropCall(p, t)
+		x.rejectInvalid(p, t.Visit, t.Err)
 	case t.Err != nil:
 		p.timers.Remove(t)
 		x.rejectInvalid(p, t.Visit, t.Err)

@@ -93,14 +93,14 @@ func TestCancelOvertakesDelayedTransaction(t *testing.T) {
 // The size of delayed transactions in memory is bounded, and one that finishes frees its share.
 func TestDelayedIsBounded(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
+	x.engines["alpha"].engine.env.cfg.timerBytes = 1
 	later := request{notBefore: x.now.Add(time.Minute)}
 	first := x.submitAs(later, "alpha/k0 Append")
 	second := x.submitAs(later, "alpha/k0 Append")
 	x.work("alpha")
 	wantCode(t, second, errcode.ResourceExhausted)
 	x.takeOver("alpha")
-	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
+	x.engines["alpha"].engine.env.cfg.timerBytes = 1
 	third := x.submitAs(later, "alpha/k0 Append")
 	x.work("alpha")
 	wantCode(t, third, errcode.ResourceExhausted)

@@ -297,3 +297,5 @@ func (c *traceCluster) check(err error) {
 		c.t.Fatal(err)
 	}
 }
+
+func (*traceCluster) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil }

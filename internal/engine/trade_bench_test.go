@@ -287,3 +287,5 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 	}
 	return total, batches
 }
+
+func (*benchApp) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil }

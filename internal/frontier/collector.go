@@ -159,7 +159,7 @@ type entry struct {
 
 	// The remaining fields are taken from the change.
 
-	key        string
+	key        string // its record.Subject, so a scheduled call is selected like an instance
 	cutNumber  uint64
 	origin     rkcyv1.Origin
 	interrupts bool
@@ -291,7 +291,7 @@ func (c *Collector) Add(p sink.Partition, r *record.Record) (bool, error) {
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
 		return false, fmt.Errorf("storage record at %s[%d]@%d is %w: %w", r.Topic, r.Partition, r.Offset, ErrInvalidChange, err)
 	}
-	e.key, e.cutNumber, e.origin, e.interrupts = change.GetKey(), change.GetCutNumber(), change.GetOrigin(), record.Interrupts(change)
+	e.key, e.cutNumber, e.origin, e.interrupts = record.Subject(change), change.GetCutNumber(), change.GetOrigin(), record.Interrupts(change)
 	f.order, f.read, f.gap = order, sink.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
 	if e.number <= f.limit {
 		c.classify(e)
@@ -348,13 +348,12 @@ func (c *Collector) classify(e entry) {
 		return
 	case e.change.GetOutcomes() != nil:
 		f.blocks = append(f.blocks, e.change)
-	case e.change.GetPending() != nil:
+	case e.key == "": // the Pending record of a delayed transaction or a saga
 		// Skip a record that the database has already applied. The transaction's next Pending record
 		// may be in a partition that is not read again, so reapplying this record could revive a
-		// transaction that has ended. The record of a scheduled call is committed like the change of an instance.
+		// transaction that has ended.
 		id := string(e.change.GetPending().GetTxnId())
-		isNew := e.cutNumber >= c.first || len(e.change.GetTxnId()) > 0 && !c.hasApplied(e)
-		if last, known := c.pending[id]; isNew && (!known || e.supersedes(&last)) {
+		if last, known := c.pending[id]; e.cutNumber >= c.first && (!known || e.supersedes(&last)) {
 			c.pending[id] = e
 		}
 	case e.copied:

@@ -52,7 +52,7 @@ func newScheduled(call *seam.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transacti
 		dueMs = max(dueMs, nowMs+1)
 	}
 	t := &rkcyv1.Transaction{
-		Id: id[:], Secret: secret, Call: in.GetCall(), Pending: true,
+		Id: id[:], Secret: secret, Call: in.GetCall(),
 		SubmitTimeMs: nowMs, EffectiveTimeMs: dueMs, NotBeforeMs: dueMs, DeadlineMs: dueMs + protocol.DefaultTimeout.Milliseconds(),
 		Scheduled: &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
 	}
@@ -60,15 +60,13 @@ func newScheduled(call *seam.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transacti
 	return t
 }
 
-// cancel implements txn.CommandCancel.
+// cancel implements txn.CommandCancel. It writes even if it knows of no such call, because the database may have one.
 func cancel(call *seam.Call, out *seam.Effect) error {
 	in, err := decodeSchedule(call)
 	if err != nil {
 		return err
 	}
-	if _, found := call.Schedule.ScheduledID(call.Step.GetKey(), in.GetName()); found || indexOfCall(call, in.GetName()) >= 0 {
-		setCall(call, in.GetName(), nil, out)
-	}
+	setCall(call, in.GetName(), nil, out)
 	return nil
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -26,6 +27,14 @@ type KeyLoader interface {
 	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error
 }
 
+// CallLoader reads scheduled calls from a database. It must be safe for concurrent use.
+type CallLoader interface {
+	// LoadCalls returns the calls that q selects. It fails under the same conditions as Loader.LoadWithDeleted.
+	LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error)
+	// CallTotals summarizes the calls by Concern. It is called once a second.
+	CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error)
+}
+
 // TableScanner reads the data for the filters of existing keys, with which a key that does not exist needs no load,
 // and for preloading. It must be safe for concurrent use.
 type TableScanner interface {
@@ -41,8 +50,8 @@ type TableScanner interface {
 const (
 	keyScanTimeout = 10 * time.Minute
 	keyScanPause   = time.Second // after a failed scan of idempotency records
-	// stampInterval is the time between calls of TableScanner.Stamps.
-	stampInterval = time.Second
+	// pollInterval is the time between calls of TableScanner.Stamps, and of CallLoader.CallTotals.
+	pollInterval = time.Second
 )
 
 // database connects a worker's engine to the primary database. It makes all reads in the background, and
@@ -64,6 +73,8 @@ type database struct {
 	// stamps is the last result of TableScanner.Stamps, and is never modified. The fill method does not clear it, because a
 	// new engine needs it too.
 	stamps map[string]string
+	// callTotals is the same for CallLoader.CallTotals.
+	callTotals map[string]protocol.CallTotals
 	// endedLoads and endedScans list the reads that have ended.
 	endedLoads []*engine.Load
 	endedScans []*engine.KeyScan
@@ -76,7 +87,7 @@ func newDatabase(m *member) *database {
 // fill moves the results of background work since the last call into the engine's input.
 func (d *database) fill(in *engine.Input) {
 	d.mu.Lock()
-	in.Applied = d.applied
+	in.Applied, in.CallTotals = d.applied, d.callTotals
 	in.Loads, in.KeyScans, in.Stamps = d.endedLoads, d.endedScans, d.stamps
 	d.applied, d.endedLoads, d.endedScans = nil, nil, nil
 	d.mu.Unlock()
@@ -104,6 +115,17 @@ func (d *database) LoadKeys(keys []string, window time.Duration) engine.KeyLooku
 		err = loadError(d.member.cfg.Logger, "idempotency records", len(keys), err)
 	}
 	return engine.KeyLookup{Found: found, Since: since, Err: err}
+}
+
+// LoadCalls implements engine.Database.
+func (d *database) LoadCalls(q protocol.CallQuery) ([]protocol.StoredCall, error) {
+	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
+	defer cancel()
+	calls, err := d.member.cfg.Loader.LoadCalls(ctx, q)
+	if err != nil {
+		return nil, loadError(d.member.cfg.Logger, "scheduled calls of "+q.Concern, 0, err)
+	}
+	return calls, nil
 }
 
 // startLoads starts the loads that an engine needs.
@@ -162,24 +184,34 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	return err == nil
 }
 
-// pollStamps keeps d.stamps up to date until ctx ends. While the database is unavailable, the last stamps remain valid.
+// pollStamps keeps d.stamps up to date until ctx ends.
 func (d *database) pollStamps(ctx context.Context) {
-	cfg := &d.member.cfg
-	if cfg.Tables == nil {
-		return
+	if tables := d.member.cfg.Tables; tables != nil {
+		pollDatabase(ctx, d, "the write guards", tables.Stamps, &d.stamps)
 	}
-	tick := time.NewTicker(stampInterval)
+}
+
+// pollCallTotals keeps d.callTotals up to date until ctx ends.
+func (d *database) pollCallTotals(ctx context.Context) {
+	pollDatabase(ctx, d, "the totals of scheduled calls", d.member.cfg.Loader.CallTotals, &d.callTotals)
+}
+
+// pollDatabase keeps storing the result of read in a field of d until ctx ends. While the database is unavailable, the last
+// result remains valid.
+func pollDatabase[T any](ctx context.Context, d *database, what string, read func(context.Context) (T, error), field *T) {
+	cfg := &d.member.cfg
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		readCtx, cancel := context.WithTimeout(ctx, cfg.LoadTimeout)
-		stamps, err := cfg.Tables.Stamps(readCtx)
+		result, err := read(readCtx)
 		cancel()
 		if err == nil {
 			d.mu.Lock()
-			d.stamps = stamps
+			*field = result
 			d.mu.Unlock()
 		} else if ctx.Err() == nil {
-			cfg.Logger.Debug("cannot inspect the write guards", "error", err)
+			cfg.Logger.Debug("cannot read "+what, "error", err)
 		}
 		select {
 		case <-ctx.Done():

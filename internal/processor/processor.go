@@ -31,6 +31,7 @@ import (
 // Loader reads committed instances from a database. It must be safe for concurrent use.
 type Loader interface {
 	KeyLoader
+	CallLoader
 	// Require makes all later reads fail with errcode.Unavailable while the database has not reached
 	// a cut number, as happens when it is restored from a backup. It ignores a lower epoch than before.
 	Require(cutNumber uint64)

@@ -97,6 +97,14 @@ func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, record.D
 	return nil, nil
 }
 
+func (emptyDatabase) LoadCalls(context.Context, protocol.CallQuery) ([]protocol.StoredCall, error) {
+	return nil, nil
+}
+
+func (emptyDatabase) CallTotals(context.Context) (map[string]protocol.CallTotals, error) {
+	return map[string]protocol.CallTotals{}, nil
+}
+
 func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	return nil, time.Time{}, nil
 }

@@ -215,6 +215,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.member.wg.Go(func() { w.member.keepLease(base) })
 	w.member.wg.Go(func() { w.reporter.run(base) })
 	w.member.wg.Go(func() { w.database.pollStamps(base) })
+	w.member.wg.Go(func() { w.database.pollCallTotals(base) })
 	if w.first {
 		w.member.wg.Go(func() { w.p.standby.run(base, w.member) })
 		w.member.wg.Go(func() { w.p.preloader.run(ctx) })
@@ -267,8 +268,10 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		// Engine.Tick can run command handlers, so it is called here but not in worker.drain. That method runs
 		// during a rebalance, when the worker could not abandon a handler that hangs.
 		began := time.Now()
-		w.engine.Tick()
-		w.recordAttempts()
+		if len(w.restorer.results) == 0 { // a backlog of timers would start one commit after another, and so prevent the adoption
+			w.engine.Tick()
+			w.recordAttempts()
+		}
 		w.database.startLoads(w.engine)
 		w.startCommit(w.checkpointer.due(w.pipeline.committer.Load()))
 		w.status.addBusy(began)
@@ -321,9 +324,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	case r := <-w.pipeline.inFlight:
 		w.finishCommit(r)
 	case <-tick:
-		if w.pipeline.inFlight == nil {
-			w.process(nil, nil)
-		}
+		w.process(nil, nil) // even during a commit, or a backlog of timers would stop the engine's clock
 		return nil
 	}
 	w.lastEvent = time.Now()

@@ -34,8 +34,8 @@ func ExtrasSize(c *rkcyv1.Change) int {
 	if c.GetBefore() != nil {
 		n += len(c.GetBefore()) + FieldOverhead
 	}
-	for _, call := range c.GetCalls() { // a Pending record, a state record that repeats the key, and two tombstones
-		n += 3*len(call.GetTxn()) + len(call.GetName()) + 512
+	for _, call := range c.GetCalls() { // a Pending record, a state record that repeats the key, and a tombstone
+		n += 3*len(call.GetTxn()) + len(c.GetKey()) + len(call.GetName()) + 512
 	}
 	return n
 }

@@ -15,3 +15,12 @@ func CombinedOrigin(first rkcyv1.Origin, interrupted bool) rkcyv1.Origin {
 	}
 	return first
 }
+
+// Subject identifies what a change overwrites within its Concern: an instance, or the name of a scheduled call. It is
+// empty for other records.
+func Subject(c *rkcyv1.Change) string {
+	if p := c.GetPending(); p.GetName() != "" {
+		return p.GetKey() + "\x00" + p.GetName() // no key contains NUL
+	}
+	return c.GetKey()
+}

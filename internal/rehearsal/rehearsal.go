@@ -119,6 +119,7 @@ func New(cfg Config) (*Rehearsal, error) {
 	}
 	r.outcomes = map[txn.ID]*rkcyv1.Response{}
 	r.engine = engine.New(engine.Config{
+		KeepCalls: true,
 		Sequencer: saga.Driver{},
 		Concerns:  r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger,
 		Functions: cfg.Functions, StrictReplay: true, History: true, TraceCalls: true, Observer: cfg.Observer,
@@ -244,6 +245,8 @@ func (d database) LoadKeys(keys []string, window time.Duration) (l engine.KeyLoo
 	l.Found, l.Err = d.r.keys.Load(keys, d.r.now.Add(-window))
 	return l
 }
+
+func (database) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil } // see KeepCalls
 
 // commit delivers the effects of a batch, applies its changes to the database and makes its calls.
 func (r *Rehearsal) commit(b *engine.Batch) error {

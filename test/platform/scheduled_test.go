@@ -127,6 +127,6 @@ func TestScheduledCallsAreInBackups(t *testing.T) {
 	const want = holds/2 + 100*holds/4
 	awaitTotal(t, p, want)
 	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
-	w.exec("DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM rkcy_pending); END $$")
+	w.exec("DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM rkcy_pending UNION ALL SELECT FROM rkcy_scheduled); END $$")
 	awaitTotal(t, p, want)
 }

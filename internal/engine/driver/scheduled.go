@@ -24,7 +24,6 @@ func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
 	v := p.Timers().Start(t)
 	call, s := v.GetTxn(), v.GetTxn().GetScheduled()
 	v.Visit, v.Target = 0, protocol.Place(s.GetConcern(), s.GetKey())
-	call.Pending = false // the claim writes the tombstone
 	// Its age counts from its start, or its locks would be reported as overdue at once.
 	call.SubmitTimeMs = min(call.GetNotBeforeMs(), p.Env().NowMs)
 	return Next{Do: Admit, Visit: v}

@@ -80,9 +80,10 @@ func (x *Indexes) IsActive(index string) bool { return x == nil || !x.Unreadable
 
 // Schedule is a read-only view of scheduled calls.
 type Schedule interface {
-	// ScheduledID returns the id of the call to which an instance has given a name.
+	// ScheduledID returns the id of the call to which an instance has given a name, if that call is in memory. One that has
+	// started always is.
 	ScheduledID(key, name string) (id txn.ID, found bool)
-	// CheckRoom returns an error if adding the scheduled call t would exceed a memory limit.
+	// CheckRoom returns an error if adding the scheduled call t would exceed the quota of its end user.
 	CheckRoom(t *rkcyv1.Transaction) *txn.Error
 }
 

@@ -24,6 +24,7 @@ const (
 // Keys of the records that exist once per partition.
 const (
 	KeyIdempotencyBounds = "b"
+	KeyCallCursor        = "d"
 	// KeySnapshot marks the beginning of a snapshot.
 	KeySnapshot = "s"
 )

@@ -102,7 +102,11 @@ func (l *Log) Get(key string) *rkcyv1.StateRecord {
 
 // Pack keeps a record in serialized form, which takes a fraction of the memory. Get then returns a new copy each time.
 // The bytes are stored as the unknown fields of an empty record, so that it has the same encoding as the original.
+// Pack does nothing if the record is missing or packed.
 func (l *Log) Pack(key string) {
+	if l.live[key].GetKind() == nil {
+		return
+	}
 	raw, err := codec.Marshal(l.live[key])
 	if err != nil {
 		invariant.Fail(l.partition, "state record %q cannot be serialized: %v", key, err)

@@ -3,7 +3,6 @@ package timers
 import (
 	"math"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -12,19 +11,19 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A holder is the timer of a scheduled call. A partition may have hundreds of thousands, so their visits exist only in
-// the state log, in serialized form, and nothing iterates over them.
+// A holder is the timer of a scheduled call. A partition may have tens of thousands, so their visits exist only in the
+// state log, in serialized form.
 type holder struct {
-	id   txn.ID
-	name string
-	// user identifies the call's caller if that is an end user.
-	user string
-	// position is Scheduled.position, and index the holder's place in the heap of its agenda.
-	position uint64
-	index    int
+	id    txn.ID
+	name  string
+	order protocol.CallOrder
+	// agendaIndex is the holder's place in the heap of its agenda, and evictableIndex that in stored.evictable, or -1.
+	agendaIndex, evictableIndex int
 }
 
 type callName struct{ key, name string }
+
+func (t *Timer) callName() callName { return callName{t.Key, t.holder.name} }
 
 type holders struct {
 	byName map[callName]*Timer
@@ -32,13 +31,8 @@ type holders struct {
 	agendas map[string]*agenda
 	// started maps the holders of running calls to the time at which Overdue first saw them, or to 0.
 	started map[*Timer]int64
-	// bytes is the size of all scheduled calls, and userBytes that of each end user's.
-	bytes     int64
-	userBytes map[string]int64
+	usage   usage
 }
-
-// UserShare is the number of end users that it takes to reach the limit of a partition.
-const UserShare = 16
 
 // startedMs is the due time of a holder whose call has started.
 const startedMs = math.MaxInt64
@@ -47,43 +41,45 @@ func holderKey(id txn.ID) string {
 	return statelog.VisitKey(statelog.KindTimer, id, 1, protocol.HolderVisit)
 }
 
-func userOf(t *rkcyv1.Transaction) string { return string(protocol.Submitter(protocol.CallerOf(t))) }
+// NewHolder returns the holder of a scheduled call, with a value for Timer.Sequence.
+func NewHolder(call *rkcyv1.Transaction, sequence uint64) *Timer {
+	return &Timer{Sequence: sequence, Visit: protocol.HolderOf(call), Key: call.GetScheduled().GetKey(), DueMs: call.GetNotBeforeMs()}
+}
 
-// Holder returns the holder of the call to which an instance has given a name, or nil.
+// Holder returns the holder of the call to which an instance has given a name, or nil if that call is not in memory.
 func (q *Queue) Holder(key, name string) *Timer { return q.holders.byName[callName{key, name}] }
 
-// CheckRoom returns an error if the scheduled call t would take the calls of the partition beyond limit bytes, or those
-// of its end user beyond their share. There is always room for a call that is no larger than the one that it replaces.
-func (q *Queue) CheckRoom(t *rkcyv1.Transaction, limit int64) *txn.Error {
-	user, own := userOf(t), int64(codec.Size(t))
-	all := own
-	if old := q.Holder(t.GetScheduled().GetKey(), t.GetScheduled().GetName()); old != nil {
-		all -= old.bytes
-		if old.holder.user == user {
-			own = all
-		}
+// CallBytes returns the memory of the holders.
+func (q *Queue) CallBytes() int64 { return q.holders.usage.bytes }
+
+// CheckQuota returns an error if the scheduled call t would take its end user beyond protocol.UserCallBytes. overQuota is the
+// set of users who have that much in the database. There is always room for a call that is no larger than one that it is
+// known to replace, so a recurring call can continue.
+func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *txn.Error {
+	user, growth := protocol.SubmitterOf(t), protocol.CallBytes(t)
+	if old := q.Holder(t.GetScheduled().GetKey(), t.GetScheduled().GetName()); old != nil && old.user == user {
+		growth -= old.bytes
 	}
-	switch {
-	case user != "" && own > 0 && q.holders.userBytes[user]+own > limit/UserShare:
-		return txn.Errorf(errcode.ResourceExhausted,
-			"the caller has %d KiB of scheduled calls, which is the limit of an end user in a partition; "+
-				"cancel some, or try again later", limit/UserShare>>10)
-	case all > 0 && q.holders.bytes+all > limit:
-		return txn.Errorf(errcode.ResourceExhausted,
-			"%d MiB of scheduled calls are waiting, which is the limit of a partition; try again later", limit>>20)
+	if user == "" || growth <= 0 {
+		return nil
 	}
-	return nil
+	if q.holders.usage.byUser[user]+growth <= protocol.UserCallBytes && !overQuota[user] {
+		return nil
+	}
+	return txn.Errorf(errcode.ResourceExhausted,
+		"the caller has %d MiB of scheduled calls in Concern %s, which is the limit of an end user; cancel some, or wait until they have run",
+		protocol.UserCallBytes>>20, t.GetScheduled().GetConcern())
 }
 
 func (q *Queue) addHolder(t *Timer) {
 	call := t.Visit.GetTxn()
-	h := &holder{id: t.ID(), name: call.GetScheduled().GetName(), user: userOf(call), position: call.GetScheduled().GetPosition()}
+	h := &holder{id: t.ID(), name: call.GetScheduled().GetName(), order: protocol.OrderOf(call), evictableIndex: -1}
 	if other := q.Holder(t.Key, h.name); other != nil {
 		invariant.Fail(q.partition, "the scheduled calls %s and %s of instance %q have the same name", other.ID(), h.id, t.Key)
 	}
-	t.holder, t.bytes = h, int64(codec.Size(call))
-	q.holders.byName[callName{t.Key, h.name}] = t
-	q.holders.count(h.user, t.bytes)
+	t.holder, t.bytes = h, protocol.CallBytes(call)
+	q.holders.byName[t.callName()] = t
+	q.holders.usage.add(t.user, t.bytes)
 	if t.Started() { // by an earlier owner
 		q.holders.started[t] = 0
 	}
@@ -91,26 +87,17 @@ func (q *Queue) addHolder(t *Timer) {
 }
 
 func (q *Queue) removeHolder(t *Timer) {
-	delete(q.holders.byName, callName{t.Key, t.holder.name})
-	q.holders.count(t.holder.user, -t.bytes)
+	delete(q.holders.byName, t.callName())
+	q.holders.usage.add(t.user, -t.bytes)
 	delete(q.holders.started, t)
 	q.leaveAgenda(t)
+	q.stored.forget(t)
 }
 
-func (h *holders) count(user string, bytes int64) {
-	h.bytes += bytes
-	h.userBytes[user] += bytes
-	if h.userBytes[user] == 0 {
-		delete(h.userBytes, user)
-	}
-}
-
-// pack drops the decoded visit of t, if that is a holder.
+// pack drops the decoded visit of a holder.
 func (q *Queue) pack(t *Timer) {
-	if t.holder != nil {
-		q.log.Pack(t.stateKey())
-		t.Visit = nil
-	}
+	q.log.Pack(t.stateKey())
+	t.Visit = nil
 }
 
 // Unpack ensures that t.Visit is set.
@@ -128,6 +115,7 @@ func (q *Queue) Start(t *Timer) *rkcyv1.Visit {
 	t.DueMs = startedMs
 	q.joinAgenda(t)
 	q.holders.started[t] = 0
+	q.stored.pin(t) // its claim must find it
 	q.Save(t)
 	q.pack(t)
 	return v
@@ -135,6 +123,9 @@ func (q *Queue) Start(t *Timer) *rkcyv1.Visit {
 
 // Started reports whether Queue.Start has been called for t.
 func (t *Timer) Started() bool { return t.holder != nil && t.DueMs == startedMs }
+
+// IsHolder reports whether t holds the name of a scheduled call.
+func (t *Timer) IsHolder() bool { return t.holder != nil }
 
 // Name returns the name of a holder's call.
 func (t *Timer) Name() string { return t.holder.name }

@@ -1,7 +1,8 @@
 // Package timers holds the visits of one partition that wait for something other than a lock: their
 // start time, the pause before a retry, an external call, a change of their instance, or an operator.
 //
-// A Queue writes its timers to the state log. It reads no clock; the engine asks it which timer is next.
+// A Queue writes its timers to the state log. It reads no clock; the engine asks it which timer is next. Of the scheduled
+// calls, it holds only those that are due soon, and those that the database lacks; see stored.go.
 package timers
 
 import (
@@ -20,6 +21,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
+
+// UserShare is the number of end users that it takes to reach the limit of a partition's timers.
+const UserShare = 8
 
 // Timer is a suspended visit.
 type Timer struct {
@@ -58,9 +62,9 @@ type Timer struct {
 
 	// holder is set if the timer holds the name of a scheduled call.
 	holder *holder
-	// bytes is the timer's share of Queue.Bytes, or of the size of the scheduled calls.
+	// bytes is the timer's share of Queue.Bytes, or of Queue.CallBytes.
 	bytes int64
-	// user identifies the end user toward whom bytes counts, unless the timer is a holder.
+	// user identifies the end user toward whom bytes counts.
 	user string
 	// index is the position in the heap, or -1 if the timer is not scheduled.
 	index int
@@ -90,42 +94,50 @@ type Queue struct {
 	// all maps state keys to timers, except for holders.
 	all     map[string]*Timer
 	holders holders
+	stored  stored
 	// awaiting lists, by instance key, the timers for which Awaits is true.
 	awaiting  map[string][]*Timer
-	scheduled timerHeap
-	bytes     int64
-	// userBytes is the part of bytes that each end user has.
-	userBytes map[string]int64
+	scheduled timerHeap[byDueTime]
+	// usage is the size of the timers in all.
+	usage usage
+}
+
+// usage is a size in bytes, and the part of it that each end user has.
+type usage struct {
+	bytes  int64
+	byUser map[string]int64
+}
+
+func (u *usage) add(user string, bytes int64) {
+	if u.byUser == nil {
+		u.byUser = map[string]int64{}
+	}
+	u.bytes += bytes
+	u.byUser[user] += bytes
+	if u.byUser[user] == 0 {
+		delete(u.byUser, user)
+	}
 }
 
 // New returns an empty queue.
 func New(partition record.TopicPartition, log *statelog.Log) *Queue {
 	return &Queue{
-		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{}, userBytes: map[string]int64{},
-		holders: holders{
-			byName: map[callName]*Timer{}, agendas: map[string]*agenda{}, started: map[*Timer]int64{}, userBytes: map[string]int64{},
-		},
+		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{},
+		holders: holders{byName: map[callName]*Timer{}, agendas: map[string]*agenda{}, started: map[*Timer]int64{}},
+		stored:  newStored(),
 	}
 }
 
 // Len returns the number of timers.
 func (q *Queue) Len() int { return len(q.all) + len(q.holders.byName) }
 
-// Bytes returns the size of the visits that count against the memory limit. Retries of accepted
+// Bytes returns the memory of the timers that count against the limit. Scheduled calls have their own. Retries of accepted
 // work are excluded: they cannot be rejected, and their buildup during an outage must not cause
 // other timers to be rejected.
-func (q *Queue) Bytes() int64 { return q.bytes }
+func (q *Queue) Bytes() int64 { return q.usage.bytes }
 
 // UserBytes returns the part of Bytes that belongs to an end user, as identified by protocol.Submitter.
-func (q *Queue) UserBytes(user []byte) int64 { return q.userBytes[string(user)] }
-
-func (q *Queue) count(user string, bytes int64) {
-	q.bytes += bytes
-	q.userBytes[user] += bytes
-	if q.userBytes[user] == 0 {
-		delete(q.userBytes, user)
-	}
-}
+func (q *Queue) UserBytes(user []byte) int64 { return q.usage.byUser[string(user)] }
 
 // All returns all timers but the holders, in any order.
 func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
@@ -148,30 +160,29 @@ func (q *Queue) Of(id txn.ID) (out []*Timer) {
 // Contains reports whether t is in the queue.
 func (q *Queue) Contains(t *Timer) bool {
 	if t.holder != nil {
-		return q.Holder(t.Key, t.holder.name) == t
+		return q.holders.byName[t.callName()] == t
 	}
 	return q.all[t.stateKey()] == t
 }
 
 // Next returns the scheduled timer that is due first, or nil.
 func (q *Queue) Next() *Timer {
-	if len(q.scheduled) == 0 {
-		return nil
-	}
-	return q.scheduled[0]
+	return q.scheduled.first()
 }
 
-// Add adds a timer, and schedules it unless it is stuck.
+// Add adds a timer, and schedules it unless it is stuck. For a holder, call Replace or Load instead.
 func (q *Queue) Add(t *Timer) {
 	q.insert(t)
 	q.Save(t)
-	q.pack(t)
 }
 
-// Restore is like Add for a timer that is already in the state log.
-func (q *Queue) Restore(t *Timer) {
+// Restore adds a timer that is already in the state log. change is the sequence number of the partition's last change.
+func (q *Queue) Restore(t *Timer, change uint64) {
 	q.insert(t)
-	q.pack(t)
+	if t.holder != nil { // the state log does not say whether the database has the call
+		q.markUnflushed(t.callName(), change)
+		q.pack(t)
+	}
 }
 
 func (q *Queue) insert(t *Timer) {
@@ -179,22 +190,33 @@ func (q *Queue) insert(t *Timer) {
 		invariant.Fail(q.partition, "the timer of transaction %s is added twice", t.ID())
 	}
 	t.queued, t.index, t.bytes = true, -1, 0
+	t.user = protocol.SubmitterOf(t.Visit.GetTxn())
 	if protocol.IsHolder(t.Visit) {
 		q.addHolder(t)
 		return
 	}
 	if !t.Exempt {
-		t.bytes = int64(codec.Size(t.Visit))
+		t.bytes = sizeOf(t.Visit)
 	}
 	q.all[t.stateKey()] = t
-	t.user = userOf(t.Visit.GetTxn())
-	q.count(t.user, t.bytes)
+	q.usage.add(t.user, t.bytes)
 	if !t.Stuck {
 		heap.Push(&q.scheduled, t)
 	}
 	if t.Awaits {
 		q.awaiting[t.Key] = append(q.awaiting[t.Key], t)
 	}
+}
+
+// The memory of a timer besides the bytes of its visit, and of each step of a saga; see TestTimersCountTheirMemory.
+const (
+	timerOverhead = 2000
+	stepOverhead  = 400
+)
+
+// sizeOf estimates the memory of a timer with the visit v.
+func sizeOf(v *rkcyv1.Visit) int64 {
+	return int64(codec.Size(v) + timerOverhead + stepOverhead*len(v.GetSaga().GetSteps()))
 }
 
 // Wake makes the timers that await a change of an instance due at once. This is not persisted, so the partition's
@@ -213,7 +235,7 @@ func (q *Queue) Save(t *Timer) {
 	}}})
 }
 
-// Remove removes a timer from the queue and the state log.
+// Remove removes a timer from the queue and the state log. For a holder, call Replace or Evict instead.
 func (q *Queue) Remove(t *Timer) {
 	q.Unschedule(t)
 	key := t.stateKey()
@@ -221,7 +243,7 @@ func (q *Queue) Remove(t *Timer) {
 		q.removeHolder(t)
 	} else {
 		delete(q.all, key)
-		q.count(t.user, -t.bytes)
+		q.usage.add(t.user, -t.bytes)
 	}
 	if t.Awaits {
 		q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t })
@@ -258,34 +280,4 @@ func (q *Queue) assertQueued(t *Timer) {
 	if !t.queued {
 		invariant.Fail(q.partition, "the timer of transaction %s is used after its removal", t.ID())
 	}
-}
-
-// timerHeap is ordered by due time and then by arrival.
-type timerHeap []*Timer
-
-func (h timerHeap) Len() int { return len(h) }
-
-func (h timerHeap) Less(i, j int) bool {
-	if h[i].DueMs != h[j].DueMs {
-		return h[i].DueMs < h[j].DueMs
-	}
-	return h[i].Sequence < h[j].Sequence
-}
-
-func (h timerHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].index, h[j].index = i, j
-}
-
-func (h *timerHeap) Push(x any) {
-	t := x.(*Timer) //nolint:forcetypeassert // only timers are pushed
-	t.index = len(*h)
-	*h = append(*h, t)
-}
-
-func (h *timerHeap) Pop() any {
-	last := (*h)[len(*h)-1]
-	*h = (*h)[:len(*h)-1]
-	last.index = -1
-	return last
 }

@@ -47,7 +47,7 @@ func TestExemptTimerIsNotCounted(t *testing.T) {
 	retry.Exempt = true
 	q.Add(delayed)
 	q.Add(retry)
-	if want := int64(proto.Size(delayed.Visit)); q.Bytes() != want {
+	if want := int64(proto.Size(delayed.Visit) + timerOverhead); q.Bytes() != want {
 		t.Errorf("%d bytes, want %d", q.Bytes(), want)
 	}
 	q.Remove(delayed)

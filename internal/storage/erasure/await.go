@@ -2,6 +2,7 @@ package erasure
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,14 +72,15 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 	}
 	state := func() error { return p.awaitState(ctx, r, until) }
 	pending := func() error { return await(ctx, until, func() error { return p.checkPending(ctx, r) }) }
+	calls := func() error { return p.checkCalls(ctx, r) }
 	steps := []func() error{
 		readers, deleted,
 		// Wait until the markers of the deleting transactions are processed, and then search the state topics.
 		readers, state,
 		// awaitState reads the partitions one by one, so it misses a saga that moves to a partition that has
 		// already been read. Every unfinished saga that waits is also stored in the databases as a pending
-		// transaction, so check there too.
-		readers, pending,
+		// transaction, so check there too. Most scheduled calls are only there.
+		readers, pending, calls,
 		// The transactions that were awaited above have written more records, and may have recreated an
 		// instance, so check the deletions again.
 		readers, deleted,
@@ -125,6 +127,25 @@ func (p *platform) checkPending(ctx context.Context, r Request) error {
 		}
 		return err
 	})
+}
+
+// checkCalls returns an error if a scheduled call in a database names one of the instances.
+func (p *platform) checkCalls(ctx context.Context, r Request) error {
+	return p.eachTarget(func(_ string, t *pg.Target) error {
+		return t.EachCall(ctx, func(call *rkcyv1.Transaction) error {
+			if !r.isNamedBy(protocol.HolderOf(call)) {
+				return nil
+			}
+			id, err := protocol.IDFromBytes(call.GetId())
+			return cmp.Or(err, errTimer(id))
+		})
+	})
+}
+
+// errTimer is the error for a transaction that waits for its time. That may be months away, so it is not an obstacle.
+func errTimer(id txn.ID) error {
+	return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, `+
+		`and is waiting for a timer; let it end, or end it with "txn cancel"`, id)
 }
 
 // awaitReaders waits until the processors have committed the records that are now in the process
@@ -319,8 +340,7 @@ func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
 			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, `+
 				`and is a stuck saga; end it with "txn retry" or "txn cancel --force" first`, id)
 		case v.GetDueMs() > 0:
-			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, `+
-				`and is waiting for a timer; let it end, or end it with "txn cancel"`, id)
+			return errTimer(id)
 		}
 		return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and is waiting for a lock; see "txn show"`, id))
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -45,6 +46,7 @@ type Memory struct {
 	required uint64
 	log      []*rkcyv1.Change
 	keys     idempotency.Table
+	calls    Calls
 	// rejected holds the rejected changes, oldest first.
 	rejected []rejectedChange
 }
@@ -110,6 +112,7 @@ func (m *Memory) apply(u sink.Update) error {
 	for _, b := range u.Batches {
 		m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now())
 		for _, c := range b.Changes {
+			m.calls.Apply(b.Partition.Concern, c.GetPending())
 			if c.GetKey() == "" {
 				continue
 			}
@@ -284,6 +287,23 @@ func (m *Memory) LoadDeleted(_ context.Context, concern string) (record.DeletedV
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.deleted[concern]), m.check()
+}
+
+// LoadCalls implements processor.CallLoader.
+func (m *Memory) LoadCalls(_ context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.check(); err != nil {
+		return nil, err
+	}
+	return m.calls.Load(q)
+}
+
+// CallTotals implements processor.CallLoader.
+func (m *Memory) CallTotals(context.Context) (map[string]protocol.CallTotals, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.calls.Totals(), nil
 }
 
 // LoadKeys returns the idempotency records of the given keys, omitting records older than the

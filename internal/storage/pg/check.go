@@ -20,6 +20,7 @@ var (
 	// stateTables hold the platform's own state, which is valid only together with the log.
 	stateTables = []string{
 		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
+		scheduledTable, scheduledTotalTable,
 	}
 	// platformTables adds the table that only the write guards change.
 	platformTables = slices.Concat(positionTables, stateTables, []string{insertionTable})

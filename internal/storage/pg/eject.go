@@ -64,6 +64,7 @@ AND pg_get_function_identity_arguments(oid) = CASE proname WHEN '` + insertedFun
 var unfinished = []struct{ rows, problem string }{
 	{rejectedTable, `%d rows were rejected, so the tables lack their changes; see the application's "status" command`},
 	{pendingTable, `%d sagas or delayed transactions have not ended; let them end or cancel them, as listed by "txn list"`},
+	{scheduledTable, `%d scheduled calls have not ended; let them end or cancel them, as listed by "txn list"`},
 }
 
 // Eject removes the platform from a database, in one transaction. It drops the platform's tables, functions
@@ -75,7 +76,7 @@ var unfinished = []struct{ rows, problem string }{
 func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped []string, err error) {
 	err = t.transact(ctx, func(tx pgx.Tx) error {
 		// Without the lock, a storage worker could add unfinished work after the tables have been found empty.
-		if _, err := tx.Exec(ctx, "LOCK TABLE "+positionTable+", "+pendingTable+", "+rejectedTable); err != nil {
+		if _, err := tx.Exec(ctx, "LOCK TABLE "+positionTable+", "+pendingTable+", "+scheduledTable+", "+rejectedTable); err != nil {
 			return fmt.Errorf("cannot read the platform's tables in this database: %w", err)
 		}
 		for _, u := range unfinished {
@@ -87,7 +88,7 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 				return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: "+u.problem, n)
 			}
 		}
-		functions, err := queryNames(ctx, tx, readOwnFunctions, []string{guardFunction, ownGuard, insertedFunction})
+		functions, err := queryNames(ctx, tx, readOwnFunctions, []string{guardFunction, ownGuard, insertedFunction, scheduledFunction})
 		if err != nil {
 			return err
 		}

@@ -28,7 +28,7 @@ func TestMigrate(t *testing.T) {
 	}
 	all := []string{
 		"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_inserted.sql", "00005_outcome.sql",
-		"00006_position.sql", "00007_pending.sql", "00008_platform.sql", "00009_model.sql",
+		"00006_position.sql", "00007_pending.sql", "00008_platform.sql", "00009_model.sql", "00010_scheduled.sql",
 		"00001_a.sql", "00002_b.sql",
 	}
 	check := func(what string, want []string, do func() ([]string, error)) {

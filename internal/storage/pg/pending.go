@@ -35,9 +35,12 @@ func queuePending(work *pgx.Batch, batches []sink.Batch) error {
 		ids, visits, size = nil, nil, 0
 	}
 	for _, b := range batches {
+		if err := queueScheduled(work, b); err != nil {
+			return err
+		}
 		for _, c := range b.Changes {
 			switch p := c.GetPending(); {
-			case p == nil:
+			case p == nil, p.GetName() != "":
 			case p.GetNext() == nil:
 				ended = append(ended, p.GetTxnId())
 			default:

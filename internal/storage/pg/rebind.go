@@ -130,7 +130,7 @@ func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
 }
 
 // Rebind binds the database to the beginning of a new log, and keeps its instances. If discardPending is true, it deletes
-// the delayed transactions and running sagas. It returns sink.ErrStale if the database is not at from.
+// the pending transactions and scheduled calls. It returns sink.ErrStale if the database is not at from.
 func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, discardPending bool) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error {
 		if err := setPosition(ctx, tx, from, sink.Position{Log: log}); err != nil {
@@ -179,6 +179,7 @@ func (t *Target) forgetLog(ctx context.Context, tx pgx.Tx, discardPending bool) 
 	work.Queue(resetFrontier)
 	if discardPending {
 		work.Queue(deleteAllPending)
+		work.Queue(deleteAllScheduled)
 	}
 	return tx.SendBatch(ctx, work).Close()
 }

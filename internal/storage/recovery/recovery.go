@@ -159,7 +159,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, pending); err != nil {
+	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, pending, nil); err != nil {
 		return nil, err
 	}
 	pending = resumable(pending)
@@ -359,7 +359,11 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if err != nil {
 		return err
 	}
-	state, err := p.initialState(bounds, pending)
+	calls, err := p.cfg.Targets[p.primary()].CallCursors(ctx)
+	if err != nil {
+		return err
+	}
+	state, err := p.initialState(bounds, pending, calls)
 	if err != nil {
 		return err
 	}
@@ -406,10 +410,15 @@ func resumable(pending []*rkcyv1.SuspendedVisit) []*rkcyv1.SuspendedVisit {
 }
 
 // initialState returns the first records of the new state topics.
-func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit) ([]record.Record, error) {
+func (p *Plan) initialState(
+	bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit, calls map[string]*rkcyv1.CallCursor,
+) ([]record.Record, error) {
 	r := engine.Recovery{
 		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(),
 		ResponsePartitions: p.config.GetResponsePartitions(), Bounds: bounds,
+	}
+	if !p.discards() {
+		r.Calls = calls
 	}
 	r.Pending = slices.DeleteFunc(slices.Clone(pending), func(s *rkcyv1.SuspendedVisit) bool { return p.discards() && !hasEnded(s) })
 	if err := checkSizes(r.Pending, topology.MessageBytes(p.config)); err != nil {

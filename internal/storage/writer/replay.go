@@ -159,7 +159,7 @@ type preview struct {
 func (v preview) Apply(_ context.Context, u sink.Update) error {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
-			if p := c.GetPending(); p != nil {
+			if p := c.GetPending(); p != nil && p.GetName() == "" { // a recovery leaves scheduled calls in the database
 				v.pending[string(p.GetTxnId())] = p.GetNext()
 			}
 		}

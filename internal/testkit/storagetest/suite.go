@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -27,6 +28,8 @@ type Target interface {
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
 	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
+	LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error)
+	CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error)
 	Bind(log sink.Log)
 	Require(cutNumber uint64)
 }
@@ -71,6 +74,8 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 		{"ManyRows", (*suite).manyRows},
 		{"Children", (*suite).children},
 		{"ManyChildren", (*suite).manyChildren},
+		{"ScheduledCalls", (*suite).scheduledCalls},
+		{"CallTotals", (*suite).callTotals},
 		{"UniqueValues", (*suite).uniqueValues},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -142,6 +143,14 @@ func (o outage) LoadKeys(
 		return nil, time.Time{}, err
 	}
 	return o.Target.LoadKeys(ctx, keys, window)
+}
+
+// LoadCalls implements processor.CallLoader.
+func (o outage) LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error) {
+	if err := o.check(); err != nil {
+		return nil, err
+	}
+	return o.Target.LoadCalls(ctx, q)
 }
 
 // ScanKeys implements processor.KeyLoader.

@@ -182,9 +182,13 @@ func (x *Change) GetCalls() []*CallChange {
 // Pending is the point from which a recovery resumes a delayed transaction, a scheduled call or a running saga.
 type Pending struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// Empty if a scheduled call is cancelled that was not in memory.
+	TxnId []byte `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	// The transaction's next visit. Unset if the transaction has ended, and its idempotency record is complete.
-	Next          *SuspendedVisit `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	Next *SuspendedVisit `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	// Set for a scheduled call: the key of its instance, and its name. The record replaces whichever call has that name.
+	Key           string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -231,6 +235,20 @@ func (x *Pending) GetNext() *SuspendedVisit {
 		return x.Next
 	}
 	return nil
+}
+
+func (x *Pending) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Pending) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 // UniqueEntry reserves one value of a unique field. It is the instance type of the index Concern
@@ -627,10 +645,12 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\apending\x18\v \x01(\v2\x10.rkcy.v1.PendingR\apending\x12'\n" +
 	"\x06origin\x18\f \x01(\x0e2\x0f.rkcy.v1.OriginR\x06origin\x12)\n" +
 	"\x05calls\x18\r \x03(\v2\x13.rkcy.v1.CallChangeR\x05callsB\t\n" +
-	"\a_before\"M\n" +
+	"\a_before\"s\n" +
 	"\aPending\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\x04next\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitR\x04next\"9\n" +
+	"\x04next\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitR\x04next\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\"9\n" +
 	"\vUniqueEntry\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\";\n" +

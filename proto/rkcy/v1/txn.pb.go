@@ -1126,7 +1126,8 @@ type Scheduled struct {
 	Failure *Error `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`
 	// The failure is due to a Cancel, so it needs no dead letter.
 	Cancelled bool `protobuf:"varint,6,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
-	// Orders the calls of the instance that are due at the same time. It is set when the call is committed.
+	// Orders the calls of the instance that are due at the same time. It is set when the call is committed, and is unique
+	// within the Concern.
 	Position      uint64 `protobuf:"varint,7,opt,name=position,proto3" json:"position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4147,6 +4148,7 @@ type StateRecord struct {
 	//	*StateRecord_Deferred
 	//	*StateRecord_Checkpoint
 	//	*StateRecord_IdempotencyBounds
+	//	*StateRecord_CallCursor
 	Kind          isStateRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4270,6 +4272,15 @@ func (x *StateRecord) GetIdempotencyBounds() *IdempotencyBounds {
 	return nil
 }
 
+func (x *StateRecord) GetCallCursor() *CallCursor {
+	if x != nil {
+		if x, ok := x.Kind.(*StateRecord_CallCursor); ok {
+			return x.CallCursor
+		}
+	}
+	return nil
+}
+
 type isStateRecord_Kind interface {
 	isStateRecord_Kind()
 }
@@ -4311,6 +4322,10 @@ type StateRecord_IdempotencyBounds struct {
 	IdempotencyBounds *IdempotencyBounds `protobuf:"bytes,19,opt,name=idempotency_bounds,json=idempotencyBounds,proto3,oneof"`
 }
 
+type StateRecord_CallCursor struct {
+	CallCursor *CallCursor `protobuf:"bytes,20,opt,name=call_cursor,json=callCursor,proto3,oneof"`
+}
+
 func (*StateRecord_Lock) isStateRecord_Kind() {}
 
 func (*StateRecord_SuspendedVisit) isStateRecord_Kind() {}
@@ -4328,6 +4343,72 @@ func (*StateRecord_Deferred) isStateRecord_Kind() {}
 func (*StateRecord_Checkpoint) isStateRecord_Kind() {}
 
 func (*StateRecord_IdempotencyBounds) isStateRecord_Kind() {}
+
+func (*StateRecord_CallCursor) isStateRecord_Kind() {}
+
+// CallCursor separates the scheduled calls that a partition must have in memory from those that may be only in the database.
+// A partition without this record has all its calls in memory.
+type CallCursor struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Every call that precedes this due time, in Unix ms, and this Scheduled.position is in the state topic.
+	DueMs    int64  `protobuf:"varint,1,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
+	Position uint64 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
+	// Above the position of every call from an earlier generation or an earlier log.
+	Base          uint64 `protobuf:"varint,3,opt,name=base,proto3" json:"base,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallCursor) Reset() {
+	*x = CallCursor{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallCursor) ProtoMessage() {}
+
+func (x *CallCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
+func (*CallCursor) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *CallCursor) GetDueMs() int64 {
+	if x != nil {
+		return x.DueMs
+	}
+	return 0
+}
+
+func (x *CallCursor) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *CallCursor) GetBase() uint64 {
+	if x != nil {
+		return x.Base
+	}
+	return 0
+}
 
 // Checkpoint is the position from which a new owner resumes a process partition. The checkpoint
 // with the highest (epoch, sequence) is current; on a tie, the first in the log wins. Unlike other
@@ -4365,7 +4446,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4377,7 +4458,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,7 +4471,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4493,7 +4574,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4505,7 +4586,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4518,7 +4599,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -4565,7 +4646,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4577,7 +4658,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4590,7 +4671,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4691,7 +4772,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4703,7 +4784,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4716,7 +4797,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4914,7 +4995,7 @@ type Debt struct {
 
 func (x *Debt) Reset() {
 	*x = Debt{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5007,7 @@ func (x *Debt) String() string {
 func (*Debt) ProtoMessage() {}
 
 func (x *Debt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5020,7 @@ func (x *Debt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Debt.ProtoReflect.Descriptor instead.
 func (*Debt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Debt) GetCallerName() string {
@@ -4977,7 +5058,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4989,7 +5070,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5002,7 +5083,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5062,7 +5143,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5074,7 +5155,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5087,7 +5168,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5222,7 +5303,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +5315,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +5328,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5305,7 +5386,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5317,7 +5398,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5330,7 +5411,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5362,7 +5443,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5374,7 +5455,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5387,7 +5468,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5413,7 +5494,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5425,7 +5506,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5438,7 +5519,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5748,7 +5829,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bfiltered\x18\x04 \x01(\bR\bfiltered\"R\n" +
 	"\fWaitingRetry\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\x8d\x04\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xc5\x04\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04lock\x18\x01 \x01(\v2\r.rkcy.v1.LockH\x00R\x04lock\x12B\n" +
 	"\x0fsuspended_visit\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitH\x00R\x0esuspendedVisit\x12K\n" +
@@ -5760,8 +5841,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
 	"checkpoint\x12K\n" +
-	"\x12idempotency_bounds\x18\x13 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsH\x00R\x11idempotencyBoundsB\x06\n" +
-	"\x04kind\"\x8a\x03\n" +
+	"\x12idempotency_bounds\x18\x13 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsH\x00R\x11idempotencyBounds\x126\n" +
+	"\vcall_cursor\x18\x14 \x01(\v2\x13.rkcy.v1.CallCursorH\x00R\n" +
+	"callCursorB\x06\n" +
+	"\x04kind\"S\n" +
+	"\n" +
+	"CallCursor\x12\x15\n" +
+	"\x06due_ms\x18\x01 \x01(\x03R\x05dueMs\x12\x1a\n" +
+	"\bposition\x18\x02 \x01(\x04R\bposition\x12\x12\n" +
+	"\x04base\x18\x03 \x01(\x04R\x04base\"\x8a\x03\n" +
 	"\n" +
 	"Checkpoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
@@ -5910,7 +5998,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -5963,23 +6051,24 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*IdempotencyBounds)(nil),  // 48: rkcy.v1.IdempotencyBounds
 	(*WaitingRetry)(nil),       // 49: rkcy.v1.WaitingRetry
 	(*StateRecord)(nil),        // 50: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 51: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 52: rkcy.v1.Suspect
-	(*Deferred)(nil),           // 53: rkcy.v1.Deferred
-	(*Response)(nil),           // 54: rkcy.v1.Response
-	(*Debt)(nil),               // 55: rkcy.v1.Debt
-	(*CachedInstance)(nil),     // 56: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 57: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 58: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 59: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 60: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 61: rkcy.v1.Empty
-	nil,                        // 62: rkcy.v1.Error.DetailsEntry
-	nil,                        // 63: rkcy.v1.Transaction.HeadersEntry
+	(*CallCursor)(nil),         // 51: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 52: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 53: rkcy.v1.Suspect
+	(*Deferred)(nil),           // 54: rkcy.v1.Deferred
+	(*Response)(nil),           // 55: rkcy.v1.Response
+	(*Debt)(nil),               // 56: rkcy.v1.Debt
+	(*CachedInstance)(nil),     // 57: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 58: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 59: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 60: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 61: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 62: rkcy.v1.Empty
+	nil,                        // 63: rkcy.v1.Error.DetailsEntry
+	nil,                        // 64: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	62, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	63, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	18, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -5990,7 +6079,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	63, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	64, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	16, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	13, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	5,  // 15: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
@@ -6013,7 +6102,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 32: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
 	19, // 33: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
 	26, // 34: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	54, // 35: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	55, // 35: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	22, // 36: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
 	20, // 37: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	26, // 38: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -6042,8 +6131,8 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	20, // 61: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
 	2,  // 62: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
 	45, // 63: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	54, // 64: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	54, // 65: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	55, // 64: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	55, // 65: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
 	49, // 66: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
 	48, // 67: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
 	11, // 68: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
@@ -6053,27 +6142,28 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	23, // 72: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
 	38, // 73: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
 	37, // 74: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	53, // 75: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	51, // 76: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	54, // 75: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	52, // 76: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
 	48, // 77: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	52, // 78: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 79: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	19, // 80: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	56, // 81: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	26, // 82: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	55, // 83: rkcy.v1.Response.debt:type_name -> rkcy.v1.Debt
-	4,  // 84: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 85: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	58, // 86: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 87: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	17, // 88: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	41, // 89: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	41, // 90: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	51, // 78: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	53, // 79: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 80: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	19, // 81: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	57, // 82: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	26, // 83: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	56, // 84: rkcy.v1.Response.debt:type_name -> rkcy.v1.Debt
+	4,  // 85: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 86: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	59, // 87: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 88: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	17, // 89: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	41, // 90: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	41, // 91: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	92, // [92:92] is the sub-list for method output_type
+	92, // [92:92] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6107,6 +6197,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*StateRecord_Deferred)(nil),
 		(*StateRecord_Checkpoint)(nil),
 		(*StateRecord_IdempotencyBounds)(nil),
+		(*StateRecord_CallCursor)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -6114,7 +6205,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   59,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -31,3 +32,13 @@ func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[str
 
 // ScanKeys implements processor.KeyLoader.
 func (emptyDatabase) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }
+
+// LoadCalls implements processor.CallLoader.
+func (emptyDatabase) LoadCalls(context.Context, protocol.CallQuery) ([]protocol.StoredCall, error) {
+	return nil, nil
+}
+
+// CallTotals implements processor.CallLoader.
+func (emptyDatabase) CallTotals(context.Context) (map[string]protocol.CallTotals, error) {
+	return map[string]protocol.CallTotals{}, nil
+}
