@@ -121,7 +121,7 @@ type Config struct {
 const (
 	defaultWaitingBytes     = 64 << 20
 	defaultTimerBytes       = 32 << 20
-	defaultCallBytes        = 8 << 20
+	defaultCallBytes        = 16 << 20
 	defaultCallWindowMs     = 10 * 60_000
 	defaultIdempotencyBytes = 64 << 20
 	defaultStateRecords     = 20_000

@@ -30,6 +30,9 @@ type Engine struct {
 	flights []flight
 	// ticking is set if the engine has halted during a Tick.
 	ticking bool
+	// earlyTick is the number of the last batch that begins with a Tick, and tickOwed is set until it has; see tick.
+	earlyTick uint64
+	tickOwed  bool
 	// observed holds the statistics at the last call of Conditions.
 	observed Stats
 	// violation is the invariant that has failed, or nil.

@@ -180,7 +180,11 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		r.p.keys.completed.Restore(rec.Sequence, block)
 		return nil
 	}
-	if c.GetPending() != nil { // the state log has the rest; see storedCalls.barrier
+	if pending := c.GetPending(); pending != nil {
+		// The holder is in the state log, but must not be evicted yet. For calls that have ended, see storedCalls.barrier.
+		if pending.GetName() != "" && pending.GetNext() != nil {
+			r.p.timers.MarkUnflushed(pending.GetKey(), pending.GetName(), rec.Sequence)
+		}
 		return nil
 	}
 	r.p.instances.Restore(c.GetKey(), c.GetAfter(), rec.Sequence)
@@ -249,7 +253,7 @@ func (x *executor) restoreVisit(p *partition, stateKey string, s *rkcyv1.Suspend
 			Call: s.GetCall(), Inherited: s.GetCall() != nil, Err: err,
 		}
 		x.env.cfg.driverOf(t.Visit).Classify(t, true)
-		p.timers.Restore(t, p.changes)
+		p.timers.Restore(t)
 		return
 	}
 	// Try to wake the waiter now. The previous owner may have released the lock in a batch that had

@@ -139,6 +139,10 @@ func (e *Engine) prefetch(messages []*message) {
 func (e *Engine) begin(now time.Time, config any) {
 	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
 	e.catchUp()
+	if e.tickOwed && e.out.canStart() {
+		e.tickOwed = false
+		e.tick()
+	}
 }
 
 func (e *Engine) catchUp() {
@@ -187,6 +191,11 @@ func (e *Engine) tick() {
 	e.env.assertResumed()
 	e.crashes.updateRecording()
 	e.out.origin = origin.Origin{}
+	// If the input fills every batch, no timer would fire, and no call would be evicted. The next batch therefore begins with
+	// a Tick, unless this one has, so that timers cannot starve the input either.
+	if e.out.isFull() && e.earlyTick != e.out.number {
+		e.earlyTick, e.tickOwed = e.out.number+1, true
+	}
 	x.syncCalls()
 	x.fireTimers(e.env.sorted...)
 	e.ticking = e.env.halted

@@ -79,8 +79,11 @@ type callLoad struct {
 	err   error
 }
 
-// callLimit returns the limit in bytes of a partition's scheduled calls that could be evicted.
-func (env *environment) callLimit(p *partition) int64 { return env.cfg.callBytes * env.shares(p) }
+// callLimit returns the limit in bytes of a partition's scheduled calls that could be evicted. It is several times the quota
+// of an end user, whose blocked calls could otherwise leave no room for a page. More would only slow down a takeover.
+func (env *environment) callLimit(p *partition) int64 {
+	return env.cfg.callBytes * min(env.shares(p), 2)
+}
 
 // hasStoredCalls reports whether p may have scheduled calls that are not in memory.
 func (p *partition) hasStoredCalls() bool { return p.timers.Cursor() != protocol.LastCallOrder() }
@@ -152,9 +155,10 @@ func (env *environment) nextCallQuery(p *partition) (q protocol.CallQuery, neede
 		q.ID = c.cancelled[0]
 		return q, true
 	}
-	// A page is loaded when half of the window or of the memory is left, so that it brings many calls, and arrives in time.
+	// A page is loaded when half of the window is left and a quarter of the memory is free, so that it brings many calls,
+	// and arrives in time.
 	if q.From.DueMs <= nowMs+env.cfg.callWindowMs/2 && nowMs >= c.pageMs {
-		if p.timers.HasRoom(env.callLimit(p) / 2) {
+		if p.timers.HasRoom(env.callLimit(p) / 4 * 3) {
 			return q, true
 		}
 		c.pageMs = nowMs + roomRetryMs
@@ -200,6 +204,11 @@ func (x *executor) loadPage(p *partition) {
 			break
 		}
 		if err := env.loadCall(p, shift(&page.calls)); err != nil {
+			if byID { // asking again would keep the pages from being loaded
+				shift(&c.cancelled)
+			}
+			env.cfg.Logger.Error("cannot load a scheduled call; correct the cause, or delete its row from rkcy_scheduled",
+				"concern", p.concern.Name(), "error", err)
 			env.failCallQuery(p, err)
 			return
 		}

@@ -180,6 +180,110 @@ func TestCallsWithSameTimeKeepTheirOrderAfterEviction(t *testing.T) {
 	x.wantEntries(want...)
 }
 
+// scheduleMany submits a function that schedules n unnamed calls on alpha/k0.
+func (x *table) scheduleMany(r request, n int, step txn.TypedStep[*list]) *simTxn {
+	return x.submitFunc(r, func(tx txn.Tx) (proto.Message, error) {
+		for range n {
+			txn.Call(tx, txn.ScheduleCall("alpha", "k0", "", step))
+		}
+		return &list{}, nil
+	})
+}
+
+func TestFloodOfDueSagasStaysWithinMemoryLimit(t *testing.T) {
+	const sagas, limit = 1000, 256 << 10
+	x := newTable(t)
+	cfg := &x.engines["alpha"].engine.env.cfg
+	cfg.timerBytes, cfg.callBytes = limit, limit
+	ended := 0
+	x.scheduleMany(request{}, sagas, register(x.functions, true, func(tx txn.Tx) (proto.Message, error) {
+		err := tx.(txn.Saga).Sleep(time.Minute)
+		if err == nil {
+			ended++
+		}
+		return &list{}, err
+	}).At(x.now.Add(month)))
+	x.flush()
+	x.now = x.now.Add(month)
+	for range 20 {
+		x.advance(time.Second)
+		x.flush()
+	}
+	if q := x.part("alpha").timers; q.Len() > sagas/2 || q.Bytes() > limit {
+		t.Errorf("%d timers are in memory, and the sagas take %d bytes", q.Len(), q.Bytes())
+	}
+	x.restAll()
+	if ended != sagas {
+		t.Errorf("%d of %d sagas have ended", ended, sagas)
+	}
+}
+
+func TestCallsAreEvictedAlthoughInputFillsEveryBatch(t *testing.T) {
+	x := newTable(t)
+	x.cache("alpha/k0")
+	e := x.engines["alpha"].engine
+	e.env.cfg.limits.record = 400_000
+	for range 60 {
+		x.scheduleMany(request{}, 100, x.function(lines("alpha/k0 Append")).At(x.now.Add(month)))
+	}
+	for range 8 {
+		x.work("alpha")
+		x.database.persistEverything()
+	}
+	if kept, all := x.part("alpha").timers.Len(), len(x.database.calls.All()); all == 6000 || kept > all/2 {
+		t.Errorf("%d of %d calls are in memory, want at most half before the input has ended", kept, all)
+	}
+}
+
+func TestBlockedCallsOfEndUserLeaveRoomForOthers(t *testing.T) {
+	x := newTable(t)
+	x.cache("alpha/k0", "alpha/k1")
+	other := x.scheduleOn("k1", "renew", x.now.Add(2*time.Hour))
+	x.flush()
+	mallory := request{caller: txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true}}
+	for refused := false; !refused; {
+		s := x.scheduleMany(mallory, 1000, x.function(lines("beta/k0 Append")).At(x.now.Add(time.Hour)))
+		x.rest()
+		refused = s.response.GetError() != nil
+	}
+	x.flush()
+	for range 30 { // beta does not run
+		x.now = x.now.Add(10 * time.Minute)
+		x.work("alpha")
+		x.database.persistEverything()
+	}
+	x.wantPaths(other, 1, "alpha/k1")
+}
+
+func TestCancellingUnreadableCallDelaysNoOther(t *testing.T) {
+	x := newTable(t)
+	bad := x.scheduleOn("k0", "call", x.now.Add(month))
+	x.flush()
+	x.database.calls.All()[0].Call.Function = ""
+	other := x.scheduleOn("k1", "call", x.now.Add(time.Hour))
+	x.flush()
+	x.cancel(bad)
+	x.flush()
+	x.advance(time.Hour)
+	x.advance(time.Second)
+	x.wantPaths(other, 1, "alpha/k1")
+}
+
+// Otherwise a takeover during an outage could get all writes rejected.
+func TestNewOwnerKnowsWhichCallsDatabaseHas(t *testing.T) {
+	x := newTable(t)
+	x.scheduleMany(request{}, 100, x.function(lines("alpha/k0 Append")).At(x.now.Add(time.Minute)))
+	x.flush()
+	x.scheduleOn("k1", "unflushed", x.now.Add(month))
+	want := x.part("alpha").timers.UnflushedBytes()
+	x.takeOver("alpha")
+	x.rest()
+	x.wantInMemory(101)
+	if got := x.part("alpha").timers.UnflushedBytes(); got != want || got > 2000 {
+		t.Errorf("%d bytes are unflushed, and were %d before the takeover", got, want)
+	}
+}
+
 func TestFloodOfDueCallsStaysWithinMemoryLimit(t *testing.T) {
 	const calls, limit = 5000, 4 << 20
 	x := newTable(t)
@@ -190,12 +294,7 @@ func TestFloodOfDueCallsStaysWithinMemoryLimit(t *testing.T) {
 		return &list{}, nil
 	}).At(x.now.Add(time.Minute))
 	for range calls / 1000 {
-		x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
-			for range 1000 {
-				txn.Call(tx, txn.ScheduleCall("alpha", "k0", "", count))
-			}
-			return &list{}, nil
-		})
+		x.scheduleMany(request{}, 1000, count)
 		x.flush()
 	}
 	x.now = x.now.Add(time.Minute)

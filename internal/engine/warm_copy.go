@@ -106,6 +106,7 @@ func (w *WarmCopy) Advance(applied record.AppliedOffset) error {
 			applied.Number, applied.Next, p.changes, w.storage.next))
 	}
 	p.instances.Advance(applied.Number)
+	p.timers.Flushed(applied.Number)
 	p.keys.completed.Evict(applied.Number, never, 0)
 	return w.err
 }
@@ -121,7 +122,8 @@ func (w *WarmCopy) DropUnused(bytes int64) (freed int64) { return w.r.p.instance
 func (w *WarmCopy) Size() (instances int, bytes, pinnedBytes int64) {
 	p := w.r.p
 	bytes, pinnedBytes = p.instances.Size()
-	return p.instances.Len(), bytes + p.keys.completed.Bytes(), pinnedBytes + p.keys.completed.Bytes()
+	others := p.keys.completed.Bytes() + p.timers.UnflushedBytes()
+	return p.instances.Len(), bytes + others, pinnedBytes + others
 }
 
 // View returns the view of the copy's instances. It remains the partition's view after a takeover, and must not

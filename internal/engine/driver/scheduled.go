@@ -21,12 +21,22 @@ func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
 	if !protocol.IsHolder(t.Visit) {
 		return d.Isolated.Due(p, t)
 	}
+	// A saga cannot be evicted like its holder. A flood of them waits here, and leaves room for the sagas of requests.
+	if env := p.Env(); t.Visit.GetTxn().GetScheduled().GetSaga() && p.MaxTimerBytes() > env.TimerBytes/4*3 {
+		p.Timers().Postpone(t, env.NowMs+RetryPauseMs)
+		return Next{}
+	}
+	return Next{Do: Admit, Visit: start(p, t)}
+}
+
+// start starts the call of a holder, and returns its first visit.
+func start(p Partition, t *timers.Timer) *rkcyv1.Visit {
 	v := p.Timers().Start(t)
 	call, s := v.GetTxn(), v.GetTxn().GetScheduled()
 	v.Visit, v.Target = 0, protocol.Place(s.GetConcern(), s.GetKey())
 	// Its age counts from its start, or its locks would be reported as overdue at once.
 	call.SubmitTimeMs = min(call.GetNotBeforeMs(), p.Env().NowMs)
-	return Next{Do: Admit, Visit: v}
+	return v
 }
 
 // Cancel implements Driver.
@@ -34,7 +44,12 @@ func (d Scheduled) Cancel(p Partition, t *timers.Timer) Next {
 	if t.Started() || t.Err != nil || !d.Cancellable(t.Visit, false) { // the request also reaches the running transaction
 		return Next{}
 	}
-	v := d.Due(p, t).Visit
+	var v *rkcyv1.Visit
+	if t.IsHolder() {
+		v = start(p, t)
+	} else {
+		v = d.Isolated.Due(p, t).Visit
+	}
 	return Failure(v, Rejected, protocol.ErrCancelled(v))
 }
 

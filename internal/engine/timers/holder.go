@@ -121,6 +121,12 @@ func (q *Queue) Start(t *Timer) *rkcyv1.Visit {
 	return v
 }
 
+// Postpone makes an unpacked holder due again at a later time. It keeps its place in its agenda.
+func (q *Queue) Postpone(t *Timer, dueMs int64) {
+	q.Schedule(t, dueMs)
+	t.Visit = nil
+}
+
 // Started reports whether Queue.Start has been called for t.
 func (t *Timer) Started() bool { return t.holder != nil && t.DueMs == startedMs }
 

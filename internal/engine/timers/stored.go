@@ -12,7 +12,8 @@ import (
 // stored is what a Queue knows about the stored calls: the scheduled calls that are only in the database. See
 // docs/design/sagas.md#stored-calls. These invariants hold:
 //
-//  1. The database is current for every name that is not in unflushed. A holder is evicted only then.
+//  1. The database is current for every name that is not in unflushed, once it has the changes of earlier owners. It always
+//     has the holders whose names are not in unflushed, and only those are evicted.
 //  2. Every stored call is at or after the cursor.
 //  3. The filter has the instance of every stored call before filterEnd.
 type stored struct {
@@ -120,23 +121,27 @@ func (q *Queue) Replace(key, name string, t *Timer, change uint64) {
 	if old := q.Holder(key, name); old != nil {
 		q.Remove(old)
 	}
-	// The name is marked without a holder, so that the new holder is counted once whether or not it was marked before.
-	q.markUnflushed(callName{key, name}, change)
+	q.MarkUnflushed(key, name, change)
 	if t != nil {
-		q.Add(t)
-		q.pack(t)
-		q.stored.unflushedBytes += t.bytes
+		q.Load(t)
 	}
 }
 
-// markUnflushed records a change of a name. If the name has a holder, it must not be marked yet.
-func (q *Queue) markUnflushed(name callName, number uint64) {
-	s, c := &q.stored, callChange{name, number}
-	s.unflushed[name] = number
+// MarkUnflushed records the change with the given sequence number for a name that has no holder at the moment.
+func (q *Queue) MarkUnflushed(key, name string, number uint64) {
+	s, c := &q.stored, callChange{callName{key, name}, number}
+	s.unflushed[c.callName] = number
 	s.changes = append(s.changes, c)
 	s.unflushedBytes += c.size()
-	if t := q.holders.byName[name]; t != nil {
-		s.unflushedBytes += t.bytes
+}
+
+// settle packs a new holder, and counts it as unflushed or as evictable.
+func (q *Queue) settle(t *Timer) {
+	q.pack(t)
+	if _, unflushed := q.stored.unflushed[t.callName()]; unflushed {
+		q.stored.unflushedBytes += t.bytes
+	} else {
+		q.stored.unpin(t)
 	}
 }
 
@@ -176,7 +181,7 @@ type Retention struct {
 func (q *Queue) Evict(r Retention) bool {
 	s := &q.stored
 	t := s.evictable.first()
-	if t == nil || t.DueMs <= r.UntilMs && s.evictableBytes <= r.Bytes {
+	if t == nil || t.holder.order.DueMs <= r.UntilMs && s.evictableBytes <= r.Bytes {
 		return false
 	}
 	order := t.holder.order
@@ -216,11 +221,10 @@ func (q *Queue) Supersedes(row protocol.StoredCall) bool {
 	return changed || q.holders.byName[name] != nil
 }
 
-// Load adds the holder of a row that the queue does not supersede.
+// Load adds a holder whose name has none, such as that of a row which the queue does not supersede.
 func (q *Queue) Load(t *Timer) {
 	q.Add(t)
-	q.pack(t)
-	q.stored.unpin(t)
+	q.settle(t)
 }
 
 // AdvanceCursor records that all stored calls before an order have been passed to Load.

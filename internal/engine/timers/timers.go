@@ -176,12 +176,11 @@ func (q *Queue) Add(t *Timer) {
 	q.Save(t)
 }
 
-// Restore adds a timer that is already in the state log. change is the sequence number of the partition's last change.
-func (q *Queue) Restore(t *Timer, change uint64) {
+// Restore adds a timer that is already in the state log. For a holder, it must follow the calls of MarkUnflushed.
+func (q *Queue) Restore(t *Timer) {
 	q.insert(t)
-	if t.holder != nil { // the state log does not say whether the database has the call
-		q.markUnflushed(t.callName(), change)
-		q.pack(t)
+	if t.holder != nil {
+		q.settle(t)
 	}
 }
 
@@ -255,8 +254,8 @@ func (q *Queue) Remove(t *Timer) {
 	q.log.Set(key, nil)
 }
 
-// Schedule makes a timer due at a time in Unix ms. The new time survives a takeover only after Save. A holder must
-// keep its time, and still waits for the earlier calls of its instance.
+// Schedule makes a timer due at a time in Unix ms. The new time survives a takeover only after Save. A holder still
+// waits for the earlier calls of its instance.
 func (q *Queue) Schedule(t *Timer, dueMs int64) {
 	q.assertQueued(t)
 	t.DueMs = dueMs
