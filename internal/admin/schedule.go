@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -56,7 +57,7 @@ func (s *controlAPI) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReq
 func schedules(state *registry.State, now time.Time) (out []*adminv1.ScheduleStatus) {
 	for _, c := range state.Current.GetConfig().GetSchedules() {
 		x := &adminv1.ScheduleStatus{
-			Name: c.GetName(), State: "waiting", Cron: c.GetCron(), TimeZone: c.GetTimeZone(), Method: c.GetMethod(),
+			Name: c.GetName(), State: "waiting", Cron: c.GetCron(), TimeZone: c.GetTimeZone(), Method: platformfile.Action(c),
 		}
 		x.Runs = slices.Clone(state.Schedule(c.GetName()).GetRuns())
 		slices.Reverse(x.Runs)
@@ -83,8 +84,14 @@ func schedules(state *registry.State, now time.Time) (out []*adminv1.ScheduleSta
 	return out
 }
 
-// checkSchedules reports each schedule that is late or whose last run failed.
+// checkSchedules reports each schedule that is late, whose last run failed, or whose job does not keep up with it.
 func (l *statusCollector) checkSchedules() {
+	for _, c := range l.state.Current.GetConfig().GetSchedules() {
+		if c.GetJob() != "" && l.state.Overruns(c, l.cfg.Now()) {
+			l.report("job_behind", fmt.Sprintf("the next run of schedule %s is due, but job %s has not ended", c.GetName(), c.GetJob()),
+				"raise its rate with "+l.cfg.command("instance job resume "+c.GetJob()+" --rate N")+", or declare a list for its filter")
+		}
+	}
 	for _, x := range schedules(l.state, l.cfg.Now()) {
 		switch x.GetState() {
 		case "late":

@@ -92,7 +92,7 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 		return read
 	}
 	more, _ := errors.AsType[protofile.Faults](cfg.CheckConcerns(app.Name, app.ConcernNames()))
-	calls, _ := errors.AsType[protofile.Faults](cfg.CheckCalls(gateway.CheckCall))
+	calls, _ := errors.AsType[protofile.Faults](cfg.CheckCalls(gateway.CheckCall, app.JobNames()))
 	if errs = slices.Concat(errs, more, calls); len(errs) > 0 {
 		return errs
 	}

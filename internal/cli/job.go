@@ -40,17 +40,14 @@ type jobCommand struct {
 }
 
 func newJob(app node.Application) *cobra.Command {
-	var names []string
-	for _, j := range app.Jobs {
-		names = append(names, j.Name)
-	}
+	names := app.JobNames()
 	parent := group("job", "Start, pause and inspect backfills and other bulk jobs")
 	for _, sub := range [][2]string{
 		{"list", "Show the progress of all jobs"},
 		{"start NAME", "Start a job, unless it is running, and wait for its end"},
 		{"pause NAME", "Stop a job until it is resumed"},
 		{"resume NAME", "Continue a job or change its rate, and wait for its end"},
-		{"cancel NAME", "End a job, and keep what it has done"},
+		{"cancel NAME", "End a job's run and keep what it has done, or accept the failures of a finished one"},
 		{"failures NAME", "List the instances for which a job has failed"},
 		{"retry NAME", "Run a finished job again for the instances that have failed, and wait for its end"},
 	} {
@@ -247,6 +244,9 @@ func jobText(s *jobv1.Job) string {
 	text := s.GetName() + ": " + jobrun.StateText(s)
 	if s.GetSequence() > 0 {
 		text += fmt.Sprintf(", %d of %d scanned, %d applied, %d failed", s.GetScanned(), s.GetTotal(), s.GetApplied(), s.GetFailed())
+	}
+	if s.GetIndexed() {
+		text += ", through an index"
 	}
 	if s.GetProblem() != "" {
 		text += "; " + s.GetProblem()

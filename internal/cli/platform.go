@@ -75,7 +75,7 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 	}
 	lines = append(lines, "storage targets: "+targets)
 	for _, s := range p.GetSchedules() {
-		lines = append(lines, fmt.Sprintf("schedule %s: %s at %s in %s", s.GetName(), s.GetMethod(), s.GetCron(), s.GetTimeZone()))
+		lines = append(lines, fmt.Sprintf("schedule %s: %s at %s in %s", s.GetName(), platformfile.Action(s), s.GetCron(), s.GetTimeZone()))
 	}
 	for _, s := range p.GetSources() {
 		lines = append(lines, fmt.Sprintf("source %s: %s with records of %s", s.GetName(), s.GetMethod(), s.GetTopic()))

@@ -95,7 +95,7 @@ func (a Application) readPlatform(file string) (platformfile.Config, error) {
 	if cfg = a.Complete(cfg); len(a.Concerns) == 0 { // the generic program rkcy accepts any platform
 		return cfg, nil
 	}
-	if err := errors.Join(cfg.CheckConcerns(a.Name, a.ConcernNames()), cfg.CheckCalls(gateway.CheckCall)); err != nil {
+	if err := errors.Join(cfg.CheckConcerns(a.Name, a.ConcernNames()), cfg.CheckCalls(gateway.CheckCall, a.JobNames())); err != nil {
 		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return cfg, Fits(a, cfg.Proto())

@@ -101,10 +101,7 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 
 func (c *databaseCheck) checkJobs(ctx context.Context) {
 	for _, j := range c.app.ValidJobs() {
-		if obstacle := j.Obstacle(ctx, c.db.Load); obstacle != "" {
-			c.report("job_stopped", "job "+j.Name+" does not advance: "+obstacle,
-				"fix that, and resume the job if it is paused; or cancel it")
-		}
+		c.problems = append(c.problems, j.Problems(ctx, c.db.Load, c.app.Name)...)
 	}
 }
 

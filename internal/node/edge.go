@@ -154,6 +154,7 @@ func (e *edgeRole) startTriggers(ctx context.Context, router *topology.Router, c
 	triggers := &trigger.Runner{
 		Server: e.gateway, Log: e.cfg.log(), Names: router.Names(), State: e.member.State, CutNumber: e.runner.CutNumber, Member: e.id,
 		SessionTimeout: e.cfg.SessionTimeout, Now: e.cfg.Now, Logger: e.cfg.Logger,
+		Jobs: e.cfg.Application.jobsByName(), Transactions: &e.runner,
 	}
 	e.triggers.Store(triggers)
 	c.supervise(ctx, "schedules", triggers.ServeSchedules)

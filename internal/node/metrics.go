@@ -60,6 +60,7 @@ func (n *Node) observe(m *monitor.Monitor) (stop func() error, err error) {
 	if n.cfg.Roles.Edge {
 		n.edge.observe(i)
 	}
+	n.storage.observeJobs(i)
 	return i.Start(m.Observe(i))
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
+	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
@@ -29,6 +30,7 @@ type storageRole struct {
 
 	mu      sync.Mutex
 	readers []*storageReader
+	drivers []*jobrun.Driver
 }
 
 type storageReader struct {

@@ -24,10 +24,11 @@ const (
 	LabelConcern   = "concern"                  // a Concern
 	LabelCommand   = "command"                  // a command of a Concern
 	LabelFunction  = "function"                 // a transaction function or a saga function
-	LabelOutcome   = "outcome"                  // OutcomeDone or OutcomeFailed
+	LabelOutcome   = "outcome"                  // one of the values below
 	LabelPartition = "partition"                // a partition number
 	LabelLimit     = "limit"                    // an entry of edge.callers in the platform file
 	LabelTarget    = "target"                   // a storage target
+	LabelJob       = "job_name"                 // Prometheus has its own label "job"
 	LabelSource    = "source"
 	LabelReason    = "reason"   // the kind of a problem
 	LabelSeverity  = "severity" // of a problem
@@ -35,8 +36,9 @@ const (
 
 // Values of LabelOutcome.
 const (
-	OutcomeDone   = "done"
-	OutcomeFailed = "failed"
+	OutcomeDone    = "done"
+	OutcomeFailed  = "failed"
+	OutcomeSkipped = "skipped"
 )
 
 // Values of Metric.Role.
@@ -204,5 +206,10 @@ func Catalogue() []Metric {
 			"Distance from the target's applied offsets to the ends of the partitions, summed over all partitions."},
 		{"rkcy.storage.failing", gauge, "", storage, labels(LabelConcern, LabelTarget),
 			"1 while writes to the target fail, whether for all rows, one partition or one row."},
+		{"rkcy.job.instances", counter, "{instance}", storage, labels(LabelJob, LabelOutcome),
+			"Instances that the process has taken through a job. A skipped one was read, but is gone or does not match the filter."},
+		{"rkcy.job.remaining", gauge, "{instance}", storage, labels(LabelJob),
+			"Instances that a job's run has yet to read; 0 once it has ended. All storage workers report about the same value."},
+		{"rkcy.job.run.age", gauge, "s", storage, labels(LabelJob), "Time since a job's latest run was started or, if scheduled, due."},
 	}
 }

@@ -5,9 +5,10 @@
 //		return nil
 //	}).Where("balance >= 100")
 //
-// List a job in platform.Application.Jobs, and start it with the command "instance job start". It then runs in the
-// processes that write to the primary database, in throttled batches and in key order. Each batch is one transaction,
-// which also advances the job's cursor, so the job survives crashes and can be paused for any time.
+// List a job in platform.Application.Jobs. Start it with the command "instance job start", or name it in a schedule of
+// the platform file, for example to delete old instances every night. It then runs in the processes that write to the
+// primary database, in throttled batches and in key order. Each batch is one transaction, which also advances the job's
+// cursor, so the job survives crashes and can be paused for any time.
 //
 // In each run of a job:
 //
@@ -19,7 +20,8 @@
 //   - The function may create instances of the job's own Concern only if the filter excludes them, as `NOT id = v2-*`
 //     does for copies with that prefix. Otherwise it fails, because the job could go on to copy its copies.
 //   - If the function fails or panics, or violates a constraint, none of its calls for that instance take effect. The
-//     job lists the failure and continues. It pauses after 100 failures in a row.
+//     job lists the failure and continues. It pauses after 100 failures in a row. A run that ends with failures makes
+//     the command "status" fail.
 //
 // The state of all jobs is in the built-in Concern rkcy_job. The first job adds it to the application, and then needs a
 // migration and "platform update" like any new Concern.

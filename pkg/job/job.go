@@ -33,7 +33,12 @@ func New[M proto.Message](name string, do func(tx txn.Tx, instance M) error) Def
 }
 
 // Where returns a copy of d that skips the instances that do not match a filter, such as `level = 0 AND active = true`.
-// The filter is evaluated in memory, like that of a live list, so it needs no index, and text is compared bytewise.
+// It has the syntax of a live list's filter. If an SQL index serves it, such as that of a list option, a run reads only
+// the matching rows. Otherwise it reads the whole table.
+//
+// A Timestamp field can be compared with the time of the run: `created < now-90d`, or `expires < now+1h30m`. The offset
+// is a number of days or a Go duration. An instance in which the field is unset meets no such comparison. The time of a
+// run is that of its start or, for a schedule's run, its planned time.
 func (d Definition) Where(filter string) Definition {
 	d.Filter = filter
 	return d

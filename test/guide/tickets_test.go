@@ -12,7 +12,7 @@ import (
 // which a reader follows them.
 var ticketPages = []string{
 	"README.md", "model.md", "transactions.md", "sagas.md", "lists.md", "edge.md", "testing.md", "launch.md",
-	"flows.md", "storage.md",
+	"flows.md", "storage.md", "retention.md",
 }
 
 func isTicketPage(page string) bool {

@@ -14,6 +14,9 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(envBankMigrations); dir != "" {
 		os.Exit(bankMain(dir))
 	}
+	if dir := os.Getenv(envOrchardMigrations); dir != "" {
+		os.Exit(orchardMain(dir))
+	}
 	os.Exit(devpostgres.Main(m))
 }
 

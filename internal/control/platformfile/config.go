@@ -283,6 +283,14 @@ func (c Config) activeProcessors() int32 {
 	return int32(n)
 }
 
+// Action names what a schedule runs: its method, or its job.
+func Action(s *platformv1.Schedule) string {
+	if s.GetJob() != "" {
+		return "job " + s.GetJob()
+	}
+	return s.GetMethod()
+}
+
 // Request returns the JSON request that a schedule sends for a planned time.
 func Request(s *platformv1.Schedule, planned time.Time) ([]byte, error) {
 	fields := s.GetRequest().AsMap()

@@ -65,10 +65,17 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 
 // CheckCalls validates the method of each schedule and source with the given callback, and reports
 // the callback's errors in the same form as Validate. For a source, the callback receives a nil
-// request.
-func (c Config) CheckCalls(call func(method string, request []byte) error) error {
+// request. A schedule's job must be one of jobs.
+func (c Config) CheckCalls(call func(method string, request []byte) error, jobs []string) error {
 	k := &checker{source: c.source}
 	for i, s := range c.GetSchedules() {
+		if name := s.GetJob(); name != "" && !slices.Contains(jobs, name) {
+			k.errorf(fmt.Sprintf("schedules[%d].job", i),
+				"this program has no job %q%s; list it in Application.Jobs", name, suggest.Hint(name, jobs))
+		}
+		if s.GetMethod() == "" {
+			continue
+		}
 		request, err := Request(s, time.Time{})
 		if err == nil {
 			err = call(s.GetMethod(), request)
@@ -339,6 +346,12 @@ func (k *checker) schedules(schedules []*platformv1.Schedule) {
 		names[i] = s.GetName()
 		if _, err := ParseCalendar(s.GetCron(), s.GetTimeZone()); err != nil && s.GetCron() != "" {
 			k.errorf(fmt.Sprintf("schedules[%d].cron", i), "%v", err)
+		}
+		switch {
+		case s.GetJob() == "" && s.GetMethod() == "":
+			k.errorf(fmt.Sprintf("schedules[%d].method", i), "is required, in the form package.Service/Method, unless job is set")
+		case s.GetJob() != "" && (s.GetMethod() != "" || s.GetRequest() != nil || s.GetTimeField() != ""):
+			k.errorf(fmt.Sprintf("schedules[%d].job", i), "a schedule that runs a job has no method, request or time_field; remove them")
 		}
 		if _, given := s.GetRequest().GetFields()[s.GetTimeField()]; given {
 			k.errorf(fmt.Sprintf("schedules[%d].time_field", i),

@@ -39,11 +39,11 @@ const (
 func Severity(reason string) string {
 	switch reason {
 	case "compensation_failing", "contention", "delete_denied", "index_failed", "instances_differ", "obligation",
-		"schedule_failed", "schedule_late", "scheduled_call_blocked", "scheduled_calls_late":
+		"job_failed", "schedule_failed", "schedule_late", "scheduled_call_blocked", "scheduled_calls_late":
 		return Error
 	case "check_incomplete", "commits_lost", "dead_letters", "edge_shedding", "function_mismatches", "job_stopped", "paused",
 		"processor_shedding", "replicas_behind", "source_compacted", "task_failing", "trigger_retrying", "write_guard_missing",
-		"timers_near_limit", DatabaseUnreachable:
+		"job_behind", "timers_near_limit", DatabaseUnreachable:
 		return Warning
 	case "advice", "callers_limited", "durability", "extra_partitions", "handler_dormant", "index_pending", "pooler", "unpublished":
 		return Info

@@ -27,7 +27,7 @@ func TestRunbooksListEveryReason(t *testing.T) {
 		}
 	}
 	reason := regexp.MustCompile(`(?:(?:problem\.New|problem\.FromError|\.report)\(|\tReason: |\t(?:stall|Reason)[A-Z]\w+ += )"([a-z_]+)"`)
-	for _, dir := range strings.Fields("admin cli control/maintenance engine flows/trigger node processor telemetry/monitor") {
+	for _, dir := range strings.Fields("admin cli control/maintenance engine flows/jobrun flows/trigger node processor telemetry/monitor") {
 		files, _ := filepath.Glob("../../" + dir + "/*.go")
 		found := false
 		for _, file := range slices.DeleteFunc(files, func(f string) bool { return strings.HasSuffix(f, "_test.go") }) {

@@ -79,6 +79,16 @@ func (s *State) Late(c *platformv1.Schedule, now time.Time) time.Duration {
 	return now.Sub(due)
 }
 
+// Overruns reports whether a schedule's run is in progress for so long that the following one has been missed.
+func (s *State) Overruns(c *platformv1.Schedule, now time.Time) bool {
+	open := OpenRun(s.Schedule(c.GetName()))
+	calendar, err := platformfile.ParseCalendar(c.GetCron(), c.GetTimeZone())
+	if err != nil || open.GetBegunMs() == 0 || s.SchedulePaused(c.GetName()) != nil {
+		return false
+	}
+	return now.Sub(calendar.Next(time.UnixMilli(open.GetBegunMs()))) > MissedAfter
+}
+
 // updateSchedule applies change to a copy of a schedule's state, because earlier States share the
 // original.
 func (s *State) updateSchedule(name string, change func(*rkcyv1.ScheduleState)) {

@@ -72,6 +72,8 @@ func TestScheduleRecords(t *testing.T) {
 	want("skip", due("skip", "04 04:00"), "- 05")
 	want("skip, in time", due("skip", "04 03:00"), "04 05")
 	want("first", run("04 03:00", "a", 1, ""), true)
+	want("overruns before the next run", j.state.Overruns(nightly, at("05 03:00")), false)
+	want("overruns after it", j.state.Overruns(nightly, at("05 03:02")), true)
 	want("second", run("04 03:00", "b", 1, ""), false)
 	want("an earlier one", run("03 03:00", "b", 1, ""), false)
 	want("takeover", run("04 03:00", "b", 2, ""), true)
@@ -84,6 +86,7 @@ func TestScheduleRecords(t *testing.T) {
 		t.Errorf("after the snapshot %v, before it %v", after, before)
 	}
 	want("the first process ends it", run("04 03:00", "a", 1, "04 03:01"), true)
+	want("overruns after its end", j.state.Overruns(nightly, at("05 03:02")), false)
 	want("so does the second", run("04 03:00", "b", 2, "04 03:02"), false)
 	want("again", run("04 03:00", "b", 1, ""), false)
 	want("the next day", due("once", "05 03:00"), "05 06")

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -299,7 +300,7 @@ func visibilityChange(have, want *rkcyv1.ConcernConfig) string {
 func flowChanges(current, wanted *rkcyv1.PlatformConfig) []string {
 	return append(
 		listChanges("schedule", current.GetSchedules(), wanted.GetSchedules(), func(s *platformv1.Schedule) string {
-			return fmt.Sprintf("%s at %s in %s", s.GetMethod(), s.GetCron(), s.GetTimeZone())
+			return fmt.Sprintf("%s at %s in %s", platformfile.Action(s), s.GetCron(), s.GetTimeZone())
 		}),
 		listChanges("source", current.GetSources(), wanted.GetSources(), func(s *platformv1.Source) string {
 			return fmt.Sprintf("%s with records of %s", s.GetMethod(), s.GetTopic())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -11,16 +12,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
-	// pollInterval is the time between two checks for a running job, and the pause after an error.
+	// pollInterval is the time between two checks for a running job.
 	pollInterval = time.Second
+	// stallTime is how long a job must stand still before a Driver that has stopped driving it tries again.
+	stallTime = 3 * time.Second
 	// awaitInterval is how often a job waits for the database. That keeps it from filling the processors' memory with
 	// unflushed changes, which would reject the writes of users.
 	awaitInterval = 5 * time.Second
@@ -36,8 +39,10 @@ const (
 type Database interface {
 	// Await waits until the database has all acknowledged changes of a Concern, if after is nil.
 	Await(ctx context.Context, concern string, after []string) error
-	// Extent returns the number of instances of a Concern, and the highest key, or "" if there is none.
-	Extent(ctx context.Context, concern string) (count uint64, last string, err error)
+	// Extent says how to find the instances of a Concern that match a filter: with Matches, or else with Range.
+	Extent(ctx context.Context, concern string, filter pgtype.Condition) (pgtype.Extent, error)
+	// Matches returns one page of the keys above after and at most last whose instances match, in the order of Range.
+	Matches(ctx context.Context, concern string, filter pgtype.Condition, after, last string) (keys []string, more bool, err error)
 	// Range calls each for one page of the instances whose keys are above after and at most last, in key order.
 	Range(ctx context.Context, concern, after, last string, each func(key string, value []byte)) error
 }
@@ -52,34 +57,52 @@ type Driver struct {
 	// size is the most instances in the next batch, or 0 for the job's own limit. An error halves it, until the batch
 	// consists of the instance that is to blame. A success doubles it.
 	size int
+
+	mu    sync.Mutex
+	stats Stats
 }
 
-// Loader returns those of the given instances that exist in the primary database.
-type Loader func(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
-
-// stored returns the state of the job in the primary database, or nil if it has none or cannot be read.
-func (j *Job) stored(ctx context.Context, load Loader) *jobv1.Job {
-	rows, err := load(ctx, ConcernName, []string{j.Name})
-	r := newRecord()
-	if err != nil || proto.Unmarshal(rows[j.Name].GetValue(), r) != nil {
-		return nil
-	}
-	return r.GetJob()
+// Stats is what a Driver knows about its job.
+type Stats struct {
+	// State is the latest state that the Driver has seen, or nil. Do not change it.
+	State *jobv1.Job
+	// Applied, Failed and Skipped count the instances in the batches that this Driver has seen commit.
+	Applied, Failed, Skipped uint64
 }
 
-// Obstacle returns the reason why the job waits or has paused itself, or "".
-func (j *Job) Obstacle(ctx context.Context, load Loader) string {
-	if s := j.stored(ctx, load); s.GetState() == jobv1.Job_STATE_RUNNING || s.GetState() == jobv1.Job_STATE_PAUSED {
-		return s.GetProblem()
-	}
-	return ""
+// Stats returns the Driver's figures. Any goroutine may call it.
+func (d *Driver) Stats() Stats {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.stats
+}
+
+// count adds a committed batch to the figures.
+func (d *Driver) count(before, after *jobv1.Job) {
+	applied := after.GetApplied() - before.GetApplied()
+	failed := after.GetFailed() - before.GetFailed()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.stats.State = proto.CloneOf(after)
+	d.stats.Applied += applied
+	d.stats.Failed += failed
+	d.stats.Skipped += after.GetScanned() - before.GetScanned() - applied - failed
+}
+
+// poll returns the state of the job in the primary database, or nil.
+func (d *Driver) poll(ctx context.Context, load Loader) *jobv1.Job {
+	s := d.Job.stored(ctx, load)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.stats.State = s
+	return s
 }
 
 // Serve drives the job whenever it is running, until ctx is done. It calls connect only then.
 func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txnclient.Client, error), logger *slog.Logger) {
 	for supervise.Sleep(ctx, pollInterval) == nil {
 		// The row may be out of date, but it saves an idle platform from running transactions.
-		if d.Job.stored(ctx, load).GetState() != jobv1.Job_STATE_RUNNING {
+		if d.poll(ctx, load).GetState() != jobv1.Job_STATE_RUNNING {
 			continue
 		}
 		client, err := connect()
@@ -89,6 +112,19 @@ func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txncli
 		if err != nil && ctx.Err() == nil {
 			logger.WarnContext(ctx, "a job is waiting", "job", d.Job.Name, "error", err)
 		}
+		d.standBy(ctx, load)
+	}
+}
+
+// standBy waits while another Driver advances the job. Each attempt to compete with it could read all matching rows.
+func (d *Driver) standBy(ctx context.Context, load Loader) {
+	for seen := uint64(0); ; {
+		s := d.poll(ctx, load)
+		stalled := s.GetSequence() == seen
+		if stalled || s.GetState() != jobv1.Job_STATE_RUNNING || supervise.Sleep(ctx, stallTime) != nil {
+			return
+		}
+		seen = s.GetSequence()
 	}
 }
 
@@ -115,7 +151,7 @@ func (d *Driver) Drive(ctx context.Context, runner txn.Runner) error {
 func (d *Driver) DryRun(
 	ctx context.Context, client *txnclient.Client, in *jobv1.Control, progress func(*jobv1.Job), failed func(*jobv1.Failure),
 ) (*jobv1.Job, error) {
-	p := &pass{Driver: d, runner: dryRunner{client}, state: d.Job.begin(in), dryFailure: failed}
+	p := &pass{Driver: d, runner: dryRunner{client}, state: d.Job.begin(nil, in, time.Now()), dryFailure: failed}
 	err := p.run(ctx, progress)
 	return p.state, err
 }
@@ -133,8 +169,10 @@ type pass struct {
 	// dryFailure is set only in a dry run.
 	dryFailure func(*jobv1.Failure)
 	state      *jobv1.Job
-	// rows holds the next rows after the cursor.
-	rows []row
+	filter     filter
+	// rows holds the next rows after the cursor, and exhausted is true if no others follow them.
+	rows      []row
+	exhausted bool
 	// paced is the time of the previous batch, and awaited that of the previous wait for the database.
 	paced, awaited time.Time
 }
@@ -144,13 +182,23 @@ type row struct {
 	matches bool
 }
 
-func (p *pass) run(ctx context.Context, progress func(*jobv1.Job)) error {
+func (p *pass) run(ctx context.Context, progress func(*jobv1.Job)) (err error) {
+	p.filter, err = p.Job.filterAt(time.UnixMilli(p.state.GetTimeMs()))
+	if err != nil {
+		return err
+	}
 	for p.state.GetState() == jobv1.Job_STATE_RUNNING {
 		if was := p.state.GetConcern(); was != p.Job.concern.Name {
 			return txn.Errorf(errcode.FailedPrecondition, "the job was started for %s, but is now defined for %s; cancel it",
 				was, p.Job.concern.Name)
 		}
-		if len(p.rows) == 0 {
+		if time.Since(p.awaited) > awaitInterval { // the first wait ensures that the rows are not older than the job
+			if err := p.Database.Await(ctx, p.Job.concern.Name, nil); err != nil {
+				return err
+			}
+			p.awaited = time.Now()
+		}
+		if len(p.rows) == 0 && !p.exhausted {
 			if err := p.fetch(ctx); err != nil {
 				return err
 			}
@@ -164,7 +212,7 @@ func (p *pass) run(ctx context.Context, progress func(*jobv1.Job)) error {
 }
 
 // fetch reads the next rows. It finds none at the end of the job.
-func (p *pass) fetch(ctx context.Context) (err error) {
+func (p *pass) fetch(ctx context.Context) error {
 	s, concern := p.state, p.Job.concern
 	if s.GetRetrying() {
 		return readFailures(ctx, p.runner, s.GetName(), s.GetScanned(), min(s.GetTotal(), s.GetScanned()+DefaultBatch),
@@ -172,21 +220,29 @@ func (p *pass) fetch(ctx context.Context) (err error) {
 				p.rows = append(p.rows, row{f.GetKey(), true})
 			})
 	}
-	if time.Since(p.awaited) > awaitInterval { // the first wait ensures that the rows are not older than the job
-		if err := p.Database.Await(ctx, concern.Name, nil); err != nil {
-			return err
-		}
-		p.awaited = time.Now()
-	}
 	if s.GetLast() == "" {
-		s.Total, s.Last, err = p.Database.Extent(ctx, concern.Name)
-		if err != nil || s.GetLast() == "" {
+		extent, err := p.Database.Extent(ctx, concern.Name, p.filter.condition)
+		if err != nil {
 			return err
 		}
+		s.Indexed = extent.Indexed
+		s.Total = extent.Count
+		s.Last = extent.Last
+		if extent.Count == 0 {
+			return nil
+		}
+	}
+	if s.GetIndexed() {
+		keys, more, err := p.Database.Matches(ctx, concern.Name, p.filter.condition, s.GetCursor(), s.GetLast())
+		for _, key := range keys {
+			p.rows = append(p.rows, row{key, true})
+		}
+		p.exhausted = !more
+		return err
 	}
 	return p.Database.Range(ctx, concern.Name, s.GetCursor(), s.GetLast(), func(key string, value []byte) {
 		m := concern.New()
-		p.rows = append(p.rows, row{key, p.Job.filter == nil || proto.Unmarshal(value, m) != nil || p.Job.matches(m)})
+		p.rows = append(p.rows, row{key, p.Job.Filter == "" || proto.Unmarshal(value, m) != nil || p.filter.matches(m)})
 	})
 }
 
@@ -270,6 +326,7 @@ func (p *pass) commit(ctx context.Context, b *jobv1.Batch) error {
 	b.DryRun = p.dryFailure != nil
 	state, err := txn.Do(ctx, p.runner, txn.Invoke[*jobv1.Job](p.Job.batchFunction(), b))
 	if err == nil {
+		p.count(p.state, state)
 		p.state = state
 	}
 	return err

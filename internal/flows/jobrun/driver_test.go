@@ -15,7 +15,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
@@ -37,7 +39,7 @@ func (rules) Debit(concern.Context, *account.Account, *account.Amount) (*account
 	return nil, txn.Errorf(errcode.Unavailable, "no debits")
 }
 
-var concerns = []concern.Definition{account.NewAccount(rules{}), relation.NewCompany(nil)}
+var concerns = []concern.Definition{account.NewAccount(rules{}), relation.NewCompany(nil), nested.NewTree(nil)}
 
 func credit(tx txn.Tx, a *account.Account) error {
 	account.Accounts(tx).Credit(a.GetId(), &account.Amount{Value: 1})
@@ -53,6 +55,9 @@ type bank struct {
 	job    *jobrun.Job
 	rows   map[string]proto.Message
 	outage error
+	// indexed makes an index serve every filter, and pages counts its uses.
+	indexed bool
+	pages   int
 }
 
 func newBank(t *testing.T, accounts int, d job.Definition) *bank {
@@ -67,8 +72,28 @@ func newBank(t *testing.T, accounts int, d job.Definition) *bank {
 	return b
 }
 
-func (b *bank) Extent(context.Context, string) (uint64, string, error) {
-	return uint64(len(b.rows)), slices.Max(append(slices.Collect(maps.Keys(b.rows)), "")), nil
+func (b *bank) Extent(_ context.Context, _ string, filter pgtype.Condition) (pgtype.Extent, error) {
+	count := len(b.rows)
+	if b.indexed {
+		count = len(b.matching(filter))
+	}
+	return pgtype.Extent{Indexed: b.indexed, Count: uint64(count), Last: slices.Max(append(slices.Collect(maps.Keys(b.rows)), ""))}, nil
+}
+
+func (b *bank) matching(c pgtype.Condition) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(b.rows)), func(k string) bool {
+		m := b.rows[k].ProtoReflect()
+		filter, err := pgtype.CompileFilter(m.Descriptor(), c)
+		b.must(err)
+		return !filter.Matches(m)
+	})
+}
+
+func (b *bank) Matches(_ context.Context, name string, filter pgtype.Condition, after, last string) ([]string, bool, error) {
+	b.rows = b.Instances(name) // the index shows the job's own changes at once
+	b.pages++
+	keys := slices.DeleteFunc(b.matching(filter), func(k string) bool { return k <= after || k > last })
+	return keys[:min(len(keys), 7)], len(keys) > 7, nil
 }
 
 func (b *bank) Range(_ context.Context, _, after, last string, each func(string, []byte)) error {
@@ -238,7 +263,9 @@ func TestInstancesChangeAheadOfTheDatabase(t *testing.T) {
 // Batches are lost, lose their responses, arrive late or twice, and compete with another driver.
 func TestUnreliableBatchesApplyOnce(t *testing.T) {
 	for seed := range uint64(20) {
-		b, random := newBank(t, 30, job.New("bonus", credit)), rand.New(rand.NewPCG(seed, 0))
+		// The job changes the field of its filter, and the instance still matches afterwards.
+		b, random := newBank(t, 30, job.New("bonus", credit).Where("balance < 5")), rand.New(rand.NewPCG(seed, 0))
+		b.indexed = seed%2 == 0
 		var late []func() (*txn.Result, error)
 		runner := &around{Runner: b}
 		runner.batch = func(_ int, run func() (*txn.Result, error)) (*txn.Result, error) {
@@ -312,6 +339,7 @@ func TestStreakPausesAndRetryRunsOnlyFailures(t *testing.T) {
 	if s := b.state(); s.GetState() != jobv1.Job_STATE_PAUSED || s.GetFailed() != 100 || s.GetProblem() == "" {
 		t.Fatalf("the state is %v", s)
 	}
+	b.wantProblems("job_failed")
 	fails = func(id string) bool { return id == "002" || id == "100" }
 	drive("resume", b)
 	b.want("1" + strings.Repeat("0", 100) + "1111")
@@ -334,6 +362,7 @@ func TestOutageIsShownAndIsNoFailure(t *testing.T) {
 	if err := b.driver().Drive(t.Context(), b); err == nil || b.state().GetProblem() != "the database lags" {
 		t.Errorf("the error is %v, and the state is %v", err, b.state())
 	}
+	b.wantProblems("job_stopped")
 	b.outage = nil
 	b.must(b.driver().Drive(t.Context(), b))
 	b.want("111")
@@ -356,12 +385,16 @@ func TestRate(t *testing.T) {
 }
 
 func TestBindRejectsInvalidJobs(t *testing.T) {
-	valid := job.New("bonus", credit)
+	valid, trees := job.New("bonus", credit), job.New("fell", fell)
 	for want, jobs := range map[string][]job.Definition{
-		"listed twice":        {valid, valid},
-		"a name that matches": {job.New("a/1", credit)},
-		"not the type":        {job.New("x", func(txn.Tx, *account.Amount) error { return nil })},
-		"ballance":            {valid.Where("ballance = 0")},
+		"listed twice":         {valid, valid},
+		"a name that matches":  {job.New("a/1", credit)},
+		"not the type":         {job.New("x", func(txn.Tx, *account.Amount) error { return nil })},
+		"ballance":             {valid.Where("ballance = 0")},
+		"has the type text":    {valid.Where("id < now-90d")},
+		"has the type bigint":  {valid.Where("balance < now")},
+		`"now-3w" is not`:      {trees.Where("planted < now-3w")},
+		`"now-999999d" is not`: {trees.Where("planted < now-999999d")},
 	} {
 		if _, err := jobrun.Bind(jobs, concerns); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("the error is %v, want %q", err, want)

@@ -2,10 +2,12 @@ package jobrun
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -37,7 +39,6 @@ const (
 type Job struct {
 	job.Definition
 	concern concern.Definition
-	filter  *pgtype.Filter // nil if the job has none
 }
 
 var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,63}$`)
@@ -69,11 +70,27 @@ func bind(d job.Definition, concerns []concern.Definition) (j *Job, err error) {
 		return nil, fmt.Errorf("%s is not the type of a Concern whose instances can be read", d.Message)
 	}
 	j = &Job{Definition: d, concern: concerns[at]}
-	if d.Filter != "" {
-		j.filter, err = pgtype.NewFilter(j.concern.New().ProtoReflect().Descriptor(), d.Filter)
-	}
+	_, err = j.filterAt(time.Now())
 	return j, err
 }
+
+// filter is the filter of one run, in the forms for the database and for memory.
+type filter struct {
+	condition pgtype.Condition
+	compiled  *pgtype.Filter
+}
+
+// filterAt returns the filter for a run with the given time.
+func (j *Job) filterAt(now time.Time) (f filter, err error) {
+	md := j.concern.New().ProtoReflect().Descriptor()
+	f.condition, err = pgtype.ParseFilterAt(md, j.Filter, now)
+	if err == nil {
+		f.compiled, err = pgtype.CompileFilter(md, f.condition)
+	}
+	return f, err
+}
+
+func (f filter) matches(m proto.Message) bool { return f.compiled.Matches(m.ProtoReflect()) }
 
 // Functions returns the transaction functions of the jobs. Each job has its own, so a job waits while a processor
 // lacks it.
@@ -92,13 +109,9 @@ func (j *Job) controlFunction() txn.Function {
 	return txn.NewFunction("rkcy.job."+j.Name+".Control", j.control)
 }
 
-// Control returns the transaction for an operator's request. Repeating it does no harm.
+// Control returns the transaction for the request of an operator or a schedule. Repeating it does no harm.
 func (j *Job) Control(in *jobv1.Control) txn.TypedStep[*jobv1.Job] {
 	return txn.Invoke[*jobv1.Job](j.controlFunction(), in)
-}
-
-func (j *Job) matches(m proto.Message) bool {
-	return j.filter == nil || j.filter.Matches(m.ProtoReflect())
 }
 
 func (j *Job) read(tx txn.Tx) (*jobv1.Job, error) {
@@ -107,11 +120,38 @@ func (j *Job) read(tx txn.Tx) (*jobv1.Job, error) {
 }
 
 // begin returns the state in which a run starts.
-func (j *Job) begin(in *jobv1.Control) *jobv1.Job {
-	return &jobv1.Job{
-		Name: j.Name, Concern: j.concern.Name, State: jobv1.Job_STATE_RUNNING, Run: in.GetRun(),
+func (j *Job) begin(previous *jobv1.Job, in *jobv1.Control, now time.Time) *jobv1.Job {
+	s := &jobv1.Job{
+		Name: j.Name, Concern: j.concern.Name, State: jobv1.Job_STATE_RUNNING, Run: previous.GetRun() + 1,
+		TimeMs: now.UnixMilli(), ScheduledMs: previous.GetScheduledMs(), PreviousFailed: endedWithFailures(previous),
 		Rate: cmp.Or(in.GetRate(), DefaultRate), Batch: cmp.Or(in.GetBatch(), DefaultBatch),
 	}
+	if planned := in.GetScheduledMs(); planned != 0 {
+		s.TimeMs = planned
+		s.ScheduledMs = planned
+		// A schedule has no limits of its own, so those that an operator has set stay in force.
+		s.Rate = cmp.Or(previous.GetRate(), DefaultRate)
+		s.Batch = cmp.Or(previous.GetBatch(), DefaultBatch)
+	}
+	return s
+}
+
+// isActive reports whether a run has started and not ended.
+func isActive(s *jobv1.Job) bool {
+	return s.GetState() == jobv1.Job_STATE_RUNNING || s.GetState() == jobv1.Job_STATE_PAUSED
+}
+
+func endedWithFailures(s *jobv1.Job) bool {
+	return s.GetState() == jobv1.Job_STATE_DONE && s.GetFailed() > 0
+}
+
+// RunScheduled starts the run that a schedule has planned, if it can, and reports whether that run has ended. Call it
+// until it has. The job's state remembers the planned time, so it does not matter how often or how late it is called.
+func (j *Job) RunScheduled(ctx context.Context, runner txn.Runner, planned time.Time) (ended bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, batchTimeout)
+	defer cancel()
+	s, err := txn.Do(ctx, runner, j.Control(&jobv1.Control{Action: "start", ScheduledMs: planned.UnixMilli()}))
+	return err == nil && !isActive(s), err
 }
 
 func (j *Job) control(tx txn.Tx, in *jobv1.Control) (*jobv1.Job, error) {
@@ -120,18 +160,21 @@ func (j *Job) control(tx txn.Tx, in *jobv1.Control) (*jobv1.Job, error) {
 		return nil, err
 	}
 	sequence, action, running := s.GetSequence(), in.GetAction(), s.GetState() == jobv1.Job_STATE_RUNNING
-	active := running || s.GetState() == jobv1.Job_STATE_PAUSED
+	active := isActive(s)
+	scheduled := in.GetScheduledMs() != 0
 	switch {
-	case action == "start" && in.GetRun() == s.GetRun()+1 && !active:
-		s = j.begin(in)
+	case scheduled && (active || in.GetScheduledMs() <= s.GetScheduledMs()):
+		return s, nil // it must wait, or has had its run. A write would void the batch in progress
+	case scheduled, action == "start" && in.GetRun() == s.GetRun()+1 && !active:
+		s = j.begin(s, in, tx.Now())
 	case action == "start" && in.GetRun() == s.GetRun() && running, action == "retry" && running && s.GetRetrying():
 	case action == "pause" && active:
 		s.State = jobv1.Job_STATE_PAUSED
 	case action == "resume" && active:
 		s.State, s.Streak, s.Problem = jobv1.Job_STATE_RUNNING, 0, ""
-	case action == "cancel" && (active || s.GetState() == jobv1.Job_STATE_CANCELLED):
+	case action == "cancel" && (active || s.GetState() == jobv1.Job_STATE_CANCELLED || endedWithFailures(s)):
 		s.State = jobv1.Job_STATE_CANCELLED
-	case action == "retry" && s.GetState() == jobv1.Job_STATE_DONE && s.GetFailed() > 0:
+	case action == "retry" && endedWithFailures(s):
 		s.State, s.Retrying, s.Total, s.Scanned, s.Failed, s.Streak = jobv1.Job_STATE_RUNNING, true, s.GetFailed(), 0, 0, 0
 	case active:
 		return nil, txn.Errorf(errcode.FailedPrecondition, "cannot %s job %s, because run %d is %s; resume or cancel it",
@@ -167,7 +210,11 @@ func (j *Job) runBatch(tx txn.Tx, in *jobv1.Batch) (*jobv1.Job, error) {
 			return nil, txn.Errorf(errcode.Aborted, "another process has changed job %s", j.Name).With(detailOvertaken, "true")
 		}
 	}
-	applied, err := j.apply(&batchTx{Tx: tx, job: j}, in.GetKeys())
+	filter, err := j.filterAt(time.UnixMilli(next.GetTimeMs()))
+	if err != nil {
+		return nil, err
+	}
+	applied, err := j.apply(&batchTx{Tx: tx, job: j, filter: filter}, in.GetKeys())
 	if err != nil {
 		return nil, txn.AsError(err).With(detailInstance, "true")
 	}
@@ -204,7 +251,7 @@ func (j *Job) apply(tx *batchTx, keys []string) (applied uint64, err error) {
 		if written[key] { // by the function, for an earlier instance
 			m, err = tx.read(key).Get()
 		}
-		if txn.CodeOf(err) == errcode.NotFound || err == nil && !j.matches(m) {
+		if txn.CodeOf(err) == errcode.NotFound || err == nil && !tx.filter.matches(m) {
 			continue
 		}
 		if err == nil {
@@ -226,7 +273,8 @@ func (j *Job) apply(tx *batchTx, keys []string) (applied uint64, err error) {
 // submitter could not tell it from a failure of the platform, which can have the same code.
 type batchTx struct {
 	txn.Tx
-	job *Job
+	job    *Job
+	filter filter
 	// key is that of the instance whose turn it is.
 	key     string
 	futures []*future
@@ -291,7 +339,7 @@ func (t *batchTx) checkInserts() error {
 		case txn.CodeOf(err) == errcode.NotFound: // the call has failed, or the function has deleted the instance again
 		case err != nil:
 			return err
-		case t.job.matches(m):
+		case t.filter.matches(m):
 			return txn.Errorf(errcode.FailedPrecondition,
 				"the job creates %s %q, and could then run for that instance too; use Where with a filter that excludes what it creates",
 				t.job.concern.Name, t.job.concern.KeyOf(m))

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
@@ -27,6 +28,8 @@ const (
 	// leaseTimeout is how long an edge waits for its lease request to appear in the platform topic
 	// before it sends the request again.
 	leaseTimeout = 10 * time.Second
+	// jobInterval is the interval between checks for the end of a job.
+	jobInterval = 2 * time.Second
 )
 
 // schedules runs the published schedules by calling methods of this edge when they are due. An edge
@@ -111,8 +114,8 @@ func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 			request.from = request.from.Add(standbyDelay)
 		}
 	}
-	// If this program is too old to have the method, leave the run to other edges.
-	if !time.Now().Before(request.from) && gateway.CheckCall(c.GetMethod(), nil) == nil {
+	// If this program is too old to have the method or the job, leave the run to other edges.
+	if !time.Now().Before(request.from) && (s.runner.Jobs[c.GetJob()] != nil || gateway.CheckCall(c.GetMethod(), nil) == nil) {
 		request.from = time.Now().Add(leaseTimeout)
 		if err := s.append(ctx, run); err != nil && ctx.Err() == nil {
 			s.runner.Logger.Warn("cannot request the lease of a scheduled run; retrying", "schedule", name, "error", err)
@@ -170,17 +173,50 @@ func (s *schedules) start(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	})
 }
 
-// run calls the method of a run and records the outcome. If ctx is done first, another edge repeats
-// the call.
+// call calls the method of a run.
+func (s *schedules) call(ctx context.Context, r *rkcyv1.ScheduleRun) (txnIDs string, err error) {
+	request, err := platformfile.Request(r.GetCall(), time.UnixMilli(r.GetPlannedMs()))
+	if err != nil {
+		return "", err
+	}
+	caller := auth.Principal{Kind: auth.KindSchedule, Name: r.GetSchedule(), Role: auth.Submitter}
+	return s.runner.callOnce(ctx, caller, true, time.UnixMilli(r.GetBegunMs()),
+		&edgev1.Envelope{Method: r.GetCall().GetMethod(), Body: request, IdempotencyKey: r.GetId()})
+}
+
+// runJob starts the job of a run, and waits for its end, so that the schedule's rules for missed runs apply. It never
+// gives up, because it needs no idempotency key. The job reports its own failures.
+func (s *schedules) runJob(ctx context.Context, r *rkcyv1.ScheduleRun) error {
+	name := r.GetCall().GetJob()
+	j := s.runner.Jobs[name]
+	if j == nil { // the schedule has been changed since this run began
+		return status.Errorf(codes.Unimplemented, "this program has no job %q", name)
+	}
+	for {
+		ended, err := j.RunScheduled(ctx, s.runner.Transactions, time.UnixMilli(r.GetPlannedMs()))
+		if ended {
+			return nil
+		}
+		if err != nil && ctx.Err() == nil {
+			s.runner.retries.Add(1)
+			s.runner.Logger.Warn("cannot start or follow a scheduled job; retrying", "job", name, "error", err)
+		}
+		if err := supervise.Sleep(ctx, jobInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// run calls the method of a run or runs its job, and records the outcome. If ctx is done first, another edge repeats
+// that.
 func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	logger := s.runner.Logger.With("schedule", r.GetSchedule(), "planned", time.UnixMilli(r.GetPlannedMs()).UTC())
 	end := &rkcyv1.ScheduleRun{Schedule: r.GetSchedule(), Id: r.GetId(), Member: r.GetMember(), Attempt: r.GetAttempt()}
-	request, err := platformfile.Request(r.GetCall(), time.UnixMilli(r.GetPlannedMs()))
-	if err == nil {
-		end.TxnId, err = s.runner.callOnce(ctx, auth.Principal{
-			Kind: auth.KindSchedule, Name: r.GetSchedule(), Role: auth.Submitter,
-		}, true, time.UnixMilli(r.GetBegunMs()),
-			&edgev1.Envelope{Method: r.GetCall().GetMethod(), Body: request, IdempotencyKey: r.GetId()})
+	var err error
+	if r.GetCall().GetJob() != "" {
+		err = s.runJob(ctx, r)
+	} else {
+		end.TxnId, err = s.call(ctx, r)
 	}
 	if err != nil {
 		if ctx.Err() != nil {

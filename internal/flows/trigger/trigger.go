@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -73,6 +74,9 @@ type Runner struct {
 	Server *gateway.Gateway
 	Log    kafka.Config
 	Names  topology.Names
+	// Jobs holds the application's jobs by name, and Transactions runs the transactions that start them.
+	Jobs         map[string]*jobrun.Job
+	Transactions txn.Runner
 	// State returns the latest state of the platform topic.
 	State func() *registry.State
 	// CutNumber returns the highest cut number in the responses that Server has received.

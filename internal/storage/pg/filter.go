@@ -60,6 +60,11 @@ func (f *filter) parse(text string) (string, error) {
 	if strings.TrimSpace(text) == "" {
 		return "", nil
 	}
+	return f.where(c)
+}
+
+// where returns the SQL condition for a parsed filter. It fails if one of its fields has no column.
+func (f *filter) where(c pgtype.Condition) (string, error) {
 	sql := f.compile(c)
 	for _, at := range f.named {
 		if _, err := f.table.kept(at.Path); err != nil {

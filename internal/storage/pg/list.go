@@ -52,11 +52,10 @@ func (l *lister) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error)
 // List returns a page of instances from the tables. It returns the same errors as Load, and
 // errcode.InvalidArgument for an invalid request.
 func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
-	tbl := l.own.tables[in.Concern]
-	if tbl == nil {
-		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", in.Concern)
+	tbl, err := l.table(in.Concern)
+	if err != nil {
+		return nil, err
 	}
-	var err error
 	in.PageToken, err = openToken(l.binding.log.Load(), in.Caller, in.PageToken)
 	if err != nil {
 		return nil, err
@@ -66,17 +65,12 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 		return nil, err
 	}
 	var page *Page
-	var count uint64
 	var missing string
 	read := func(ctx context.Context, db querier) error {
 		if missing, err = l.checkPlan(ctx, db, q, in); err != nil {
 			return err
 		}
-		work := l.preamble(q, in)
-		if in.Extent {
-			work.Queue("SELECT count(*) FROM " + nameOf(tbl.mapping)).QueryRow(func(row pgx.Row) error { return row.Scan(&count) })
-		}
-		if page, err = q.read(ctx, db, work); err == nil && in.Caller.EndUser {
+		if page, err = q.read(ctx, db, l.preamble(q, in)); err == nil && in.Caller.EndUser {
 			page, err = q.visible(ctx, db, in, page)
 		}
 		return err
@@ -95,9 +89,17 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 	if err != nil {
 		return nil, listError(in, err)
 	}
-	page.MissingSQLIndex, page.Count = missing, count
+	page.MissingSQLIndex = missing
 	page.Next, err = sealToken(l.binding.log.Load(), in.Caller, page.Next)
 	return page, err
+}
+
+func (l *lister) table(concern string) (*table, error) {
+	tbl := l.own.tables[concern]
+	if tbl == nil {
+		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
+	}
+	return tbl, nil
 }
 
 // withTimeout lends fn a connection for as long as a list may take. The server's timeout usually strikes first, which keeps
@@ -198,9 +200,6 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	}
 	if err := q.parseOrder(in.OrderBy); err != nil {
 		return nil, err
-	}
-	for i, o := range q.orders {
-		q.orders[i].Desc = o.Desc || in.Extent
 	}
 	if in.Caller.EndUser {
 		allowed, err := q.restrict(in.Rules, in.Caller)

@@ -22,8 +22,6 @@ type ListRequest struct {
 	Rules  *access.Rules
 	// After and Last, if not empty, select the keys above After and up to Last. They need an empty OrderBy.
 	After, Last string
-	// Extent sorts in descending order, and sets Page.Count.
-	Extent bool
 	// Complete makes the list fail while the database has rejected rows, instead of omitting them.
 	Complete bool
 }
@@ -42,8 +40,6 @@ type Page struct {
 	// MissingSQLIndex is set if the list scanned most of a large table. It is the statement that
 	// creates the index that the list needs.
 	MissingSQLIndex string
-	// Count is the number of rows in the table, if the request has Extent.
-	Count uint64
 }
 
 // PageItem is an instance with its key.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -20,9 +21,9 @@ SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d,
 	}
 	insert(1, 400)
 	want := keys(t, target, ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize})
-	page, err := target.List(t.Context(), ListRequest{Concern: realm.GuildConcern, PageSize: 1, Extent: true, Complete: true})
-	if err != nil || page.Count != 1200 || page.Instances[0].Key != want[1199] {
-		t.Fatalf("the extent is %v: %v", page, err)
+	extent, err := target.Extent(t.Context(), realm.GuildConcern, pgtype.Condition{Operator: pgtype.And})
+	if err != nil || extent != (pgtype.Extent{Count: 1200, Last: want[1199]}) {
+		t.Fatalf("the extent is %v: %v", extent, err)
 	}
 	insert(401, 402)
 	in := ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize, After: want[3], Last: want[1198], Complete: true}
@@ -30,9 +31,17 @@ SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d,
 		t.Errorf("got %d keys from %s, want %d from %s", len(got), got[0], 1195, want[4])
 	}
 
+	all := pgtype.Condition{Operator: pgtype.And}
+	if got, _, err := target.Matches(t.Context(), in.Concern, all, in.After, in.Last); !slices.Equal(got, want[4:1199]) {
+		t.Errorf("Matches has other keys than List: %v", err)
+	}
+
 	execute(t, target.cfg.DSN,
 		"INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('guild', 'k', 1, 0, '', '')")
 	if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("with a rejected row: %v", err)
+	}
+	if _, _, err := target.Matches(t.Context(), in.Concern, all, in.After, in.Last); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("Matches with a rejected row: %v", err)
 	}
 }

@@ -77,24 +77,10 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 		return "", nil
 	}
 	if plan.until.Before(now) {
-		rows, err := db.Query(ctx, "EXPLAIN (FORMAT JSON) "+q.sql, q.args...)
+		top, err := explain(ctx, db, q.sql, q.args)
 		if err != nil {
 			return "", err
 		}
-		var explained []struct{ Plan planNode }
-		for rows.Next() {
-			var raw []byte
-			if err := rows.Scan(&raw); err != nil {
-				return "", err
-			}
-			if err := json.Unmarshal(raw, &explained); err != nil {
-				return "", fmt.Errorf("plan: %w", err)
-			}
-		}
-		if err := rows.Err(); err != nil || len(explained) == 0 {
-			return "", err
-		}
-		top := explained[0].Plan
 		plan = cachedPlan{top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()), now.Add(planLife)}
 		s.mu.Lock()
 		if len(s.plans) > plansMax {
@@ -115,6 +101,19 @@ type planNode struct {
 	Cond  string     `json:"Index Cond"`
 	Cost  float64    `json:"Total Cost"`
 	Plans []planNode `json:"Plans"`
+}
+
+// explain returns the plan of a query.
+func explain(ctx context.Context, db querier, sql string, args []any) (planNode, error) {
+	var raw []byte
+	if err := db.QueryRow(ctx, "EXPLAIN (FORMAT JSON) "+sql, args...).Scan(&raw); err != nil {
+		return planNode{}, err
+	}
+	var explained [1]struct{ Plan planNode }
+	if err := json.Unmarshal(raw, &explained); err != nil {
+		return planNode{}, fmt.Errorf("plan: %w", err)
+	}
+	return explained[0].Plan, nil
 }
 
 // scans reports whether a plan contains a full scan. An index scan without a condition counts as a

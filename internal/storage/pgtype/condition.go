@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -58,6 +59,11 @@ var (
 
 // ParseFilter parses a filter on the fields of a Concern's message. The empty filter yields And without terms.
 func ParseFilter(md protoreflect.MessageDescriptor, text string) (Condition, error) {
+	return ParseFilterAt(md, text, time.Time{})
+}
+
+// ParseFilterAt is like ParseFilter, but unless now is zero, it also accepts times relative to it, such as now-90d.
+func ParseFilterAt(md protoreflect.MessageDescriptor, text string, now time.Time) (Condition, error) {
 	if len(text) > maxFilterBytes {
 		return Condition{}, fmt.Errorf("it has %d bytes; at most %d are allowed", len(text), maxFilterBytes)
 	}
@@ -65,7 +71,7 @@ func ParseFilter(md protoreflect.MessageDescriptor, text string) (Condition, err
 	if err != nil || len(tokens) == 0 {
 		return Condition{Operator: And}, err
 	}
-	f := &filterParser{message: md, tokens: tokens}
+	f := &filterParser{message: md, tokens: tokens, now: now}
 	c, err := f.expression(false)
 	if err == nil && len(f.tokens) > 0 {
 		err = fmt.Errorf("AND or OR is missing before %q", f.tokens[0].text)
@@ -77,6 +83,7 @@ type filterParser struct {
 	message protoreflect.MessageDescriptor
 	tokens  []filterToken
 	depth   int
+	now     time.Time // zero if the filter cannot have relative times
 }
 
 type filterToken struct {
@@ -211,6 +218,9 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	}
 	if value.prefix {
 		return paths[0].begins(negated(operator, not), value.text)
+	}
+	if value.word && !f.now.IsZero() && relativeTime.MatchString(value.text) {
+		return paths[0].compareRelative(negated(operator, not), value.text, f.now)
 	}
 	return paths[0].compare(negated(operator, not), value.text)
 }

@@ -19,6 +19,15 @@ type Selection struct {
 	Sorter *Sorter
 }
 
+// Extent describes the rows that must be read to find all that match a filter.
+type Extent struct {
+	// Indexed is true if those are only the matching rows, and false if they are all rows of the table.
+	Indexed bool
+	Count   uint64
+	// Last is the highest key in the table, or "" if Count is 0.
+	Last string
+}
+
 // Filter evaluates a filter on instances in memory, with the same result as in SQL. It is safe for concurrent use.
 type Filter struct {
 	// Paths lists the field of each comparison.
@@ -43,7 +52,12 @@ func NewFilter(md protoreflect.MessageDescriptor, text string) (*Filter, error) 
 	if err != nil {
 		return nil, err
 	}
-	f := &Filter{}
+	return CompileFilter(md, c)
+}
+
+// CompileFilter is like NewFilter for a filter that has been parsed.
+func CompileFilter(md protoreflect.MessageDescriptor, c Condition) (f *Filter, err error) {
+	f = &Filter{}
 	f.matches, err = f.compile(md, c, true)
 	return f, err
 }

@@ -65,6 +65,9 @@ type Target interface {
 	Require(cutNumber uint64)
 	// List returns a page of instances from the database's current state.
 	List(ctx context.Context, in pg.ListRequest) (*pg.Page, error)
+	// Extent and Matches find the instances for a job.
+	Extent(ctx context.Context, concern string, filter pgtype.Condition) (pgtype.Extent, error)
+	Matches(ctx context.Context, concern string, filter pgtype.Condition, after, last string) (keys []string, more bool, err error)
 	// Selection parses the filter and the sort order of a live list.
 	Selection(in pg.ListRequest) (pgtype.Selection, error)
 	// Scan reads a live list from one state of the database, and returns the position of that state.

@@ -4,16 +4,20 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
-// Extent returns the number of instances of a Concern, and the highest key, or "" if there is none. Like Range, it fails
-// while the database has rejected rows, because it would miss their instances.
-func (f *Database) Extent(ctx context.Context, concern string) (count uint64, last string, err error) {
-	page, err := f.Target.List(ctx, pg.ListRequest{Concern: concern, PageSize: 1, Extent: true, Complete: true, Slow: true})
-	if err != nil || len(page.Instances) == 0 {
-		return 0, "", err
-	}
-	return page.Count, page.Instances[0].Key, nil
+// Extent returns the size of a job's run; see pg.Target.Extent. Like Matches and Range, it fails while the database has
+// rejected rows, because it would miss their instances.
+func (f *Database) Extent(ctx context.Context, concern string, filter pgtype.Condition) (pgtype.Extent, error) {
+	return f.Target.Extent(ctx, concern, filter)
+}
+
+// Matches returns one page of the keys that match a filter; see pg.Target.Matches.
+func (f *Database) Matches(
+	ctx context.Context, concern string, filter pgtype.Condition, after, last string,
+) (keys []string, more bool, err error) {
+	return f.Target.Matches(ctx, concern, filter, after, last)
 }
 
 // Range calls each for one page of the instances whose keys are above after and at most last, in key order.

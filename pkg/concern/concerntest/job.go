@@ -2,16 +2,18 @@ package concerntest
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
 )
 
-// RunJob runs a job of Config.Jobs for all instances, even if it has run before. It returns the failures by key, each
-// as "CODE: message". The test fails if there are so many that the job pauses.
+// RunJob runs a job of Config.Jobs for all instances, even if it has run before. The run's time is [Runner.Now].
+// It returns the failures by key, each as "CODE: message". The test fails if there are so many that the job pauses.
 func (r *Runner) RunJob(name string) map[string]string {
 	r.t.Helper()
 	at := slices.IndexFunc(r.jobs, func(j *jobrun.Job) bool { return j.Name == name })
@@ -48,9 +50,13 @@ func (d jobDatabase) keys(concern string) []string {
 	return slices.Sorted(maps.Keys(d.r.Instances(concern)))
 }
 
-func (d jobDatabase) Extent(_ context.Context, concern string) (count uint64, last string, _ error) {
+func (d jobDatabase) Extent(_ context.Context, concern string, _ pgtype.Condition) (pgtype.Extent, error) {
 	keys := d.keys(concern)
-	return uint64(len(keys)), slices.Max(append(keys, "")), nil
+	return pgtype.Extent{Count: uint64(len(keys)), Last: slices.Max(append(keys, ""))}, nil
+}
+
+func (jobDatabase) Matches(context.Context, string, pgtype.Condition, string, string) ([]string, bool, error) {
+	return nil, false, errors.ErrUnsupported // Extent never reports an index
 }
 
 func (d jobDatabase) Range(_ context.Context, concern, after, last string, each func(string, []byte)) error {

@@ -39,6 +39,16 @@ func errLists() error {
 // List implements node.Target.
 func (memory) List(context.Context, pg.ListRequest) (*pg.Page, error) { return nil, errLists() }
 
+// Extent implements node.Target.
+func (memory) Extent(context.Context, string, pgtype.Condition) (pgtype.Extent, error) {
+	return pgtype.Extent{}, errLists()
+}
+
+// Matches implements node.Target.
+func (memory) Matches(context.Context, string, pgtype.Condition, string, string) ([]string, bool, error) {
+	return nil, false, errLists()
+}
+
 // Selection implements node.Target.
 func (memory) Selection(pg.ListRequest) (pgtype.Selection, error) {
 	return pgtype.Selection{}, errLists()

@@ -4274,7 +4274,8 @@ type ScheduleStatus struct {
 	NextMs   int64  `protobuf:"varint,3,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`
 	Cron     string `protobuf:"bytes,4,opt,name=cron,proto3" json:"cron,omitempty"`
 	TimeZone string `protobuf:"bytes,5,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
-	Method   string `protobuf:"bytes,6,opt,name=method,proto3" json:"method,omitempty"`
+	// What the schedule runs: a method, or "job NAME".
+	Method string `protobuf:"bytes,6,opt,name=method,proto3" json:"method,omitempty"`
 	// The most recent runs, newest first.
 	Runs []*v1.ScheduleRun `protobuf:"bytes,7,rep,name=runs,proto3" json:"runs,omitempty"`
 	// Planned time of the latest run.

@@ -159,7 +159,8 @@ type Job struct {
 	Last   string `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
 	// True if the job goes through its failures instead of its Concern. total and scanned then count failures.
 	Retrying bool `protobuf:"varint,10,opt,name=retrying,proto3" json:"retrying,omitempty"`
-	// The number of instances at the start of the run, or scanned if that is more.
+	// The number of instances at the start of the run, or scanned if that is more. If indexed is true, total and scanned
+	// count only those that match the filter.
 	Total uint64 `protobuf:"varint,11,opt,name=total,proto3" json:"total,omitempty"`
 	// The number of instances that have had their turn, including the skipped ones.
 	Scanned uint64 `protobuf:"varint,12,opt,name=scanned,proto3" json:"scanned,omitempty"`
@@ -169,9 +170,17 @@ type Job struct {
 	// The number of failures since the last success or resumption.
 	Streak uint32 `protobuf:"varint,15,opt,name=streak,proto3" json:"streak,omitempty"`
 	// Why the job is waiting, or has paused itself.
-	Problem       string `protobuf:"bytes,16,opt,name=problem,proto3" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Problem string `protobuf:"bytes,16,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The time of the run, which is "now" in the filter, in Unix ms.
+	TimeMs int64 `protobuf:"varint,17,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The time of the latest run that a schedule has started, which may be an earlier run.
+	ScheduledMs int64 `protobuf:"varint,18,opt,name=scheduled_ms,json=scheduledMs,proto3" json:"scheduled_ms,omitempty"`
+	// True if the run finds its instances through an SQL index, instead of reading the whole table.
+	Indexed bool `protobuf:"varint,19,opt,name=indexed,proto3" json:"indexed,omitempty"`
+	// True if the previous run ended with failures, and was not cancelled.
+	PreviousFailed bool `protobuf:"varint,20,opt,name=previous_failed,json=previousFailed,proto3" json:"previous_failed,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
@@ -316,6 +325,34 @@ func (x *Job) GetProblem() string {
 	return ""
 }
 
+func (x *Job) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *Job) GetScheduledMs() int64 {
+	if x != nil {
+		return x.ScheduledMs
+	}
+	return 0
+}
+
+func (x *Job) GetIndexed() bool {
+	if x != nil {
+		return x.Indexed
+	}
+	return false
+}
+
+func (x *Job) GetPreviousFailed() bool {
+	if x != nil {
+		return x.PreviousFailed
+	}
+	return false
+}
+
 // Failure is an instance for which the function of a job has failed.
 type Failure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -450,7 +487,7 @@ func (x *Batch) GetDryRun() bool {
 	return false
 }
 
-// Control is an operator's request.
+// Control is the request of an operator or a schedule.
 type Control struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of start, pause, resume, cancel and retry.
@@ -458,8 +495,10 @@ type Control struct {
 	// The run to start.
 	Run uint32 `protobuf:"varint,2,opt,name=run,proto3" json:"run,omitempty"`
 	// New limits, or 0 to keep them.
-	Rate          uint32 `protobuf:"varint,3,opt,name=rate,proto3" json:"rate,omitempty"`
-	Batch         uint32 `protobuf:"varint,4,opt,name=batch,proto3" json:"batch,omitempty"`
+	Rate  uint32 `protobuf:"varint,3,opt,name=rate,proto3" json:"rate,omitempty"`
+	Batch uint32 `protobuf:"varint,4,opt,name=batch,proto3" json:"batch,omitempty"`
+	// For a schedule's request to start, the planned time, which identifies the run instead of a number.
+	ScheduledMs   int64 `protobuf:"varint,5,opt,name=scheduled_ms,json=scheduledMs,proto3" json:"scheduled_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -522,6 +561,13 @@ func (x *Control) GetBatch() uint32 {
 	return 0
 }
 
+func (x *Control) GetScheduledMs() int64 {
+	if x != nil {
+		return x.ScheduledMs
+	}
+	return 0
+}
+
 var File_rkcy_job_v1_job_proto protoreflect.FileDescriptor
 
 const file_rkcy_job_v1_job_proto_rawDesc = "" +
@@ -530,7 +576,7 @@ const file_rkcy_job_v1_job_proto_rawDesc = "" +
 	"\x06Record\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\"\n" +
 	"\x03job\x18\x02 \x01(\v2\x10.rkcy.job.v1.JobR\x03job\x12.\n" +
-	"\afailure\x18\x03 \x01(\v2\x14.rkcy.job.v1.FailureR\afailure\"\xff\x03\n" +
+	"\afailure\x18\x03 \x01(\v2\x14.rkcy.job.v1.FailureR\afailure\"\xfe\x04\n" +
 	"\x03Job\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aconcern\x18\x02 \x01(\tR\aconcern\x12,\n" +
@@ -548,7 +594,11 @@ const file_rkcy_job_v1_job_proto_rawDesc = "" +
 	"\aapplied\x18\r \x01(\x04R\aapplied\x12\x16\n" +
 	"\x06failed\x18\x0e \x01(\x04R\x06failed\x12\x16\n" +
 	"\x06streak\x18\x0f \x01(\rR\x06streak\x12\x18\n" +
-	"\aproblem\x18\x10 \x01(\tR\aproblem\"h\n" +
+	"\aproblem\x18\x10 \x01(\tR\aproblem\x12\x17\n" +
+	"\atime_ms\x18\x11 \x01(\x03R\x06timeMs\x12!\n" +
+	"\fscheduled_ms\x18\x12 \x01(\x03R\vscheduledMs\x12\x18\n" +
+	"\aindexed\x18\x13 \x01(\bR\aindexed\x12'\n" +
+	"\x0fprevious_failed\x18\x14 \x01(\bR\x0epreviousFailed\"h\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSTATE_RUNNING\x10\x01\x12\x10\n" +
@@ -564,12 +614,13 @@ const file_rkcy_job_v1_job_proto_rawDesc = "" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12$\n" +
 	"\x04next\x18\x02 \x01(\v2\x10.rkcy.job.v1.JobR\x04next\x12.\n" +
 	"\afailure\x18\x03 \x01(\v2\x14.rkcy.job.v1.FailureR\afailure\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"]\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\x80\x01\n" +
 	"\aControl\x12\x16\n" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\rR\x03run\x12\x12\n" +
 	"\x04rate\x18\x03 \x01(\rR\x04rate\x12\x14\n" +
-	"\x05batch\x18\x04 \x01(\rR\x05batchB<Z:github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1;jobv1b\x06proto3"
+	"\x05batch\x18\x04 \x01(\rR\x05batch\x12!\n" +
+	"\fscheduled_ms\x18\x05 \x01(\x03R\vscheduledMsB<Z:github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1;jobv1b\x06proto3"
 
 var (
 	file_rkcy_job_v1_job_proto_rawDescOnce sync.Once

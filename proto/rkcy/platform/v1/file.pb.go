@@ -1723,6 +1723,8 @@ type Schedule struct {
 	// The method to call, such as shop.v1.ShopService/MakeReport. It must be a unary method of an
 	// edge service that the submitter role may call.
 	Method *string `protobuf:"bytes,4,opt,name=method" json:"method,omitempty"`
+	// The job to run instead of a method. The schedule's run lasts until the job has ended.
+	Job *string `protobuf:"bytes,8,opt,name=job" json:"job,omitempty"`
 	// The request message, written like the JSON body of an HTTP request.
 	Request *structpb.Struct `protobuf:"bytes,5,opt,name=request" json:"request,omitempty"`
 	// A field of the request that is set to the run's planned time. It must be a
@@ -1796,6 +1798,13 @@ func (x *Schedule) GetTimeZone() string {
 func (x *Schedule) GetMethod() string {
 	if x != nil && x.Method != nil {
 		return *x.Method
+	}
+	return ""
+}
+
+func (x *Schedule) GetJob() string {
+	if x != nil && x.Job != nil {
+		return *x.Job
 	}
 	return ""
 }
@@ -2227,12 +2236,13 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\tbatch_max\x18\x03 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bbatchMax\x12S\n" +
 	"\x18idempotency_filter_bytes\x18\a \x01(\t:\x044MiBB\x13\xf2\x86\x19\x0f\"\r1KiB to 16GiBR\x16idempotencyFilterBytes\x12<\n" +
 	"\x0fhandler_timeout\x18\x0e \x01(\t:\x0330sB\x0e\xf2\x86\x19\n" +
-	"\x1a\b1s to 4mR\x0ehandlerTimeout\"\xa2\x03\n" +
+	"\x1a\b1s to 4mR\x0ehandlerTimeout\"\xb2\x03\n" +
 	"\bSchedule\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,62}:>1 to 63 lower-case letters, digits and hyphens, a letter firstR\x04name\x12:\n" +
 	"\x04cron\x18\x02 \x01(\tB&\xf2\x86\x19\"\b\x01:\x1efive fields, as in \"0 3 * * *\"R\x04cron\x12 \n" +
-	"\ttime_zone\x18\x03 \x01(\t:\x03UTCR\btimeZone\x12?\n" +
-	"\x06method\x18\x04 \x01(\tB'\xf2\x86\x19#\b\x01:\x1fthe form package.Service/MethodR\x06method\x121\n" +
+	"\ttime_zone\x18\x03 \x01(\t:\x03UTCR\btimeZone\x12=\n" +
+	"\x06method\x18\x04 \x01(\tB%\xf2\x86\x19!:\x1fthe form package.Service/MethodR\x06method\x12\x10\n" +
+	"\x03job\x18\b \x01(\tR\x03job\x121\n" +
 	"\arequest\x18\x05 \x01(\v2\x17.google.protobuf.StructR\arequest\x12\x1d\n" +
 	"\n" +
 	"time_field\x18\x06 \x01(\tR\ttimeField\x123\n" +

@@ -19,7 +19,7 @@ export function flows() {
 
 function schedule(s) {
   const runNow = act('Run now…', 'operator', () => confirm({
-    title: `Run ${s.name} now?`, action: 'Run', text: `${s.method} is called once, in addition to the scheduled runs.`,
+    title: `Run ${s.name} now?`, action: 'Run', text: `${s.method} runs once, in addition to the scheduled runs.`,
     run: async (reason) => {
       await post('/v1/platform/schedules:run', { schedule: s.name, reason });
       return `${s.name} has started`;

@@ -1,0 +1,45 @@
+package pgtype
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// relativeTime matches what is meant as a relative time, even if it is misspelled. Compared as text, it would follow
+// every date, so that a filter for old rows would match all of them.
+var relativeTime = regexp.MustCompile(`(?i)^now($|[+-])`)
+
+// compareRelative returns a comparison with a time such as now-90d. An unset field never meets it: elsewhere that
+// precedes all times, but a job for the orders that were closed long ago must not delete those that are still open.
+func (p Path) compareRelative(operator, literal string, now time.Time) (Condition, error) {
+	if typ := unlimited(p.Type); typ != TimestampTZ && typ != Timestamp {
+		return Condition{}, fmt.Errorf("%s has the type %s, so it cannot be compared with the time %s; "+
+			"use a Timestamp field, or quote the value if it is text", p.Name, p.Type, literal)
+	}
+	offset, ok := parseOffset(literal[len("now"):])
+	if !ok {
+		return Condition{}, fmt.Errorf("%s: %q is not a relative time, such as now, now-90d or now+1h30m", p.Name, literal)
+	}
+	c, err := p.compare(operator, now.Add(offset).UTC().Format(time.RFC3339Nano))
+	if err != nil || p.SQL == p.Bare {
+		return c, err
+	}
+	isSet := Condition{Operator: ">", Path: p, Value: "-infinity"}
+	// The index of a list contains Path.SQL, and a plain SQL index contains the column. Either must be able to serve.
+	plain := c
+	plain.Path.SQL = p.Bare
+	return Condition{Operator: And, Terms: []Condition{isSet, c, plain}}, nil
+}
+
+// parseOffset parses a signed number of days of 24 hours, or a Go duration. The empty text is 0.
+func parseOffset(text string) (offset time.Duration, ok bool) {
+	if number, inDays := strings.CutSuffix(text, "d"); inDays {
+		days, err := strconv.ParseInt(number, 10, 17) // the range keeps the product from overflowing
+		return time.Duration(days) * 24 * time.Hour, err == nil
+	}
+	offset, err := time.ParseDuration(text)
+	return offset, err == nil || text == ""
+}
