@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -36,11 +37,6 @@ func (s *transactionAPI) bulk(
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	found, err := s.listWaits(ctx, in.GetFilter())
-	if err != nil {
-		return nil, err
-	}
-	found = slices.DeleteFunc(found, func(w *adminv1.WaitingTransaction) bool { return !eligible(w) })
 	// A scheduled call is part of its instance's state, however long it has waited. Without its expiry, for example, an
 	// order would keep its funds forever.
 	sparesScheduled := action == "cancel" && in.GetFilter().GetScheduledCall() == ""
@@ -49,6 +45,22 @@ func (s *transactionAPI) bulk(
 		limit = defaultBulk
 	}
 	out := &adminv1.BulkResponse{}
+	var found []*adminv1.WaitingTransaction
+	var err error
+	switch {
+	case action != "cancel": // a stored call cannot be stuck
+		found, err = s.listWaits(ctx, in.GetFilter())
+	case sparesScheduled: // they are only counted
+		found, err = s.withCalls(ctx, in.GetFilter(), MaxPage, false)
+	default: // one more shows that the limit is too low
+		found, err = s.withCalls(ctx, in.GetFilter(), limit+1, true)
+	}
+	if errors.Is(err, errNoCalls) {
+		out.Warning = choose(sparesScheduled, "", err.Error())
+	} else if err != nil {
+		return nil, err
+	}
+	found = slices.DeleteFunc(found, func(w *adminv1.WaitingTransaction) bool { return !eligible(w) })
 	seen := map[string]bool{}
 	for _, w := range found {
 		if seen[w.GetTxnId()] {

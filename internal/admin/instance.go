@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -160,8 +161,8 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 			d.Differs = differences(value, s.Types.Value(concern, rows[i]))
 		}
 	}
-	waiting, err := s.transactions.listWaits(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key})
-	if err != nil {
+	waiting, err := s.transactions.withCalls(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key}, DefaultPage, false)
+	if err != nil && !errors.Is(err, errNoCalls) { // out.Databases shows that the database cannot be read
 		return nil, err
 	}
 	for _, w := range waiting {

@@ -37,7 +37,7 @@ func (c *Config) openLog() (*platformLog, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &platformLog{cfg: c, topics: topics, reader: txnlog.Reader{Log: topics, HistoryOff: c.HistoryOff}}
+	l := &platformLog{cfg: c, topics: topics, reader: txnlog.Reader{Log: topics, HistoryOff: c.HistoryOff, Calls: c.Calls}}
 	if c.History != nil {
 		l.reader.History = c.History
 	}

@@ -118,6 +118,11 @@ func (d *Decoder) Decode(r record.Record) *Record {
 					e.Text = fmt.Sprintf("at step %d", saga.GetPosition()+1)
 				}
 			}
+			if p := m.GetPending(); p.GetName() != "" {
+				e.Key = p.GetKey()
+				e.Text = fmt.Sprintf("scheduled call %q: %s", p.GetName(),
+					choose(p.GetNext() == nil, "ended or cancelled", "due at "+timeText(p.GetNext().GetDueMs())))
+			}
 			e.Record = structpb.NewStructValue(&structpb.Struct{
 				Fields: map[string]*structpb.Value{"pending": structpb.NewStringValue(e.GetText())},
 			})
@@ -436,6 +441,8 @@ func stateKeyText(key []byte) (text, id string) {
 		return fmt.Sprintf("key %q", key), ""
 	}
 	switch {
+	case len(key) == 1+16+8 && binary.BigEndian.Uint32(key[21:25]) == protocol.HolderVisit:
+		return "the scheduled call has left memory: it has ended, or is only in the database", idText(key[1:17])
 	case len(key) == 1+16+8 && strings.IndexByte("hpgt", key[0]) >= 0:
 		return fmt.Sprintf("%s, attempt %d, visit %d",
 			kind, binary.BigEndian.Uint32(key[17:21]), binary.BigEndian.Uint32(key[21:25])+1), idText(key[1:17])

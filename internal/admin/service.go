@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -53,6 +54,8 @@ type Config struct {
 	History *history.Table
 	// HistoryOff is true if storage.history is 0s.
 	HistoryOff bool
+	// Calls holds the scheduled calls. It is nil if the primary database is not configured.
+	Calls txnlog.Calls
 	// Primary is the name of the primary storage target.
 	Primary string
 	// Named returns the instances that a search key refers to. It searches the given Concern, or
@@ -128,7 +131,7 @@ func New(cfg Config) *Service {
 	s.deadLetterAPI = &deadLetterAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.controlAPI = &controlAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.topicAPI = &topicAPI{Config: c, catalog: names, audit: s.AuditLog}
-	s.checker = &checker{Config: c, transactions: s.transactionAPI}
+	s.checker = &checker{c}
 	return s
 }
 

@@ -3,11 +3,11 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -26,11 +25,7 @@ import (
 )
 
 // checker judges the health of the platform. It changes nothing, and keeps nothing between two checks.
-type checker struct {
-	*Config
-	// transactions provides the locks and waiters.
-	transactions *transactionAPI
-}
+type checker struct{ *Config }
 
 // GetStatus implements adminv1.PlatformServiceServer. Missing topics and processes are reported as
 // problems, not as errors.
@@ -69,7 +64,6 @@ func (s *checker) check(ctx context.Context, l *statusCollector) (_ *adminv1.Pla
 	out := &adminv1.PlatformStatus{Platform: p.GetName(), Environment: p.GetEnvironment(), Waiting: map[string]int64{}}
 	out.Brokers = int32(brokers) //nolint:gosec // the count is too small to overflow
 	l.checkPartitions()
-	readable := len(problem.Failures(l.problems)) == 0
 
 	// Run the queries concurrently, because most of their time is spent connecting.
 	group, groupCtx := errgroup.WithContext(ctx)
@@ -92,9 +86,6 @@ func (s *checker) check(ctx context.Context, l *statusCollector) (_ *adminv1.Pla
 		l.checkReplicas(groupCtx)
 		return nil
 	})
-	if readable && l.figures {
-		group.Go(func() error { return s.countWaits(groupCtx, out) })
-	}
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
@@ -102,19 +93,18 @@ func (s *checker) check(ctx context.Context, l *statusCollector) (_ *adminv1.Pla
 	return out, nil
 }
 
-// countWaits sets the figures of out that describe the waiting transactions.
-func (s *checker) countWaits(ctx context.Context, out *adminv1.PlatformStatus) error {
-	waiting, err := s.transactions.listWaits(ctx, &adminv1.ListTransactionsRequest{})
-	for _, w := range waiting {
-		out.Waiting[w.GetState()]++
-		timed := slices.Contains([]string{
-			txnlog.StateDelayed, txnlog.StateSleeping, txnlog.StateAwaiting, txnlog.StateCalling,
-		}, w.GetState())
-		if !timed && (out.GetOldestOpen() == nil || w.GetSubmittedMs() < out.GetOldestOpen().GetSubmittedMs()) {
+// countWaits sets the figures of out that describe the waiting transactions, from the reports of its workers.
+func countWaits(out *adminv1.PlatformStatus) {
+	for _, load := range Loads(out) {
+		for state, n := range load.GetWaiting() {
+			out.Waiting[state] += n
+		}
+		w, oldest := load.GetOldestOpen(), out.GetOldestOpen()
+		if w != nil && (oldest == nil || w.GetSubmittedMs() < oldest.GetSubmittedMs()) {
 			out.OldestOpen = w
 		}
+		out.ScheduledCalls = max(out.GetScheduledCalls(), load.GetScheduledCalls()) // each reports all of them
 	}
-	return err
 }
 
 // judge completes out from the collected facts.
@@ -130,6 +120,7 @@ func (l *statusCollector) judge(ctx context.Context, out *adminv1.PlatformStatus
 		}
 	}
 	owners := l.workers(out)
+	countWaits(out)
 	if !slices.ContainsFunc(out.GetMembers(), func(m *adminv1.Member) bool {
 		return m.GetAlive() && slices.Contains(m.GetRoles(), "edge")
 	}) {
@@ -228,7 +219,7 @@ func (l *statusCollector) countLimit(group string) int64 {
 type statusCollector struct {
 	cfg   *Config
 	admin *kafka.Admin
-	// figures asks for the exact lags and the waiting transactions. No problem may depend on them.
+	// figures asks for the exact lags. No problem may depend on them.
 	figures bool
 	// deep asks for the slow checks.
 	deep bool
@@ -255,6 +246,8 @@ type positions struct {
 	handlerErrors map[string][]string
 	// backlog holds the number of unprocessed records of each group, for lags up to countLimit.
 	backlog map[string]map[record.TopicPartition]int64
+	// uncounted is set if the records could not be read in time, so that backlog is incomplete.
+	uncounted bool
 	// appliedSequence holds the sequence number of the last change that each storage or change
 	// handler group has applied.
 	appliedSequence map[string]map[record.TopicPartition]uint64
@@ -399,7 +392,7 @@ func (l *statusCollector) readPositions(ctx context.Context, group string, tps [
 // lag returns the number of records that a group has yet to process. Above countLimit it returns an
 // estimate, from sequence numbers if possible and otherwise from offsets.
 func (l *statusCollector) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
-	if n := l.positions.end[tp] - l.position(group, tp); n > l.countLimit(group) {
+	if n := l.positions.end[tp] - l.position(group, tp); n > l.countLimit(group) || n > 0 && l.positions.uncounted {
 		if has, known := l.positions.appliedSequence[group][tp]; known {
 			n = max(n, int64(l.positions.lastSequence[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
 		}
@@ -411,6 +404,9 @@ func (l *statusCollector) lag(group string, tp record.TopicPartition) (n int64, 
 func (l *statusCollector) position(group string, tp record.TopicPartition) int64 {
 	return max(l.positions.committed[group][tp], l.positions.low[tp], 0)
 }
+
+// countTimeout limits the time for counting records. The problems matter more than an exact lag.
+const countTimeout = 10 * time.Second
 
 // count counts the unprocessed records of all groups. It reads all partitions at once, because each
 // separate read has a fixed cost.
@@ -451,6 +447,8 @@ func (l *statusCollector) count(ctx context.Context) error {
 		return err
 	}
 	defer reader.Close()
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
 	err = reader.FollowMany(ctx, from, until, func(batch []record.Record) error {
 		for _, r := range batch {
 			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
@@ -464,9 +462,7 @@ func (l *statusCollector) count(ctx context.Context) error {
 		}
 		return nil
 	})
-	if err = errors.Join(err, ctx.Err()); err != nil {
-		return kafkalog.Unavailable(err)
-	}
+	l.positions.uncounted = err != nil || ctx.Err() != nil
 	return nil
 }
 

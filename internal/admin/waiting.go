@@ -3,8 +3,10 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -80,6 +82,16 @@ func (c *waitCache[T]) drop() {
 func (s *transactionAPI) ListTransactions(
 	ctx context.Context, in *adminv1.ListTransactionsRequest,
 ) (*adminv1.ListTransactionsResponse, error) {
+	// The waits in the state topics come first. A token has either an index among them, or the position of a stored call.
+	token := in.GetPageToken()
+	at, amongCalls := parseCallToken(token)
+	if amongCalls {
+		token = ""
+	}
+	from, to, err := pageBounds(in.GetPageSize(), token)
+	if err != nil {
+		return nil, err
+	}
 	found, err := s.listWaits(ctx, in)
 	if err != nil {
 		return nil, err
@@ -88,14 +100,36 @@ func (s *transactionAPI) ListTransactions(
 	if in.GetKey() == "" {
 		slices.Reverse(found)
 	}
-	out := &adminv1.ListTransactionsResponse{Total: int64(len(found))}
-	out.Transactions, out.NextPageToken, err = page(found, in.GetPageSize(), in.GetPageToken())
+	out := &adminv1.ListTransactionsResponse{}
+	if !amongCalls {
+		out.Transactions = found[min(from, len(found)):min(to, len(found))]
+	}
+
+	log, err := s.openLog()
+	if err != nil {
+		return nil, err
+	}
+	defer log.close()
+	calls, err := log.openCalls(ctx, in, found, at)
+	var stored []*adminv1.WaitingTransaction
+	if !amongCalls && to < len(found) {
+		out.NextPageToken = strconv.Itoa(to)
+	} else if err == nil {
+		stored, err = calls.read(ctx, to-from-len(out.GetTransactions()))
+		out.NextPageToken = calls.token()
+	}
+	out.Transactions = append(out.Transactions, stored...)
+	out.Total = int64(len(found) + max(calls.estimate, len(stored)))
+	if errors.Is(err, errNoCalls) {
+		out.Warning, err = err.Error(), nil
+	}
 	return out, err
 }
 
 // listWaits returns the locks and suspended visits that match a filter, oldest transaction first.
 // The waiters for one instance are in queue order. A visit that is in transit between partitions
-// has no state record and is not listed. Requests share the messages, so the caller must not modify them.
+// has no state record and is not listed, nor is a stored call; see callList. Requests share the messages, so the caller
+// must not modify them.
 func (s *transactionAPI) listWaits(ctx context.Context, in *adminv1.ListTransactionsRequest) ([]*adminv1.WaitingTransaction, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err

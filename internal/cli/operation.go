@@ -290,6 +290,9 @@ func callAllPages(
 				out.ProtoReflect().Clear(next)
 				proto.Merge(out, part) // concatenates the lists
 			}
+			if next != nil { // a page can be short, although it is not the last
+				left -= int64(listOf(part.ProtoReflect()).Len())
+			}
 			return nil
 		}); err != nil {
 			return nil, false, err
@@ -298,7 +301,6 @@ func callAllPages(
 			return out, false, nil
 		}
 		at := out.ProtoReflect().Get(next)
-		left -= admin.MaxPage
 		if left <= 0 || at.String() == "" {
 			return out, at.String() != "", nil
 		}
@@ -338,12 +340,15 @@ func printSummary(out io.Writer, in, response proto.Message) {
 	case changes && audited.GetAuditId() != "":
 		_, _ = terminal.Fprintf(out, "done, audit entry %s\n", audited.GetAuditId())
 	}
-	if paused, ok := response.(*adminv1.PauseResponse); ok && paused.GetWarning() != "" {
-		_, _ = terminal.Fprintf(out, "warning: %s\n", paused.GetWarning())
+	if warned, ok := response.(interface{ GetWarning() string }); ok && warned.GetWarning() != "" {
+		_, _ = terminal.Fprintf(out, "warning: %s\n", warned.GetWarning())
 	}
 	if bulk, ok := response.(*adminv1.BulkResponse); ok && bulk.GetScheduledCallsSkipped() > 0 {
-		_, _ = terminal.Fprintf(out, "left %s alone; select such calls with --scheduled-call NAME or '*'\n",
-			plural(int(bulk.GetScheduledCallsSkipped()), "scheduled call"))
+		skipped := plural(int(bulk.GetScheduledCallsSkipped()), "scheduled call")
+		if bulk.GetScheduledCallsSkipped() >= admin.MaxPage { // the count stops there
+			skipped = "at least " + skipped
+		}
+		_, _ = terminal.Fprintf(out, "left %s alone; select such calls with --scheduled-call NAME or '*'\n", skipped)
 	}
 	if more, ok := response.(interface{ GetMore() bool }); ok && more.GetMore() {
 		_, _ = terminal.Fprintf(out, "stopped at --limit or --timeout; run the command again for the rest\n")

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -147,14 +148,15 @@ func operations() []operation {
 		},
 		{
 			use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"},
-			timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters",
+			timeout: long, reveals: true, databases: true, table: columns(waitingTable), empty: "the instance has no locks or waiters",
 		},
 		{
 			use: "txn list", method: "PlatformService.ListTransactions",
 			examples: []string{
 				"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout",
 				"--concern {c} --key ID --json",
-			}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting",
+			}, timeout: long, reveals: true, databases: true, table: columns(waitingTable),
+			empty: "no transaction holds a lock or is waiting",
 		},
 		{
 			use: "txn list", mode: "ended", method: "PlatformService.SearchTransactions",
@@ -200,7 +202,7 @@ func operations() []operation {
 			examples: []string{
 				"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`,
 			},
-			timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches",
+			timeout: 5 * time.Minute, databases: true, table: columns(bulkTable), empty: "no transaction matches",
 		},
 		{
 			use: "txn retry-all", method: "PlatformService.RetryTransactions",
@@ -509,6 +511,16 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	}
 	p("")
 	writeRows(w, columns("DATABASE: target, STATE: state, ADDRESS: address"), messages(s.GetDatabases()))
+	var open []string
+	for _, state := range slices.Sorted(maps.Keys(s.GetWaiting())) {
+		open = append(open, fmt.Sprint(s.GetWaiting()[state], " ", state))
+	}
+	if n := s.GetScheduledCalls(); n > 0 {
+		open = append(open, plural(int(n), "scheduled call"))
+	}
+	if len(open) > 0 {
+		p("open transactions: %s", strings.Join(open, ", "))
+	}
 	if o := s.GetOldestOpen(); o != nil {
 		p("oldest open transaction: %s, %s, %s old, on %s[%d] %q",
 			o.GetTxnId(), o.GetState(), age(o.GetSubmittedMs()), o.GetConcern(), o.GetPartition(), o.GetKey())

@@ -66,7 +66,7 @@ sources and change handlers start paused.`,
 		"replay the old log up to this time, in RFC 3339 format, or as far as possible with \"now\"")
 	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a backup or a copy of the database of another platform or environment")
 	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false,
-		"drop the delayed transactions and running sagas in the database instead of resuming them")
+		"drop the delayed transactions, scheduled calls and running sagas in the database instead of resuming them")
 	cmd.Flags().BoolVar(&f.undoErasures, "undo-erasures", false,
 		"accept a database or backup from before an erasure, which you must then repeat")
 	cmd.Flags().StringVar(&f.settle, "settle", "",
@@ -208,6 +208,9 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 	if len(plan.Resumed) > 0 {
 		lines = append(lines, fmt.Sprintf("resume: delayed transactions and running sagas: %d", len(plan.Resumed)))
 	}
+	if plan.Calls > 0 {
+		lines = append(lines, "keep: scheduled calls: "+plan.CallCount(plan.Calls))
+	}
 	for _, text := range plan.Losses.Known {
 		lines = append(lines, "lost: "+text)
 	}
@@ -256,6 +259,8 @@ type recoverResult struct {
 	Transactions []string `json:"transactions"`
 	// Resumed are the IDs of the delayed transactions and running sagas that continue.
 	Resumed []string `json:"resumed"`
+	// ScheduledCalls is the number of scheduled calls that are kept. With a replay, it is an upper bound.
+	ScheduledCalls int64 `json:"scheduled_calls"`
 	// Topics are the deleted topics.
 	Topics []string `json:"topics"`
 	// Groups are the deleted consumer groups.
@@ -277,7 +282,7 @@ type recoverResult struct {
 func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 	list := func(texts []string) []string { return append([]string{}, texts...) } // never null
 	r := recoverResult{
-		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed),
+		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed), ScheduledCalls: plan.Calls,
 		Lost: list(plan.Losses.Known), Unknown: list(plan.Losses.Unknown), Transactions: list(plan.Losses.Transactions),
 		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound),
 		Stale: list(plan.Stale), Paused: []string{},

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -47,6 +48,15 @@ func (e *Engine) Scheduled() (visits []*rkcyv1.Visit) {
 	return visits
 }
 
+// EachTimer calls fn with every timer but those of scheduled calls that have not started. fn must not modify it.
+func (e *Engine) EachTimer(fn func(*timers.Timer)) {
+	for _, p := range e.env.sorted {
+		for t := range p.timers.All() {
+			fn(t)
+		}
+	}
+}
+
 // NextDue returns the earliest time at which calling Step and Tick would resume a transaction, even
 // without input. It ignores the deadlines of waiters. ok is false if no transaction is waiting for
 // a timer.
@@ -77,6 +87,32 @@ type Status struct {
 	CacheBytes int64
 	// PinnedBytes is the part of CacheBytes that cannot be evicted.
 	PinnedBytes int64
+	Timers      TimerStatus
+}
+
+// TimerStatus describes the timers of a set of partitions.
+type TimerStatus struct {
+	// Calls is the number of scheduled calls in memory, and CallBytes their size.
+	Calls     int
+	CallBytes int64
+	// Bytes is the size of the other timers.
+	Bytes int64
+	// NextCallMs is the due time, in Unix ms, of the scheduled call that a partition must load or start next. It is 0 if
+	// there is none, or if other timers come first.
+	NextCallMs int64
+}
+
+// Add returns the sum of two TimerStatuses.
+func (s TimerStatus) Add(o TimerStatus) TimerStatus {
+	return TimerStatus{s.Calls + o.Calls, s.CallBytes + o.CallBytes, s.Bytes + o.Bytes, earlier(s.NextCallMs, o.NextCallMs)}
+}
+
+// earlier returns the earlier of two times, of which 0 stands for none.
+func earlier(a, b int64) int64 {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
 }
 
 // Status returns the current status.
@@ -85,6 +121,14 @@ func (e *Engine) Status() Status {
 	s.Stats.Cache.Evictions = e.env.cache.Evictions()
 	for _, p := range e.env.sorted {
 		s.Instances += p.instances.Len()
+		own := TimerStatus{Calls: p.timers.Calls(), CallBytes: p.timers.CallBytes(), Bytes: p.timers.Bytes()}
+		if p.hasStoredCalls() {
+			own.NextCallMs = p.timers.Cursor().DueMs
+		}
+		if t := p.timers.Next(); t != nil && t.IsHolder() && !t.Started() {
+			own.NextCallMs = earlier(own.NextCallMs, t.DueMs)
+		}
+		s.Timers = s.Timers.Add(own)
 	}
 	return s
 }
@@ -106,6 +150,17 @@ type Waiting struct {
 	Calls int
 	// OldestMs is the submit time of the oldest lock or waiter in Unix ms, or 0 if there is none.
 	OldestMs int64
+	Oldest   Open
+}
+
+// Open identifies a lock or a waiter.
+type Open struct {
+	ID        txn.ID
+	IsLock    bool
+	Concern   string
+	Partition int32
+	// Key is empty if the transaction waits for a load.
+	Key string
 }
 
 // Add returns the sum of two Waitings.
@@ -114,30 +169,33 @@ func (w Waiting) Add(o Waiting) Waiting {
 	w.Calls += o.Calls
 	w.OverdueUndos += o.OverdueUndos
 	w.StuckCause = max(w.StuckCause, o.StuckCause)
-	w.older(o.OldestMs)
+	w.older(o.OldestMs, o.Oldest)
 	return w
 }
 
-func (w *Waiting) older(ms int64) {
+func (w *Waiting) older(ms int64, o Open) {
 	if ms > 0 && (w.OldestMs == 0 || ms < w.OldestMs) {
-		w.OldestMs = ms
+		w.OldestMs, w.Oldest = ms, o
 	}
 }
 
 // Waiting counts the unfinished transactions. It takes time in proportion to their number.
 func (e *Engine) Waiting() (out Waiting) {
 	for _, p := range e.env.sorted {
+		open := func(id txn.ID, key string, isLock bool) Open {
+			return Open{id, isLock, p.concern.Name(), p.tp.Partition, key}
+		}
 		for l := range p.locks.Locks() {
 			out.Locks++
-			out.older(l.Age.SubmitMs)
+			out.older(l.Age.SubmitMs, open(l.Age.ID, l.Key, true))
 		}
 		for w := range p.locks.Waiters() {
 			out.Waiters++
-			out.older(w.Visit.GetTxn().GetSubmitTimeMs())
+			out.older(w.Visit.GetTxn().GetSubmitTimeMs(), open(txn.ID(w.Visit.GetTxn().GetId()), w.Key, false))
 		}
 		for w := range p.loads.waiters {
 			out.Waiters++
-			out.older(w.visit.GetTxn().GetSubmitTimeMs())
+			out.older(w.visit.GetTxn().GetSubmitTimeMs(), open(txn.ID(w.visit.GetTxn().GetId()), "", false))
 		}
 		for t := range p.timers.All() {
 			if t.Stuck {

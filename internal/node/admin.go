@@ -77,6 +77,7 @@ func (a Application) Admin(
 	c.Primary, c.HistoryOff = primary.GetName(), quantity.Duration(platform.GetStorage().GetHistory()) == 0
 	if db := targets[primary.GetName()]; db != nil {
 		c.History, c.Named = history.TableIn(db), a.keySearch(db).Expand
+		c.Calls = db
 		c.List = func(
 			ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance),
 		) (next, missingIndex string, err error) {

@@ -196,6 +196,16 @@ func (d *database) pollCallTotals(ctx context.Context) {
 	pollDatabase(ctx, d, "the totals of scheduled calls", d.member.cfg.Loader.CallTotals, &d.callTotals)
 }
 
+// scheduledCalls returns the last known number of scheduled calls in the database.
+func (d *database) scheduledCalls() (n int64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, totals := range d.callTotals {
+		n += totals.Calls
+	}
+	return n
+}
+
 // pollDatabase keeps storing the result of read in a field of d until ctx ends. While the database is unavailable, the last
 // result remains valid.
 func pollDatabase[T any](ctx context.Context, d *database, what string, read func(context.Context) (T, error), field *T) {

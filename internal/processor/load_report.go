@@ -1,12 +1,16 @@
 package processor
 
 import (
+	"maps"
 	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -63,11 +67,31 @@ func (m *loadMeter) measure(now loadSample, visited *hotkeys.Sketch) *adminv1.Wo
 	visits := float64(to.Visits - from.Visits)
 	for _, e := range visited.Top(maxHotInstances) {
 		if share := float64(e.Count) / float64(visited.Total()); share >= minHotShare && e.Count >= minHotVisits && visits > 0 {
-			key := strings.ToValidUTF8(e.Key.Name[:min(len(e.Key.Name), maxHotKeyBytes)], "")
 			load.Hottest = append(load.Hottest, &adminv1.HotInstance{
-				Concern: e.Key.Space, Key: key, VisitsPerSecond: share * visits / seconds,
+				Concern: e.Key.Space, Key: clipKey(e.Key.Name), VisitsPerSecond: share * visits / seconds,
 			})
 		}
 	}
 	return load
+}
+
+func clipKey(key string) string { return strings.ToValidUTF8(key[:min(len(key), maxHotKeyBytes)], "") }
+
+// reportWaits adds the unfinished transactions of an engine to a load, so that "status" need not read the state topics.
+func reportWaits(load *adminv1.WorkerLoad, e *engine.Engine, w engine.Waiting) {
+	load.Waiting = map[string]int64{txnlog.StatePrepared: int64(w.Locks), txnlog.StateWaiting: int64(w.Waiters)}
+	maps.DeleteFunc(load.GetWaiting(), func(_ string, n int64) bool { return n == 0 })
+	e.EachTimer(func(t *timers.Timer) {
+		load.Waiting[txnlog.SuspendedState(&rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})]++
+	})
+	if w.OldestMs == 0 {
+		return
+	}
+	load.OldestOpen = &adminv1.WaitingTransaction{
+		TxnId: w.Oldest.ID.String(), State: txnlog.StateWaiting, SubmittedMs: w.OldestMs,
+		Concern: w.Oldest.Concern, Partition: w.Oldest.Partition, Key: clipKey(w.Oldest.Key),
+	}
+	if w.Oldest.IsLock {
+		load.OldestOpen.State = txnlog.StatePrepared
+	}
 }

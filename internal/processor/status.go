@@ -38,6 +38,10 @@ type Status struct {
 	Sending int
 	// Waiting counts the unfinished transactions. It is refreshed about twice a second.
 	Waiting engine.Waiting
+	// Timers describes the timers in memory.
+	Timers engine.TimerStatus
+	// ScheduledCalls is the number of scheduled calls in the primary database, including those of other processors.
+	ScheduledCalls int64
 	// Stalls lists the owned partitions that cannot make progress.
 	Stalls []Stall
 	// Standby describes the copies of other processors' partitions. They are not part of CacheBytes and Instances.
@@ -81,6 +85,8 @@ func (p *Processor) Status() Status {
 		sum.Busy += s.Busy
 		sum.Lost += s.Lost
 		sum.Waiting = sum.Waiting.Add(s.Waiting)
+		sum.Timers = sum.Timers.Add(s.Timers)
+		sum.ScheduledCalls = max(sum.ScheduledCalls, s.ScheduledCalls)
 		if c := w.pipeline.committer.Load(); c != nil {
 			sum.Sending += c.backlog()
 		}
@@ -121,10 +127,15 @@ func (w *worker) publish() {
 	s.Stats = w.status.pastStats.Add(current.Stats)
 	s.Partitions, s.Restoring = len(w.member.ownedPartitions()), len(w.restorer.running)
 	s.CacheBytes, s.PinnedBytes, s.Instances = current.CacheBytes, current.PinnedBytes, current.Instances
+	s.Timers, s.ScheduledCalls = current.Timers, w.database.scheduledCalls()
 	if now := time.Now(); now.Sub(w.status.waitingTime) >= waitingInterval {
 		w.status.waiting, w.status.waitingTime = w.engine.Waiting(), now
 		w.observeConditions(now)
-		w.member.load.Store(w.status.meter.measure(loadSample{now, s.Busy, s.Stats}, w.engine.Visited()))
+		if load := w.status.meter.measure(loadSample{now, s.Busy, s.Stats}, w.engine.Visited()); load != nil {
+			load.ScheduledCalls = s.ScheduledCalls
+			reportWaits(load, w.engine, w.status.waiting)
+			w.member.load.Store(load)
+		}
 	}
 	s.Waiting = w.status.waiting
 	w.status.snapshot.Store(&s)

@@ -39,7 +39,9 @@ type CallQuery struct {
 	Concern string
 	// From is the first order to return.
 	From CallOrder
-	// ID, unless it is zero, selects a single call instead.
+	// Key, unless it is empty, selects the calls of one instance.
+	Key string
+	// ID, unless it is zero, selects a single call instead. Concern may then be empty.
 	ID txn.ID
 	// The result ends after Limit calls, or with the call that reaches MaxBytes by CallBytes.
 	Limit    int

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -206,16 +207,20 @@ func (r Reader) OutcomesRetained(ctx context.Context, at time.Time) (bool, error
 }
 
 // Transaction returns the transaction's state. Unless the responses read so far have ended the transaction, it
-// reads the live state records, and then any new responses.
+// reads the live state records or the stored call, and then any new responses.
 //
 // The order matters, because an outcome record is written before the state records of the same commit. With older
 // responses, a saga could be stuck without an error, and a transaction that has just ended could be unknown.
 func (l *Lookup) Transaction(ctx context.Context) (*Transaction, error) {
 	var waits []*Wait
+	var storedErr error // matters only if no outcome arrives
 	if !l.outcome.Rank().Final() {
 		var err error
 		if waits, err = l.reader.FindWaits(ctx, l.id); err != nil {
 			return nil, err
+		}
+		if len(waits) == 0 && protocol.WasScheduled(l.id) {
+			waits, storedErr = l.reader.storedWaits(ctx, l.id)
 		}
 		if err := l.Refresh(ctx); err != nil {
 			return nil, err
@@ -224,6 +229,9 @@ func (l *Lookup) Transaction(ctx context.Context) (*Transaction, error) {
 	t := &Transaction{ID: l.id, Outcome: l.outcome, Attempt: l.outcome.Response.GetAttempts()}
 	if t.Ended() {
 		return t, nil
+	}
+	if storedErr != nil {
+		return nil, storedErr
 	}
 	for _, w := range waits {
 		t.Apply(&Entry{ID: l.id, Visit: w.Record.GetSuspendedVisit().GetVisit(), Wait: w})

@@ -23,6 +23,8 @@ type Reader struct {
 	History History
 	// HistoryOff means that the database has only the outcomes of transactions with an idempotency key.
 	HistoryOff bool
+	// Calls is nil if this process has no connection to the primary database.
+	Calls Calls
 	// FindWaits, if it is not nil, replaces WaitsOf in a Lookup; see WaitView.WaitsOf.
 	FindWaits func(context.Context, txn.ID) ([]*Wait, error)
 }

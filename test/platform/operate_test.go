@@ -291,6 +291,10 @@ func TestBulkCancel(t *testing.T) {
 		all, err := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{PageSize: 2})
 		return err == nil && all.GetTotal() == 3 && len(all.GetTransactions()) == 2 && all.GetNextPageToken() != ""
 	})
+	testkit.Until(t, "the status counts them", func() bool {
+		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
+		return err == nil && len(s.GetWaiting()) == 1 && s.GetWaiting()["delayed"] == 3
+	})
 	ids := func(r *adminv1.BulkResponse) []string {
 		var out []string
 		for _, i := range r.GetItems() {

@@ -49,6 +49,9 @@ func NewHolder(call *rkcyv1.Transaction, sequence uint64) *Timer {
 // Holder returns the holder of the call to which an instance has given a name, or nil if that call is not in memory.
 func (q *Queue) Holder(key, name string) *Timer { return q.holders.byName[callName{key, name}] }
 
+// Calls returns the number of holders.
+func (q *Queue) Calls() int { return len(q.holders.byName) }
+
 // CallBytes returns the memory of the holders.
 func (q *Queue) CallBytes() int64 { return q.holders.usage.bytes }
 

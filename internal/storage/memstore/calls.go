@@ -52,12 +52,13 @@ func (c *Calls) Load(q protocol.CallQuery) (rows []protocol.StoredCall, err erro
 		if q.ID != (txn.ID{}) {
 			return bytes.Equal(call.GetId(), q.ID[:])
 		}
-		return !protocol.OrderOf(call).Before(q.From)
+		hasKey := q.Key == "" || q.Key == call.GetScheduled().GetKey()
+		return hasKey && !protocol.OrderOf(call).Before(q.From)
 	}
 	var size int64
 	for _, call := range c.All() {
 		s := call.GetScheduled()
-		if s.GetConcern() != q.Concern || !selected(call) {
+		if q.Concern != "" && s.GetConcern() != q.Concern || !selected(call) {
 			continue
 		}
 		row := protocol.StoredCall{Order: protocol.OrderOf(call), Key: s.GetKey(), Name: s.GetName()}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -82,6 +83,20 @@ func (d DumpFile) Pending(ctx context.Context) (pending []*rkcyv1.SuspendedVisit
 	return pending, err
 }
 
+// CallTotals is like Target.CallTotals, but leaves out the end users.
+func (d DumpFile) CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error) {
+	all := map[string]protocol.CallTotals{}
+	return all, d.readRows(ctx, scheduledTotalTable, func(row []byte) error {
+		var endUser, concern string
+		var totals protocol.CallTotals
+		_, err := fmt.Sscan(string(row), &endUser, &concern, &totals.Calls)
+		if endUser == `\\x` { // an empty bytea
+			all[concern] = totals
+		}
+		return err
+	})
+}
+
 // PlatformCopy is like PlatformCopy.Read.
 func (d DumpFile) PlatformCopy(ctx context.Context) (state *rkcyv1.PlatformSnapshot, err error) {
 	err = d.readLastColumn(ctx, platformTable, func(value []byte) error {
@@ -103,6 +118,11 @@ func (d DumpFile) MissingErasures(ctx context.Context, ids []string) ([]string, 
 
 // readLastColumn calls fn with the last column of each row of a table, in the text format of COPY.
 func (d DumpFile) readLastColumn(ctx context.Context, table string, fn func(value []byte) error) error {
+	return d.readRows(ctx, table, func(row []byte) error { return fn(row[bytes.LastIndexByte(row, '\t')+1:]) })
+}
+
+// readRows calls fn with each row of a table, in the text format of COPY.
+func (d DumpFile) readRows(ctx context.Context, table string, fn func(row []byte) error) error {
 	path, _, err := pgbin.Find(ctx, "pg_restore", d.Version)
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
@@ -119,7 +139,7 @@ func (d DumpFile) readLastColumn(ctx context.Context, table string, fn func(valu
 		if string(row) == `\.` {
 			break
 		}
-		if err := fn(row[bytes.LastIndexByte(row, '\t')+1:]); err != nil {
+		if err := fn(row); err != nil {
 			return fmt.Errorf("read %s in %s: %w", table, d.Path, err)
 		}
 	}

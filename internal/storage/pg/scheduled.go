@@ -27,13 +27,13 @@ FROM unnest($2::text[], $3::text[]) AS u(key, name)))`
 SELECT $1, * FROM unnest($2::text[], $3::text[], $4::uuid[], $5::bigint[], $6::bigint[], $7::bytea[], $8::bigint[], $9::bytea[])`
 	deleteAllScheduled = `DELETE FROM ` + scheduledTable
 
-	// selectScheduled reads a call's bytes only if the calls before it have left room.
+	// selectScheduled reads a call's bytes only if the calls before it have left room. %s is a further condition.
 	selectScheduled = `SELECT due_ms, position, key, name, CASE WHEN NOT $6 THEN txn END FROM (
 SELECT *, sum(bytes) OVER (ORDER BY due_ms, position ROWS UNBOUNDED PRECEDING) - bytes AS before FROM (
-SELECT * FROM ` + scheduledTable + ` WHERE concern = $1 AND (due_ms, position) >= ($2, $3) ORDER BY due_ms, position LIMIT $4
+SELECT * FROM ` + scheduledTable + ` WHERE concern = $1 AND (due_ms, position) >= ($2, $3) %s ORDER BY due_ms, position LIMIT $4
 ) page) summed WHERE $6 OR before < $5::bigint ORDER BY due_ms, position`
 	selectAllScheduled  = `SELECT txn FROM ` + scheduledTable
-	selectScheduledByID = `SELECT due_ms, position, key, name, txn FROM ` + scheduledTable + ` WHERE concern = $1 AND txn_id = $2`
+	selectScheduledByID = `SELECT due_ms, position, key, name, txn FROM ` + scheduledTable + ` WHERE $1 IN (concern, '') AND txn_id = $2`
 
 	selectScheduledTotals = `SELECT concern, end_user, calls FROM ` + scheduledTotalTable + ` WHERE end_user = '' OR bytes > $1`
 	selectScheduledBounds = `SELECT concern, min(due_ms), max(position) FROM ` + scheduledTable + ` GROUP BY concern`
@@ -106,9 +106,12 @@ func (r *scheduledRows) add(call *rkcyv1.Transaction) error {
 
 // LoadCalls implements processor.CallLoader.
 func (l *loader) LoadCalls(ctx context.Context, q protocol.CallQuery) (calls []protocol.StoredCall, err error) {
-	query, args := selectScheduled, []any{q.Concern, q.From.DueMs, q.From.Position, q.Limit, q.MaxBytes, q.KeysOnly}
-	if q.ID != (txn.ID{}) {
+	query, args := fmt.Sprintf(selectScheduled, ""), []any{q.Concern, q.From.DueMs, q.From.Position, q.Limit, q.MaxBytes, q.KeysOnly}
+	switch {
+	case q.ID != (txn.ID{}):
 		query, args = selectScheduledByID, []any{q.Concern, [16]byte(q.ID)}
+	case q.Key != "":
+		query, args = fmt.Sprintf(selectScheduled, "AND key = $7"), append(args, q.Key)
 	}
 	err = l.guarded(ctx, "scheduled calls", func(ctx context.Context) error {
 		return l.releases.with(ctx, func(set *tableSet) error {

@@ -41,7 +41,12 @@ func (l *Losses) discard(pending []*rkcyv1.SuspendedVisit) {
 	}
 	l.Known = append(l.Known, fmt.Sprintf(
 		"delayed transactions and sagas in the database that will be neither finished nor compensated: %d", len(pending)))
-	l.Transactions = slices.Sorted(slices.Values(append(l.Transactions, idsOf(pending)...)))
+	l.list(idsOf(pending))
+}
+
+// list adds IDs to l.Transactions.
+func (l *Losses) list(ids []string) {
+	l.Transactions = slices.Sorted(slices.Values(append(l.Transactions, ids...)))
 	l.Transactions = l.Transactions[:min(len(l.Transactions), maxListed)]
 }
 
@@ -194,7 +199,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	if !ok {
 		return
 	}
-	var changes, ended int64
+	var changes, ended, scheduled, unscheduled int64
 	for _, tp := range r.tps {
 		applied := f.at.Applied[sink.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
 		if applied.Next < r.low[tp] || applied.Next > r.end[tp] {
@@ -212,10 +217,18 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 			if err != nil {
 				return err
 			}
-			if p := change.GetPending(); p.GetNext() == nil && f.saved[string(p.GetTxnId())] {
+			lacked := !rec.IsCopy() && change.GetCutNumber() >= f.at.CutNumber
+			switch p := change.GetPending(); {
+			case p.GetNext() == nil && f.saved[string(p.GetTxnId())]:
 				ended++
+			case p.GetName() == "" || !lacked:
+			case p.GetNext() == nil:
+				unscheduled++
+			default:
+				scheduled++
+				f.list(p.GetTxnId())
 			}
-			if !rec.IsCopy() && len(change.GetTxnId()) > 0 && change.GetCutNumber() >= f.at.CutNumber {
+			if lacked && len(change.GetTxnId()) > 0 {
 				changes++
 				f.list(change.GetTxnId())
 			}
@@ -225,6 +238,9 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	f.count(changes, "acknowledged changes in %s that the database lacks", topic)
 	f.count(ended, "outcomes in %s of transactions that are still pending in the database, "+
 		"and run again unless you pass --discard-pending", topic)
+	f.count(scheduled, "scheduled calls in %s that the database lacks", topic)
+	f.count(unscheduled, "ends and cancellations of scheduled calls in %s that the database lacks; "+
+		"if it has those calls, they run unless you pass --discard-pending", topic)
 	for _, h := range c.GetChangeHandlers() {
 		limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 		positions, err := f.admin.GroupPositions(limited, f.names.HandlerGroup(c.GetName(), h.GetName()), r.tps)
@@ -256,7 +272,8 @@ func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 		f.read(ctx, tp, r.low[tp], r.end[tp], state.AddState)
 		for _, live := range state.StateRecords() {
 			v := live.GetSuspendedVisit()
-			if v == nil || f.saved[string(v.GetVisit().GetTxn().GetId())] {
+			isCall := v.GetVisit().GetTxn().GetScheduled() != nil // storageTopic counts those that the database lacks
+			if v == nil || isCall || f.saved[string(v.GetVisit().GetTxn().GetId())] {
 				continue
 			}
 			f.list(v.GetVisit().GetTxn().GetId())

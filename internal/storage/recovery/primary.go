@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strconv"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -122,6 +124,60 @@ func (p *Plan) plannedPending(ctx context.Context) (pending []*rkcyv1.SuspendedV
 		return pending, err
 	}
 	return p.Replay.Pending(pending), nil
+}
+
+// plannedCalls returns the number of scheduled calls that the primary database will have at From, by Concern. With a
+// replay, that is an upper bound, because only the rows could tell which of its changes replace or remove a call.
+func (p *Plan) plannedCalls(ctx context.Context) (map[string]int64, error) {
+	read := p.cfg.Targets[p.primary()].CallTotals
+	if p.Restores {
+		read = p.cfg.Backup.Dump().CallTotals
+	}
+	totals, err := read(ctx)
+	calls := map[string]int64{}
+	if p.Replay != nil {
+		maps.Copy(calls, p.Replay.Calls())
+	}
+	for concern, t := range totals {
+		calls[concern] += t.Calls
+	}
+	return calls, err
+}
+
+// discardCalls records the given number of scheduled calls as lost.
+func (p *Plan) discardCalls(ctx context.Context, n int64) error {
+	if n == 0 {
+		return nil
+	}
+	p.Losses.Known = append(p.Losses.Known, "scheduled calls in the database that will not run: "+p.CallCount(n))
+	if p.Restores || p.Replay != nil { // the database does not have them yet
+		return nil
+	}
+	reading, stop := context.WithCancel(ctx)
+	defer stop()
+	var ids []string
+	err := p.cfg.Targets[p.primary()].EachCall(reading, func(call *rkcyv1.Transaction) error {
+		if id, err := protocol.IDFromBytes(call.GetId()); err == nil {
+			ids = append(ids, id.String())
+		}
+		if len(ids) == maxListed {
+			stop() // or the remaining rows would be read anyway
+		}
+		return reading.Err()
+	})
+	if len(ids) < maxListed && err != nil {
+		return err
+	}
+	p.Losses.list(ids)
+	return nil
+}
+
+// CallCount formats a number of scheduled calls, which is only an upper bound if the log is replayed.
+func (p *Plan) CallCount(n int64) string {
+	if p.Replay != nil {
+		return fmt.Sprint("at most ", n)
+	}
+	return strconv.FormatInt(n, 10)
 }
 
 // preparePrimary restores the backup and replays the old log as planned, which brings the primary

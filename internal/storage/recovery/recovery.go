@@ -52,7 +52,7 @@ type Config struct {
 	Targets map[string]*pg.Target
 	// Clone accepts a primary database that is bound to another platform or environment.
 	Clone bool
-	// DiscardPending drops the database's delayed transactions and running sagas instead of resuming
+	// DiscardPending drops the database's delayed transactions, scheduled calls and running sagas instead of resuming
 	// them. Clone implies it.
 	DiscardPending bool
 	// UndoErasures accepts a database from before an erasure, which the operator must then repeat.
@@ -89,6 +89,8 @@ type Plan struct {
 	Losses Losses
 	// Resumed lists the IDs of the delayed transactions and running sagas that continue in the new log.
 	Resumed []string
+	// Calls is the number of scheduled calls that are kept; see CallCount.
+	Calls int64
 	// Rebound names the targets that continue with the new log, ending with the primary.
 	Rebound []string
 	// Stale names the other targets, which need a backup of the recovered primary.
@@ -159,17 +161,31 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, pending, nil); err != nil {
+	byConcern, err := p.plannedCalls(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var calls int64
+	cursors := map[string]*rkcyv1.CallCursor{}
+	for concern, n := range byConcern {
+		calls += n
+		cursors[concern] = &rkcyv1.CallCursor{}
+	}
+	// Refuse now what would otherwise fail after the databases have been detached.
+	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, pending, cursors); err != nil {
 		return nil, err
 	}
 	pending = resumable(pending)
 	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From, pending)
+	if err != nil {
+		return nil, err
+	}
 	if p.discards() {
 		p.Losses.discard(pending)
-	} else {
-		p.Resumed = idsOf(pending)
+		return p, p.discardCalls(ctx, calls)
 	}
-	return p, err
+	p.Resumed, p.Calls = idsOf(pending), calls
+	return p, nil
 }
 
 // primary returns the name of the primary storage target.

@@ -30,12 +30,16 @@ func TestPendingTransactionsMustFitMessageLimit(t *testing.T) {
 		Concerns: []*rkcyv1.ConcernConfig{{Name: "order", Partitions: 1}},
 	}}
 	all := []*rkcyv1.SuspendedVisit{pending(fits, limit-100, 0), pending(large, limit/2, limit/2)}
-	_, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all)
+	_, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all, nil)
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "have more: "+large.String()+";") {
 		t.Errorf("got %v, want FAILED_PRECONDITION with only the ID %s", err, large)
 	}
+	calls := map[string]*rkcyv1.CallCursor{"unknown": {}}
+	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, nil, calls); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("with the calls of an unknown Concern: got %v, want FAILED_PRECONDITION", err)
+	}
 	p.cfg.DiscardPending = true
-	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all); err != nil {
+	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all, calls); err != nil {
 		t.Errorf("with DiscardPending: %v", err)
 	}
 }

@@ -71,7 +71,7 @@ type Replay struct {
 // error with errcode.FailedPrecondition if the database cannot continue with the log, if it is already
 // past cfg.Until, or if the log does not reach that time.
 func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
-	target := preview{pending: map[string]*rkcyv1.SuspendedVisit{}}
+	target := preview{pending: map[string]*rkcyv1.SuspendedVisit{}, calls: map[string]int64{}}
 	r, err := newReplayer(ctx, cfg, target)
 	if err != nil {
 		return nil, err
@@ -113,6 +113,9 @@ func (p *Replay) Pending(before []*rkcyv1.SuspendedVisit) (after []*rkcyv1.Suspe
 	return after
 }
 
+// Calls returns the number of calls that the replayed transactions schedule, by Concern.
+func (p *Replay) Calls() map[string]int64 { return p.preview.calls }
+
 // Apply performs the replay on a target at ReplayConfig.From. After a failure, the target is at a
 // consistent cut between ReplayConfig.From and To.
 func (p *Replay) Apply(ctx context.Context, target sink.Target) error {
@@ -153,14 +156,18 @@ type preview struct {
 	// pending has an entry, by transaction ID, for each pending transaction that began, advanced or ended during
 	// the replay. The value is the transaction's next visit, or nil if it has ended.
 	pending map[string]*rkcyv1.SuspendedVisit
+	// calls is the result of Replay.Calls. A recovery leaves the calls in the database, so it needs only their number.
+	calls map[string]int64
 }
 
 // Apply implements sink.Target.
 func (v preview) Apply(_ context.Context, u sink.Update) error {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
-			if p := c.GetPending(); p != nil && p.GetName() == "" { // a recovery leaves scheduled calls in the database
+			if p := c.GetPending(); p != nil && p.GetName() == "" {
 				v.pending[string(p.GetTxnId())] = p.GetNext()
+			} else if p.GetNext() != nil {
+				v.calls[b.Partition.Concern]++
 			}
 		}
 	}

@@ -91,6 +91,13 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 	status("rkcy.transactions.open.age", func(s *processor.Status) float64 {
 		return age(time.UnixMilli(s.Waiting.OldestMs), s.Waiting.OldestMs > 0)
 	})
+	status("rkcy.scheduled_calls", func(s *processor.Status) float64 { return float64(s.ScheduledCalls) })
+	status("rkcy.scheduled_calls.loaded", func(s *processor.Status) float64 { return float64(s.Timers.Calls) })
+	status("rkcy.scheduled_calls.size", func(s *processor.Status) float64 { return float64(s.Timers.CallBytes) })
+	status("rkcy.scheduled_calls.delay", func(s *processor.Status) float64 {
+		return age(time.UnixMilli(s.Timers.NextCallMs), s.Timers.NextCallMs > 0)
+	})
+	status("rkcy.timers.size", func(s *processor.Status) float64 { return float64(s.Timers.Bytes) })
 	status("rkcy.handler.blocked", func(s *processor.Status) float64 { return float64(s.Blocked) })
 	status("rkcy.cache.size", func(s *processor.Status) float64 { return float64(s.CacheBytes) })
 	status("rkcy.cache.unflushed", func(s *processor.Status) float64 { return float64(s.PinnedBytes) })

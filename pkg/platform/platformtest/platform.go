@@ -109,6 +109,7 @@ func Start(t testing.TB, cfg Config) *Platform {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.db.Close)
+	p.admin = admin.New(admin.Config{Log: p.stream, Router: p.router, Types: p.application.Types(), Primary: target, Calls: p.db})
 	p.run()
 	return p
 }
@@ -166,7 +167,6 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		return fmt.Errorf("topics: %w", err)
 	}
 	p.router = topology.NewRouter(version.GetConfig())
-	p.admin = admin.New(admin.Config{Log: p.stream, Router: p.router, Types: p.application.Types()})
 	for _, d := range p.cfg.Application.ConfigConcerns {
 		if set := p.cfg.Configs[d.Name]; set != nil {
 			if err := p.configure(ctx, configset.Definition(d), set); err != nil {

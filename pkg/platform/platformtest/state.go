@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
@@ -23,9 +24,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Idle waits until no transaction is in flight, due schedules have run, source records are
-// consumed, and every change has reached the database and the change handlers. It does not wait for
-// timers, external calls or stuck sagas. The test must not submit transactions while Idle runs.
+// Idle waits until no transaction is in flight, due schedules have run, due scheduled calls have started, source records
+// are consumed, and every change has reached the database and the change handlers. It does not wait for
+// other timers, external calls or stuck sagas. The test must not submit transactions while Idle runs.
 func (p *Platform) Idle() {
 	p.t.Helper()
 	admin, err := kafka.NewAdmin(p.stream)
@@ -72,14 +73,19 @@ func (p *Platform) processPartitions() (tps []record.TopicPartition) {
 // unsent returns a reason to wait if a processor has committed changes that it has not yet written
 // to the log, and "" otherwise.
 func (p *Platform) unsent() string {
-	sends := func(m *member) bool {
-		s, _ := m.node.ProcessorStatus()
-		return s.Sending > 0
-	}
-	if sends(p.edge) || slices.ContainsFunc(p.Processors, func(x *Processor) bool { return sends(x.m) }) {
+	if p.anyProcessor(func(s processor.Status) bool { return s.Sending > 0 }) {
 		return "a processor is still sending committed changes"
 	}
 	return ""
+}
+
+// anyProcessor reports whether the status of a running processor meets a condition.
+func (p *Platform) anyProcessor(is func(processor.Status) bool) bool {
+	meets := func(m *member) bool {
+		s, _ := m.node.ProcessorStatus()
+		return !m.killed && !m.ended && is(s)
+	}
+	return meets(p.edge) || slices.ContainsFunc(p.Processors, func(x *Processor) bool { return meets(x.m) })
 }
 
 // unread returns a description of the outstanding work: records that a consumer group has not processed yet, and
@@ -136,14 +142,20 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	return strings.Join(words, ", "), ends, nil
 }
 
-// scheduled returns a description of each schedule that is running or due.
+// scheduled returns a description of each schedule that is running or due, and of due scheduled calls.
 func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 	schedules, now := p.router.Config().GetSchedules(), time.Now()
-	if len(schedules) == 0 {
-		return nil, nil
-	}
 	if p.cfg.Clock != nil {
 		now = p.cfg.Clock.Now()
+	}
+	// After Clock.Advance, the calls may first have to be loaded from the database, which leaves no trace in the log.
+	if p.anyProcessor(func(s processor.Status) bool {
+		return s.Timers.NextCallMs > 0 && s.Timers.NextCallMs <= now.UnixMilli()
+	}) {
+		words = append(words, "a scheduled call is due")
+	}
+	if len(schedules) == 0 {
+		return words, nil
 	}
 	state, err := registry.Read(ctx, p.stream, p.router.Names())
 	if err != nil {
@@ -157,8 +169,9 @@ func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 	return words, nil
 }
 
-// Waiting returns the transactions that hold a lock, or are waiting for a lock, the database or a timer.
-// It reflects the last checkpoint, so it may include transactions that have just ended.
+// Waiting returns the transactions that hold a lock, or are waiting for a lock, the database or a timer, and then the
+// scheduled calls that are only in the database, up to 1,000 in all. It reflects the last checkpoint, so it may include
+// transactions that have just ended.
 func (p *Platform) Waiting() []*adminv1.WaitingTransaction {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)

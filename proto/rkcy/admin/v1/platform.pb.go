@@ -945,12 +945,15 @@ type PlatformStatus struct {
 	OldestOpen *WaitingTransaction `protobuf:"bytes,12,opt,name=oldest_open,json=oldestOpen,proto3" json:"oldest_open,omitempty"`
 	// All problems, the most severe first.
 	Problems []*v1.Problem `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`
-	// Number of locks and waiting visits in each state.
-	Waiting       map[string]int64  `protobuf:"bytes,14,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	Databases     []*DatabaseStatus `protobuf:"bytes,15,rep,name=databases,proto3" json:"databases,omitempty"`
-	Sources       []*SourceStatus   `protobuf:"bytes,16,rep,name=sources,proto3" json:"sources,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Number of locks and waiting visits in each state, without the scheduled calls that have not started. Like oldest_open
+	// and scheduled_calls, it comes from the reports of the running processors, which are a few seconds old.
+	Waiting   map[string]int64  `protobuf:"bytes,14,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Databases []*DatabaseStatus `protobuf:"bytes,15,rep,name=databases,proto3" json:"databases,omitempty"`
+	Sources   []*SourceStatus   `protobuf:"bytes,16,rep,name=sources,proto3" json:"sources,omitempty"`
+	// Number of scheduled calls in the primary database.
+	ScheduledCalls int64 `protobuf:"varint,17,opt,name=scheduled_calls,json=scheduledCalls,proto3" json:"scheduled_calls,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PlatformStatus) Reset() {
@@ -1093,6 +1096,13 @@ func (x *PlatformStatus) GetSources() []*SourceStatus {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *PlatformStatus) GetScheduledCalls() int64 {
+	if x != nil {
+		return x.ScheduledCalls
+	}
+	return 0
 }
 
 // SourceStatus is the progress of a source.
@@ -1350,9 +1360,14 @@ type WorkerLoad struct {
 	// The instances that transactions visit most, in descending order; at most 5.
 	Hottest []*HotInstance `protobuf:"bytes,7,rep,name=hottest,proto3" json:"hottest,omitempty"`
 	// The client ID of the processor. If that has several workers, "#" and the worker's number follow.
-	Worker        string `protobuf:"bytes,8,opt,name=worker,proto3" json:"worker,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Worker string `protobuf:"bytes,8,opt,name=worker,proto3" json:"worker,omitempty"`
+	// The worker's part of the fields of PlatformStatus with these names.
+	Waiting    map[string]int64    `protobuf:"bytes,9,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	OldestOpen *WaitingTransaction `protobuf:"bytes,10,opt,name=oldest_open,json=oldestOpen,proto3" json:"oldest_open,omitempty"`
+	// Number of scheduled calls in the primary database, including those of other workers.
+	ScheduledCalls int64 `protobuf:"varint,11,opt,name=scheduled_calls,json=scheduledCalls,proto3" json:"scheduled_calls,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *WorkerLoad) Reset() {
@@ -1439,6 +1454,27 @@ func (x *WorkerLoad) GetWorker() string {
 		return x.Worker
 	}
 	return ""
+}
+
+func (x *WorkerLoad) GetWaiting() map[string]int64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return nil
+}
+
+func (x *WorkerLoad) GetOldestOpen() *WaitingTransaction {
+	if x != nil {
+		return x.OldestOpen
+	}
+	return nil
+}
+
+func (x *WorkerLoad) GetScheduledCalls() int64 {
+	if x != nil {
+		return x.ScheduledCalls
+	}
+	return 0
 }
 
 // HotInstance is an instance that many transactions visit.
@@ -2122,11 +2158,15 @@ func (x *ListTransactionsRequest) GetScheduledCall() string {
 }
 
 type ListTransactionsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Transactions  []*WaitingTransaction  `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
-	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// Number of matches on all pages.
-	Total         int64 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Transactions []*WaitingTransaction  `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	// Set if there may be more matches, even if this page is short or empty.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// Number of matches on all pages. The scheduled calls that are only in the database are estimated or, if the filter
+	// selects among them, counted only on this page.
+	Total int64 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
+	// Set if the list is incomplete, because the primary database cannot be read.
+	Warning       string `protobuf:"bytes,4,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2180,6 +2220,13 @@ func (x *ListTransactionsResponse) GetTotal() int64 {
 		return x.Total
 	}
 	return 0
+}
+
+func (x *ListTransactionsResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type SearchTransactionsRequest struct {
@@ -3359,10 +3406,13 @@ type BulkResponse struct {
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// ID of the entry in the audit log.
 	AuditId string `protobuf:"bytes,3,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
-	// Number of matching scheduled calls that were left alone, because the filter does not have their name.
+	// Number of matching scheduled calls that were left alone, because the filter does not have their name. It stops
+	// counting those that are only in the database at 1000.
 	ScheduledCallsSkipped int32 `protobuf:"varint,4,opt,name=scheduled_calls_skipped,json=scheduledCallsSkipped,proto3" json:"scheduled_calls_skipped,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// Set if scheduled calls may have been missed, because the primary database cannot be read.
+	Warning       string `protobuf:"bytes,5,opt,name=warning,proto3" json:"warning,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BulkResponse) Reset() {
@@ -3421,6 +3471,13 @@ func (x *BulkResponse) GetScheduledCallsSkipped() int32 {
 		return x.ScheduledCallsSkipped
 	}
 	return 0
+}
+
+func (x *BulkResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type BulkItem struct {
@@ -6353,7 +6410,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bpause_ms\x18\x01 \x01(\x03R\apauseMs\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"&\n" +
 	"\x10GetStatusRequest\x12\x12\n" +
-	"\x04deep\x18\x01 \x01(\bR\x04deep\"\xac\x06\n" +
+	"\x04deep\x18\x01 \x01(\bR\x04deep\"\xd5\x06\n" +
 	"\x0ePlatformStatus\x12\x1a\n" +
 	"\bplatform\x18\x01 \x01(\tR\bplatform\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x12\x18\n" +
@@ -6372,7 +6429,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bproblems\x18\r \x03(\v2\x10.rkcy.v1.ProblemR\bproblems\x12D\n" +
 	"\awaiting\x18\x0e \x03(\v2*.rkcy.admin.v1.PlatformStatus.WaitingEntryR\awaiting\x12;\n" +
 	"\tdatabases\x18\x0f \x03(\v2\x1d.rkcy.admin.v1.DatabaseStatusR\tdatabases\x125\n" +
-	"\asources\x18\x10 \x03(\v2\x1b.rkcy.admin.v1.SourceStatusR\asources\x1a:\n" +
+	"\asources\x18\x10 \x03(\v2\x1b.rkcy.admin.v1.SourceStatusR\asources\x12'\n" +
+	"\x0fscheduled_calls\x18\x11 \x01(\x03R\x0escheduledCalls\x1a:\n" +
 	"\fWaitingEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x92\x01\n" +
@@ -6395,7 +6453,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"partitions\x18\x03 \x01(\x05R\n" +
 	"partitions\x12\x18\n" +
 	"\astandby\x18\x04 \x01(\bR\astandby\x12/\n" +
-	"\x05loads\x18\x05 \x03(\v2\x19.rkcy.admin.v1.WorkerLoadR\x05loads\"\xbe\x02\n" +
+	"\x05loads\x18\x05 \x03(\v2\x19.rkcy.admin.v1.WorkerLoadR\x05loads\"\xa9\x04\n" +
 	"\n" +
 	"WorkerLoad\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x12\n" +
@@ -6405,7 +6463,15 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x13restarts_per_second\x18\x05 \x01(\x01R\x11restartsPerSecond\x12\x1a\n" +
 	"\bcrossing\x18\x06 \x01(\x01R\bcrossing\x124\n" +
 	"\ahottest\x18\a \x03(\v2\x1a.rkcy.admin.v1.HotInstanceR\ahottest\x12\x16\n" +
-	"\x06worker\x18\b \x01(\tR\x06worker\"e\n" +
+	"\x06worker\x18\b \x01(\tR\x06worker\x12@\n" +
+	"\awaiting\x18\t \x03(\v2&.rkcy.admin.v1.WorkerLoad.WaitingEntryR\awaiting\x12B\n" +
+	"\voldest_open\x18\n" +
+	" \x01(\v2!.rkcy.admin.v1.WaitingTransactionR\n" +
+	"oldestOpen\x12'\n" +
+	"\x0fscheduled_calls\x18\v \x01(\x03R\x0escheduledCalls\x1a:\n" +
+	"\fWaitingEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"e\n" +
 	"\vHotInstance\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12*\n" +
@@ -6464,11 +6530,12 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\a \x01(\tR\tpageToken\x12\x1a\n" +
 	"\bfunction\x18\b \x01(\tR\bfunction\x12%\n" +
-	"\x0escheduled_call\x18\t \x01(\tR\rscheduledCall\"\x9f\x01\n" +
+	"\x0escheduled_call\x18\t \x01(\tR\rscheduledCall\"\xb9\x01\n" +
 	"\x18ListTransactionsResponse\x12E\n" +
 	"\ftransactions\x18\x01 \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\ftransactions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
-	"\x05total\x18\x03 \x01(\x03R\x05total\"\x89\x03\n" +
+	"\x05total\x18\x03 \x01(\x03R\x05total\x12\x18\n" +
+	"\awarning\x18\x04 \x01(\tR\awarning\"\x89\x03\n" +
 	"\x19SearchTransactionsRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x19\n" +
@@ -6578,12 +6645,13 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x05R\x05limit\x12\x10\n" +
-	"\x03all\x18\x05 \x01(\bR\x03all\"\xa4\x01\n" +
+	"\x03all\x18\x05 \x01(\bR\x03all\"\xbe\x01\n" +
 	"\fBulkResponse\x12-\n" +
 	"\x05items\x18\x01 \x03(\v2\x17.rkcy.admin.v1.BulkItemR\x05items\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x19\n" +
 	"\baudit_id\x18\x03 \x01(\tR\aauditId\x126\n" +
-	"\x17scheduled_calls_skipped\x18\x04 \x01(\x05R\x15scheduledCallsSkipped\"\x85\x01\n" +
+	"\x17scheduled_calls_skipped\x18\x04 \x01(\x05R\x15scheduledCallsSkipped\x12\x18\n" +
+	"\awarning\x18\x05 \x01(\tR\awarning\"\x85\x01\n" +
 	"\bBulkItem\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12<\n" +
 	"\x05state\x18\x02 \x01(\x0e2&.rkcy.admin.v1.TransactionStatus.StateR\x05state\x12$\n" +
@@ -6858,7 +6926,7 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
@@ -6938,17 +7006,18 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*WatchedRecord)(nil),              // 75: rkcy.admin.v1.WatchedRecord
 	nil,                                // 76: rkcy.admin.v1.PlatformAction.SettingsEntry
 	nil,                                // 77: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 78: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 79: rkcy.admin.v1.WaitingTransaction
-	(*v1.Problem)(nil),                 // 80: rkcy.v1.Problem
-	(*v1.Error)(nil),                   // 81: rkcy.v1.Error
-	(*structpb.Value)(nil),             // 82: google.protobuf.Value
-	(TransactionStatus_State)(0),       // 83: rkcy.admin.v1.TransactionStatus.State
-	(*v1.ScheduleRun)(nil),             // 84: rkcy.v1.ScheduleRun
+	nil,                                // 78: rkcy.admin.v1.WorkerLoad.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 79: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 80: rkcy.admin.v1.WaitingTransaction
+	(*v1.Problem)(nil),                 // 81: rkcy.v1.Problem
+	(*v1.Error)(nil),                   // 82: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 83: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 84: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 85: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	78, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	79, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
 	10, // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
 	22, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
 	22, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
@@ -6961,121 +7030,123 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	21, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
 	22, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
 	53, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	79, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	80, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
+	80, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	81, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
 	77, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
 	15, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
 	14, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
 	17, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
 	18, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
-	20, // 21: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	79, // 22: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	79, // 23: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
-	30, // 24: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
-	29, // 25: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
-	31, // 26: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	81, // 27: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	81, // 28: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
-	35, // 29: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
-	75, // 30: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
-	82, // 31: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
-	82, // 32: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	81, // 33: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	82, // 34: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	82, // 35: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	82, // 36: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	82, // 37: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
-	35, // 38: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
-	25, // 39: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	38, // 40: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	83, // 41: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	81, // 42: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	41, // 43: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	82, // 44: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
-	45, // 45: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	83, // 46: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	49, // 47: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	84, // 48: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	50, // 49: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	53, // 50: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	50, // 51: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	56, // 52: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	59, // 53: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
-	62, // 54: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	65, // 55: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	82, // 56: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	82, // 57: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	79, // 58: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	79, // 59: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	68, // 60: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	82, // 61: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	71, // 62: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	82, // 63: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	75, // 64: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	82, // 65: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 66: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 67: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 68: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
-	6,  // 69: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	7,  // 70: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	12, // 71: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	25, // 72: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	27, // 73: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	32, // 74: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	33, // 75: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	36, // 76: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	36, // 77: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	23, // 78: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	39, // 79: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	42, // 80: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	43, // 81: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	43, // 82: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	46, // 83: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	48, // 84: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	51, // 85: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	51, // 86: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	54, // 87: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	57, // 88: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
-	60, // 89: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	63, // 90: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	66, // 91: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	69, // 92: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	72, // 93: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	74, // 94: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	78, // 95: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 96: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 97: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
-	8,  // 98: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	8,  // 99: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	13, // 100: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	26, // 101: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	28, // 102: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	30, // 103: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	34, // 104: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	37, // 105: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	37, // 106: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	24, // 107: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	40, // 108: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	41, // 109: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	44, // 110: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	44, // 111: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	47, // 112: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	47, // 113: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	52, // 114: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	52, // 115: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	55, // 116: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	58, // 117: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
-	61, // 118: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	64, // 119: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	67, // 120: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	70, // 121: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	73, // 122: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	75, // 123: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	95, // [95:124] is the sub-list for method output_type
-	66, // [66:95] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	78, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
+	80, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	20, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
+	80, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	80, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	30, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
+	29, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
+	31, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
+	82, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	82, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	35, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
+	75, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	83, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	83, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	82, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	83, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	83, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	83, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	83, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	35, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
+	25, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	38, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	84, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	82, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	41, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
+	83, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	45, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	84, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	49, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	85, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	50, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	53, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	50, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	56, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	59, // 55: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
+	62, // 56: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	65, // 57: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	83, // 58: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	83, // 59: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	80, // 60: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	80, // 61: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	68, // 62: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	83, // 63: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	71, // 64: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	83, // 65: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	75, // 66: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
+	83, // 67: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 68: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 69: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 70: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
+	6,  // 71: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	7,  // 72: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
+	12, // 73: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	25, // 74: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	27, // 75: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	32, // 76: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	33, // 77: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	36, // 78: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	36, // 79: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	23, // 80: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	39, // 81: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	42, // 82: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	43, // 83: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	43, // 84: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	46, // 85: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	48, // 86: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	51, // 87: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	51, // 88: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	54, // 89: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	57, // 90: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
+	60, // 91: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	63, // 92: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	66, // 93: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	69, // 94: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	72, // 95: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
+	74, // 96: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	79, // 97: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 98: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 99: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
+	8,  // 100: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	8,  // 101: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	13, // 102: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	26, // 103: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	28, // 104: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	30, // 105: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	34, // 106: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	37, // 107: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	37, // 108: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	24, // 109: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	40, // 110: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	41, // 111: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	44, // 112: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	44, // 113: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	47, // 114: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	47, // 115: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	52, // 116: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	52, // 117: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	55, // 118: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	58, // 119: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
+	61, // 120: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	64, // 121: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	67, // 122: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	70, // 123: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	73, // 124: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
+	75, // 125: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	97, // [97:126] is the sub-list for method output_type
+	68, // [68:97] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -7093,7 +7164,7 @@ func file_rkcy_admin_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   78,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -99,7 +99,8 @@ type PlatformServiceClient interface {
 	// - stuck: a saga whose compensation or replay keeps failing.
 	//
 	// If a key is given, the results are in lock queue order. Transactions that are in
-	// transit, or that run in one processor without waiting, are not listed.
+	// transit, or that run in one processor without waiting, are not listed. The scheduled calls
+	// that are only in the database come last, by Concern and due time.
 	ListTransactions(ctx context.Context, in *ListTransactionsRequest, opts ...grpc.CallOption) (*ListTransactionsResponse, error)
 	// Search the history of ended transactions, newest first.
 	//
@@ -593,7 +594,8 @@ type PlatformServiceServer interface {
 	// - stuck: a saga whose compensation or replay keeps failing.
 	//
 	// If a key is given, the results are in lock queue order. Transactions that are in
-	// transit, or that run in one processor without waiting, are not listed.
+	// transit, or that run in one processor without waiting, are not listed. The scheduled calls
+	// that are only in the database come last, by Concern and due time.
 	ListTransactions(context.Context, *ListTransactionsRequest) (*ListTransactionsResponse, error)
 	// Search the history of ended transactions, newest first.
 	//

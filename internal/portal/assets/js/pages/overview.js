@@ -103,5 +103,6 @@ function openWork(status) {
     line('Records to process', '#/cluster/partitions', num(sum(status.concerns.flatMap((c) => c.partitions.map((p) => p.lag))))),
     Object.entries(status.waiting).map(([state, n]) => line(state === 'prepared' ? 'Locks held' : `Transactions that are ${state}`,
       `#/transactions?state=${stateOfWait(state)}`, num(n))),
+    Number(status.scheduled_calls) ? line('Scheduled calls', '#/transactions?state=delayed', num(status.scheduled_calls)) : null,
     oldest ? line('Oldest lock or waiter', `#/transactions/${oldest.txn_id}`, when(oldest.submitted_ms)) : null]));
 }

@@ -54,9 +54,10 @@ function openList(filter) {
       return line({ ...w, state: stateOfWait(w.state), attempts: w.attempt, steps: waits, error: message && { message } },
         Number(w.due_ms) ? when(w.due_ms) : '—');
     });
-    return [byID, card(['Open', h('span', { class: 'muted small' }, plural(res.total, 'lock or wait', 'locks and waits'))],
+    const incomplete = res.warning ? callout('warn', 'The list is incomplete', 'It lacks the scheduled calls that are only in the primary database, which cannot be read.') : null;
+    return [byID, incomplete, card(['Open', h('span', { class: 'muted small' }, plural(res.total, 'lock or wait', 'locks and waits'))],
       { flush: true, id: 'open', actions: bulkActions(filter, res.transactions) },
-      rows.length ? table('Open transactions', ['State', 'Call', 'Instances', 'Due', 'Since'], rows) : note('None.'))];
+      rows.length ? table('Open transactions', ['State', 'Call', 'Instances', 'Due', 'Since'], rows) : note(res.next_page_token ? 'None on this page.' : 'None.'))];
   }, () => !live);
 }
 
