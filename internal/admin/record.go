@@ -245,6 +245,9 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 		if k.Visit.GetCheckIdempotency() {
 			e.What = "key_check"
 		}
+	case *rkcyv1.ProcessRecord_LocalVisit:
+		e.What, e.TxnId, e.Key = "visit", idText(k.LocalVisit.GetTxnId()), k.LocalVisit.GetKey()
+		e.Text = fmt.Sprintf("attempt %d, in place after a wait for a lock", k.LocalVisit.GetAttempt())
 	case *rkcyv1.ProcessRecord_Marker:
 		e.What, e.TxnId = "abort", idText(k.Marker.GetTxnId())
 		if k.Marker.GetCommit() {

@@ -274,6 +274,10 @@ func hasRead(v *rkcyv1.Visit, target *rkcyv1.Step) bool {
 }
 
 func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Entry {
+	// If each waiter held the lock for several hops, a contended instance would serve one transaction in several commits.
+	if x.env.logRouting {
+		w.Visit.InPlace = true
+	}
 	// A database must not get the finished steps of a saga without a record from which a recovery could continue it.
 	x.out.saveProgress(p, w.Visit)
 	w.Sequence, w.Origin = p.nextSequence(), x.out.origin.Suspended()

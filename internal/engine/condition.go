@@ -125,11 +125,8 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 		remedies = append(remedies,
 			"check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")
 	}
-	switch hops := isCause(env.stats.Hops - earlier.Hops); {
-	case hops && env.logRouting:
-		causes = append(causes, "hops through the log")
-		remedies = append(remedies, "remove \"routing: log\" from the platform file")
-	case hops:
+	switch {
+	case isCause(env.stats.Hops - earlier.Hops): // even with log routing, a waiter makes no hop within its worker
 		causes = append(causes, "hops between workers")
 		remedies = append(remedies, "run one active processor with one worker; "+
 			"more of them help only Concerns that were published with a common partition key")

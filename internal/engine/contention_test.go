@@ -165,6 +165,7 @@ var (
 	logRouting = layout{name: "log routing", workers: 1, logRouting: true}
 	layouts    = []layout{
 		coldCache, twoWorkers, logRouting,
+		{name: "log routing on two workers", workers: 2, logRouting: true},
 		{name: "two cold workers", workers: 2, cold: true},
 		{name: "workers by Concern", workers: 2, byConcern: true},
 	}
@@ -394,10 +395,47 @@ func TestWorkPerCommitIsIndependentOfWaiters(t *testing.T) {
 }
 
 func TestWorkPerCommitGrowsWithoutTurns(t *testing.T) {
-	for _, l := range []layout{twoWorkers, logRouting} {
-		l.withoutTurns = true
-		if c := runBurst(t, buySeats, l, 100); c.restarts < 6 {
-			t.Errorf("%s: %v; the workload should collapse", l.name, c)
+	l := twoWorkers
+	l.withoutTurns = true
+	if c := runBurst(t, buySeats, l, 100); c.restarts < 6 {
+		t.Errorf("%v; the workload should collapse", c)
+	}
+}
+
+func TestLogRoutingFinishesWaitersInPlace(t *testing.T) {
+	for name, f := range contendedBursts {
+		for _, n := range []int{100, 1000} {
+			c := runBurst(t, f, logRouting, n)
+			t.Logf("%s, %d transactions: %v", name, n, c)
+			if c.rounds > 0.25 {
+				t.Error("a commit may take at most 0.25 rounds")
+			}
+		}
+	}
+}
+
+func TestLogRoutingTravelsWithoutContention(t *testing.T) {
+	r := newBurstRig(t, incrementCounter, logRouting, 3)
+	for i := range r.requests {
+		var route []string
+		for r.round(r.requests[i : i+1]); len(r.messages) > 0; r.round(nil) {
+			for _, aggregated := range r.messages {
+				for _, inner := range aggregated.SplitTo(nil) {
+					m := &rkcyv1.ProcessRecord{}
+					r.must(proto.Unmarshal(inner.Value, m))
+					if m.GetLocalVisit() != nil || m.GetVisit().GetInPlace() {
+						t.Errorf("transaction %d has taken a shortcut: %v", i, m)
+					}
+					if m.GetVisit() != nil {
+						route = append(route, strings.TrimSuffix(inner.Topic, ".process"))
+					}
+				}
+			}
+		}
+		// The first visit goes to the key's coordinator, which may have to forward it.
+		want := []string{pb.MarketConcern, pb.AccountConcern, pb.MarketConcern}
+		if !slices.Equal(route[max(len(route)-len(want), 0):], want) {
+			t.Errorf("transaction %d has visited %v; want %v last", i, route, want)
 		}
 	}
 }
@@ -434,8 +472,8 @@ func TestLastingOverloadKeepsCommitting(t *testing.T) {
 	}
 }
 
-func TestContentionBlamesLoadsOrTheLog(t *testing.T) {
-	for cause, l := range map[string]layout{"loads from the database": coldCache, "hops through the log": logRouting} {
+func TestContentionBlamesLoadsOrHops(t *testing.T) {
+	for cause, l := range map[string]layout{"loads from the database": coldCache, "hops between workers": twoWorkers} {
 		r := newBurstRig(t, matchOrders, l, 200)
 		r.round(r.requests)
 		var got []engine.Condition

@@ -117,7 +117,7 @@ func (d *decoder) decodeValue(m *message) error {
 		m.marker = k.Marker
 		_, err = protocol.IDFromBytes(k.Marker.GetTxnId())
 		return err
-	case *rkcyv1.ProcessRecord_Barrier:
+	case *rkcyv1.ProcessRecord_Barrier, *rkcyv1.ProcessRecord_LocalVisit:
 	case *rkcyv1.ProcessRecord_Outcome:
 		id := k.Outcome.GetResponse().GetTxnId()
 		for _, c := range k.Outcome.GetMarkers() {

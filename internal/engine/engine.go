@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Engine is the state machine of one worker: the partitions that it owns, their cache, and the batch
@@ -90,10 +91,13 @@ func (env *environment) ownerOf(concern, key string) *partition {
 	return env.partition(topic, partition)
 }
 
-// reach returns to if a transaction in the partition from can use it without a message, and otherwise nil. to is nil if
+// travels reports whether the transaction of v needs a message to reach another partition of this engine. v may be nil.
+func (env *environment) travels(v *rkcyv1.Visit) bool { return env.logRouting && !v.GetInPlace() }
+
+// reach returns to if a visit to the partition from can use it without a message, and otherwise nil. to is nil if
 // the engine does not own that partition.
-func (env *environment) reach(from, to *partition) *partition {
-	if env.logRouting && to != from {
+func (env *environment) reach(v *rkcyv1.Visit, from, to *partition) *partition {
+	if env.travels(v) && to != from {
 		return nil
 	}
 	return to

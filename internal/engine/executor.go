@@ -79,7 +79,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	}
 	// A visit in memory would be lost in a crash, so it must run in this batch. If it cannot, or if a long saga would
 	// keep the batch from being committed, it takes the log even to a partition of this engine.
-	if to == nil || x.env.logRouting || x.out.isFull() || x.env.mustYield(v) {
+	if to == nil || x.env.travels(v) || x.out.isFull() || x.env.mustYield(v) {
 		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
 	}

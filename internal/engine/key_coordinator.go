@@ -280,7 +280,7 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retr
 func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) (sent bool) {
 	key, coordinator := v.GetTxn().GetIdempotency().GetKey(), v.GetTxn().GetIdempotency().GetCoordinator()
 	done, recorded := coordinator == nil, false
-	if own := k.env.partitions[tpOf(coordinator)]; own != nil && !k.env.logRouting {
+	if own := k.env.partitions[tpOf(coordinator)]; own != nil && !k.env.travels(v) {
 		done, recorded = k.complete(own, key, r, v)
 	}
 	if !recorded {

@@ -130,7 +130,7 @@ func (env *environment) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.St
 		others, fromHot = hints[:at], at >= hot
 	}
 	for _, h := range others {
-		p := env.reach(from, env.ownerOf(h.GetConcern(), h.GetKey()))
+		p := env.reach(v, from, env.ownerOf(h.GetConcern(), h.GetKey()))
 		leavesHotLocked := p == nil && fromHot
 		waitsWithLocks := p != nil && p.isBusy(v, h)
 		if leavesHotLocked || waitsWithLocks {
@@ -153,7 +153,7 @@ func (r *run) postpones(s *rkcyv1.Step) bool {
 		if protocol.SameInstance(h, r.target) {
 			return false
 		}
-		if p := r.x.env.reach(r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
+		if p := r.x.env.reach(r.v, r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
 			return false
 		}
 		i := indexOfInstance(r.v.GetSteps(), h)

@@ -27,7 +27,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 		}
 	}
 	for _, at := range v.GetParticipants() {
-		resolved := x.resolveLocally(at, marker())
+		resolved := x.resolveLocally(v, at, marker())
 		if resolved {
 			continue
 		}
@@ -41,25 +41,25 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 		if protocol.IsParticipant(v, at.GetTopic(), at.GetPartition()) || x.env.retired[at.GetTopic()] != "" {
 			continue
 		}
-		x.deliver(at, marker())
+		x.deliver(v, at, marker())
 	}
 	return x.sent
 }
 
-// deliver applies a marker if possible, and otherwise sends it.
-func (x *executor) deliver(at *rkcyv1.Participant, m *rkcyv1.Marker) {
-	resolved := x.resolveLocally(at, m)
+// deliver applies a marker if possible, and otherwise sends it. v is the visit that has caused it, or nil.
+func (x *executor) deliver(v *rkcyv1.Visit, at *rkcyv1.Participant, m *rkcyv1.Marker) {
+	resolved := x.resolveLocally(v, at, m)
 	if !resolved {
 		x.out.sendMarker(at, m)
 	}
 }
 
 // resolveLocally applies a marker without a message, if possible, and reports whether it has.
-func (x *executor) resolveLocally(at *rkcyv1.Participant, m *rkcyv1.Marker) bool {
+func (x *executor) resolveLocally(v *rkcyv1.Visit, at *rkcyv1.Participant, m *rkcyv1.Marker) bool {
 	own := x.env.partitions[tpOf(at)]
 	// A marker is small, but the changes that it commits can be large. A full batch therefore sends it even to its own
 	// partition. If the batch fills up halfway, that message resolves the remaining locks.
-	if own == nil || x.env.logRouting || x.out.isFull() {
+	if own == nil || x.env.travels(v) || x.out.isFull() {
 		return false
 	}
 	return x.resolveLocks(own, m)
@@ -70,7 +70,7 @@ func (x *executor) resolveLocally(at *rkcyv1.Participant, m *rkcyv1.Marker) bool
 func (x *executor) repeatMarkers(o *rkcyv1.Outcome) {
 	for _, c := range o.GetMarkers() {
 		if x.env.isCurrent(c.GetTo()) {
-			x.deliver(c.GetTo(), c.GetMarker())
+			x.deliver(nil, c.GetTo(), c.GetMarker())
 		}
 	}
 	o.Markers = nil // they may have filled the batch, and must leave room for the outcome in the next one

@@ -455,7 +455,7 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 		if err != nil {
 			return nil, protocol.StepError(err, s)
 		}
-		part = r.x.env.reach(r.p, r.x.env.partition(topic, partition))
+		part = r.x.env.reach(r.v, r.p, r.x.env.partition(topic, partition))
 	}
 	var e *entry
 	if n := len(r.entries); n < len(r.spare.pool) {

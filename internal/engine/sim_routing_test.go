@@ -41,6 +41,9 @@ func (ch *simChecker) checkVisited() (changes int, err error) {
 			if m.GetVisit() != nil && !m.GetVisit().GetCheckIdempotency() {
 				visited[txn.ID(m.GetVisit().GetTxn().GetId())] = true
 			}
+			if v := m.GetLocalVisit(); v != nil {
+				visited[txn.ID(v.GetTxnId())] = true
+			}
 		}
 		for _, c := range ch.feed[storage] {
 			if c.GetTxnId() == nil {
@@ -55,7 +58,7 @@ func (ch *simChecker) checkVisited() (changes int, err error) {
 	return changes, nil
 }
 
-// With log routing, all guarantees hold, and every visit is in a process topic.
+// With log routing, all guarantees hold, and every visit leaves a record in a process topic.
 func TestSimulationLogRouting(t *testing.T) {
 	t.Parallel()
 	changes := 0
@@ -69,8 +72,8 @@ func TestSimulationLogRouting(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if stats := s.cluster.stats; stats.LocalVisits > 0 || stats.Relayed > 0 {
-			return fmt.Errorf("%d visits stayed in memory, and %d messages were relayed", stats.LocalVisits, stats.Relayed)
+		if stats := s.cluster.stats; stats.Relayed > 0 {
+			return fmt.Errorf("%d messages were relayed", stats.Relayed)
 		}
 		n, err := s.checker.checkVisited()
 		changes += n

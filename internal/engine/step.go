@@ -54,8 +54,9 @@ type Input struct {
 	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
 	// see docs/design/releases.md#the-platform-topic. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
-	// LogRouting turns off every shortcut around the process topics: the engine declines submissions, and sends messages
-	// even to its own partitions; see docs/design/messages.md#routing-through-the-log. Pass it with every Step. It may change at any time.
+	// LogRouting turns off the shortcuts around the process topics: the engine declines submissions, and sends a
+	// transaction's messages even to its own partitions, until that transaction has to wait for a lock; see
+	// docs/design/messages.md#routing-through-the-log. Pass it with every Step. It may change at any time.
 	LogRouting bool
 }
 

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
@@ -83,6 +84,9 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	if !endsHere {
 		r.detach(&out)
 	}
+	if x.env.logRouting && v.GetInPlace() {
+		x.showRoute(r)
+	}
 	x.env.countVisits(r)
 	x.env.stats.Cache.Hits += r.hits
 	if r.interrupted != 0 { // whatever the function has made of the error, its time is up
@@ -102,6 +106,20 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		x.rejectPanicked(p, v, unit, out)
 	default:
 		x.rejectUnlessOutdated(p, v, protocol.StepError(out.Err, unit))
+	}
+}
+
+// showRoute leaves a record in each process partition that a run has used, for those who watch the topics.
+func (x *executor) showRoute(r *run) {
+	shown := make([]*partition, 0, maxLinearEntries)
+	for _, e := range r.opened {
+		if slices.Contains(shown, e.part) {
+			continue
+		}
+		shown = append(shown, e.part)
+		visit := &rkcyv1.LocalVisit{TxnId: r.v.GetTxn().GetId(), Attempt: r.v.GetAttempt(), Key: e.key}
+		x.out.send(e.part.tp.Topic, e.part.tp.Partition, visit.GetTxnId(),
+			&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_LocalVisit{LocalVisit: visit}})
 	}
 }
 

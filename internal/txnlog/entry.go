@@ -82,6 +82,8 @@ func processID(m *rkcyv1.ProcessRecord) []byte {
 	switch k := m.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
 		return k.Visit.GetTxn().GetId()
+	case *rkcyv1.ProcessRecord_LocalVisit:
+		return k.LocalVisit.GetTxnId()
 	case *rkcyv1.ProcessRecord_Marker:
 		return k.Marker.GetTxnId()
 	case *rkcyv1.ProcessRecord_Outcome:

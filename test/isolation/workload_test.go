@@ -130,8 +130,8 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	if stats.Engine.Hops == 0 {
 		t.Errorf("no transaction has crossed workers: %+v", stats)
 	}
-	if shortcuts := stats.Engine.LocalVisits + stats.Engine.Relayed; logRouting && shortcuts > 0 {
-		t.Errorf("%d visits or messages have bypassed the log: %+v", shortcuts, stats)
+	if logRouting && stats.Engine.Relayed > 0 {
+		t.Errorf("%d messages have bypassed the log: %+v", stats.Engine.Relayed, stats)
 	}
 	// The clients record these errors as failed or unknown operations, which the checker accepts.
 	if stats.Engine.Mismatches > 0 || stats.Engine.Ended[errcode.Internal] > 0 {

@@ -76,8 +76,8 @@ func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 }
 
 // CheckVisited returns an error unless every change in a Concern's storage topic was made by a transaction that has a
-// visit in the same partition of the Concern's process topic, as with "routing: log". There must be at least one change.
-// Transactions may still be running.
+// Visit or a LocalVisit in the same partition of the Concern's process topic, as with "routing: log". There must be at
+// least one change. Transactions may still be running.
 func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string, partitions int32) error {
 	type visit struct {
 		id        txn.ID
@@ -103,6 +103,9 @@ func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string
 		err := proto.Unmarshal(r.Value, m)
 		if v := m.GetVisit(); err == nil && v != nil && !v.GetCheckIdempotency() {
 			delete(missing, visit{txn.ID(v.GetTxn().GetId()), r.Partition})
+		}
+		if v := m.GetLocalVisit(); err == nil && v != nil {
+			delete(missing, visit{txn.ID(v.GetTxnId()), r.Partition})
 		}
 		return err
 	})

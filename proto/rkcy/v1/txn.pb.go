@@ -1681,7 +1681,10 @@ type Visit struct {
 	HotHints uint32 `protobuf:"varint,17,opt,name=hot_hints,json=hotHints,proto3" json:"hot_hints,omitempty"`
 	// The partitions in which the transaction has got a turn to restart. Younger transactions wait there until a marker
 	// with ends_turns arrives. Turns affect only speed.
-	Turns         []*Participant `protobuf:"bytes,18,rep,name=turns,proto3" json:"turns,omitempty"`
+	Turns []*Participant `protobuf:"bytes,18,rep,name=turns,proto3" json:"turns,omitempty"`
+	// The transaction has waited for a lock or a turn under "routing: log". From then on it uses all partitions of a
+	// worker without messages, as with direct routing. It affects only speed.
+	InPlace       bool `protobuf:"varint,19,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1833,6 +1836,13 @@ func (x *Visit) GetTurns() []*Participant {
 		return x.Turns
 	}
 	return nil
+}
+
+func (x *Visit) GetInPlace() bool {
+	if x != nil {
+		return x.InPlace
+	}
+	return false
 }
 
 // Saga is the progress of a saga.
@@ -2290,6 +2300,7 @@ type ProcessRecord struct {
 	//	*ProcessRecord_PositionRequest
 	//	*ProcessRecord_Barrier
 	//	*ProcessRecord_End
+	//	*ProcessRecord_LocalVisit
 	Kind          isProcessRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2404,6 +2415,15 @@ func (x *ProcessRecord) GetEnd() *End {
 	return nil
 }
 
+func (x *ProcessRecord) GetLocalVisit() *LocalVisit {
+	if x != nil {
+		if x, ok := x.Kind.(*ProcessRecord_LocalVisit); ok {
+			return x.LocalVisit
+		}
+	}
+	return nil
+}
+
 type isProcessRecord_Kind interface {
 	isProcessRecord_Kind()
 }
@@ -2440,6 +2460,10 @@ type ProcessRecord_End struct {
 	End *End `protobuf:"bytes,9,opt,name=end,proto3,oneof"`
 }
 
+type ProcessRecord_LocalVisit struct {
+	LocalVisit *LocalVisit `protobuf:"bytes,12,opt,name=local_visit,json=localVisit,proto3,oneof"`
+}
+
 func (*ProcessRecord_Visit) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Marker) isProcessRecord_Kind() {}
@@ -2456,6 +2480,71 @@ func (*ProcessRecord_Barrier) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_End) isProcessRecord_Kind() {}
 
+func (*ProcessRecord_LocalVisit) isProcessRecord_Kind() {}
+
+// LocalVisit shows the readers of a process topic that a transaction has used the partition without a message; see
+// Visit.in_place. Processors ignore it.
+type LocalVisit struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	TxnId   []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// The key of the first instance that the transaction has called in the partition.
+	Key           string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocalVisit) Reset() {
+	*x = LocalVisit{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocalVisit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocalVisit) ProtoMessage() {}
+
+func (x *LocalVisit) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocalVisit.ProtoReflect.Descriptor instead.
+func (*LocalVisit) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *LocalVisit) GetTxnId() []byte {
+	if x != nil {
+		return x.TxnId
+	}
+	return nil
+}
+
+func (x *LocalVisit) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *LocalVisit) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
 // End reports that an operator has decided the outcome of a transaction whose visit was lost. The
 // partition writes the Pending tombstone that the transaction's last visit would have written.
 type End struct {
@@ -2467,7 +2556,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2568,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2581,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2519,7 +2608,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2620,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2633,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2579,7 +2668,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2680,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2693,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2627,7 +2716,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2728,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2741,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2678,7 +2767,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2779,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2792,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2752,7 +2841,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2764,7 +2853,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2777,7 +2866,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2819,7 +2908,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2831,7 +2920,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2844,7 +2933,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -2911,7 +3000,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +3012,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +3025,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -2988,7 +3077,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3000,7 +3089,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3013,7 +3102,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -3078,7 +3167,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3090,7 +3179,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3103,7 +3192,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -3129,7 +3218,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3141,7 +3230,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3154,7 +3243,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -3237,7 +3326,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3249,7 +3338,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3262,7 +3351,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3293,7 +3382,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3394,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3407,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3351,7 +3440,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3363,7 +3452,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3376,7 +3465,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3429,7 +3518,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3530,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3543,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3561,7 +3650,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3573,7 +3662,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3586,7 +3675,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Event) GetType() string {
@@ -3641,7 +3730,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +3742,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +3755,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3747,7 +3836,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3848,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +3861,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3823,7 +3912,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3835,7 +3924,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3848,7 +3937,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -3936,7 +4025,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4037,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4050,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -4025,7 +4114,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4037,7 +4126,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4050,7 +4139,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4092,7 +4181,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4104,7 +4193,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4117,7 +4206,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4156,7 +4245,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4257,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4270,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4361,7 +4450,7 @@ type CallCursor struct {
 
 func (x *CallCursor) Reset() {
 	*x = CallCursor{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4373,7 +4462,7 @@ func (x *CallCursor) String() string {
 func (*CallCursor) ProtoMessage() {}
 
 func (x *CallCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4386,7 +4475,7 @@ func (x *CallCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
 func (*CallCursor) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CallCursor) GetDueMs() int64 {
@@ -4446,7 +4535,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4547,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4560,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4574,7 +4663,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4586,7 +4675,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4599,7 +4688,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -4646,7 +4735,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4658,7 +4747,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4671,7 +4760,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4772,7 +4861,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4784,7 +4873,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4797,7 +4886,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4995,7 +5084,7 @@ type Debt struct {
 
 func (x *Debt) Reset() {
 	*x = Debt{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5096,7 @@ func (x *Debt) String() string {
 func (*Debt) ProtoMessage() {}
 
 func (x *Debt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5109,7 @@ func (x *Debt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Debt.ProtoReflect.Descriptor instead.
 func (*Debt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Debt) GetCallerName() string {
@@ -5058,7 +5147,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5070,7 +5159,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5083,7 +5172,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5143,7 +5232,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5244,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5257,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5303,7 +5392,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5315,7 +5404,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5328,7 +5417,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5386,7 +5475,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5398,7 +5487,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5411,7 +5500,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5443,7 +5532,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5455,7 +5544,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5468,7 +5557,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5494,7 +5583,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5506,7 +5595,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5519,7 +5608,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5640,7 +5729,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"ownVersion\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xee\x04\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\x89\x05\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -5662,7 +5751,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"mismatches\x12#\n" +
 	"\x05hints\x18\x10 \x03(\v2\r.rkcy.v1.StepR\x05hints\x12\x1b\n" +
 	"\thot_hints\x18\x11 \x01(\rR\bhotHints\x12*\n" +
-	"\x05turns\x18\x12 \x03(\v2\x14.rkcy.v1.ParticipantR\x05turns\"\xd7\x02\n" +
+	"\x05turns\x18\x12 \x03(\v2\x14.rkcy.v1.ParticipantR\x05turns\x12\x19\n" +
+	"\bin_place\x18\x13 \x01(\bR\ainPlace\"\xd7\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -5698,7 +5788,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"cut_number\x18\x04 \x01(\x04R\tcutNumber\x12\x1d\n" +
 	"\n" +
-	"ends_turns\x18\x05 \x01(\bR\tendsTurns\"\x82\x03\n" +
+	"ends_turns\x18\x05 \x01(\bR\tendsTurns\"\xba\x03\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
@@ -5707,8 +5797,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05retry\x18\x05 \x01(\v2\x0e.rkcy.v1.RetryH\x00R\x05retry\x12E\n" +
 	"\x10position_request\x18\a \x01(\v2\x18.rkcy.v1.PositionRequestH\x00R\x0fpositionRequest\x12,\n" +
 	"\abarrier\x18\b \x01(\v2\x10.rkcy.v1.BarrierH\x00R\abarrier\x12 \n" +
-	"\x03end\x18\t \x01(\v2\f.rkcy.v1.EndH\x00R\x03endB\x06\n" +
-	"\x04kind\"\x1c\n" +
+	"\x03end\x18\t \x01(\v2\f.rkcy.v1.EndH\x00R\x03end\x126\n" +
+	"\vlocal_visit\x18\f \x01(\v2\x13.rkcy.v1.LocalVisitH\x00R\n" +
+	"localVisitB\x06\n" +
+	"\x04kind\"O\n" +
+	"\n" +
+	"LocalVisit\x12\x15\n" +
+	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\"\x1c\n" +
 	"\x03End\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\"b\n" +
 	"\x0fPositionRequest\x12\x0e\n" +
@@ -5998,7 +6095,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -6028,47 +6125,48 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Outcome)(nil),            // 25: rkcy.v1.Outcome
 	(*Marker)(nil),             // 26: rkcy.v1.Marker
 	(*ProcessRecord)(nil),      // 27: rkcy.v1.ProcessRecord
-	(*End)(nil),                // 28: rkcy.v1.End
-	(*PositionRequest)(nil),    // 29: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 30: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 31: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 32: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 33: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 34: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 35: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 36: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 37: rkcy.v1.Snapshot
-	(*Received)(nil),           // 38: rkcy.v1.Received
-	(*MessageStream)(nil),      // 39: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 40: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 41: rkcy.v1.Instance
-	(*Lock)(nil),               // 42: rkcy.v1.Lock
-	(*Event)(nil),              // 43: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 44: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 45: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 46: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 47: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 48: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 49: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 50: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 51: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 52: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 53: rkcy.v1.Suspect
-	(*Deferred)(nil),           // 54: rkcy.v1.Deferred
-	(*Response)(nil),           // 55: rkcy.v1.Response
-	(*Debt)(nil),               // 56: rkcy.v1.Debt
-	(*CachedInstance)(nil),     // 57: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 58: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 59: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 60: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 61: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 62: rkcy.v1.Empty
-	nil,                        // 63: rkcy.v1.Error.DetailsEntry
-	nil,                        // 64: rkcy.v1.Transaction.HeadersEntry
+	(*LocalVisit)(nil),         // 28: rkcy.v1.LocalVisit
+	(*End)(nil),                // 29: rkcy.v1.End
+	(*PositionRequest)(nil),    // 30: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 31: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 32: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 33: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 34: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 35: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 36: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 37: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 38: rkcy.v1.Snapshot
+	(*Received)(nil),           // 39: rkcy.v1.Received
+	(*MessageStream)(nil),      // 40: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 41: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 42: rkcy.v1.Instance
+	(*Lock)(nil),               // 43: rkcy.v1.Lock
+	(*Event)(nil),              // 44: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 45: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 46: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 47: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 48: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 49: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 50: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 51: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 52: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 53: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 54: rkcy.v1.Suspect
+	(*Deferred)(nil),           // 55: rkcy.v1.Deferred
+	(*Response)(nil),           // 56: rkcy.v1.Response
+	(*Debt)(nil),               // 57: rkcy.v1.Debt
+	(*CachedInstance)(nil),     // 58: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 59: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 60: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 61: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 62: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 63: rkcy.v1.Empty
+	nil,                        // 64: rkcy.v1.Error.DetailsEntry
+	nil,                        // 65: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	63, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	64, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	18, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -6079,7 +6177,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	64, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	65, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	16, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	13, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	5,  // 15: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
@@ -6102,68 +6200,69 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 32: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
 	19, // 33: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
 	26, // 34: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	55, // 35: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	56, // 35: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	22, // 36: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
 	20, // 37: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	26, // 38: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
 	25, // 39: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
 	23, // 40: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
 	24, // 41: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	29, // 42: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	30, // 43: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	28, // 44: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 45: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	32, // 46: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	33, // 47: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	35, // 48: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	36, // 49: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	36, // 50: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	36, // 51: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	36, // 52: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	33, // 53: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	39, // 54: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	40, // 55: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 56: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	41, // 57: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	43, // 58: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 59: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	15, // 60: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	20, // 61: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 62: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	45, // 63: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	55, // 64: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	55, // 65: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	49, // 66: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	48, // 67: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 68: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	42, // 69: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	44, // 70: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	46, // 71: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	23, // 72: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	38, // 73: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	37, // 74: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	54, // 75: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	52, // 76: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	48, // 77: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	51, // 78: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	53, // 79: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 80: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	19, // 81: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	57, // 82: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	26, // 83: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	56, // 84: rkcy.v1.Response.debt:type_name -> rkcy.v1.Debt
-	4,  // 85: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 86: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	59, // 87: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 88: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	17, // 89: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	41, // 90: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	41, // 91: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	92, // [92:92] is the sub-list for method output_type
-	92, // [92:92] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	30, // 42: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	31, // 43: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	29, // 44: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	28, // 45: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	11, // 46: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	33, // 47: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	34, // 48: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	36, // 49: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	37, // 50: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	37, // 51: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	37, // 52: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	37, // 53: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	34, // 54: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	40, // 55: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	41, // 56: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 57: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	42, // 58: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	44, // 59: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 60: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	15, // 61: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	20, // 62: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 63: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	46, // 64: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	56, // 65: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	56, // 66: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	50, // 67: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	49, // 68: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 69: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	43, // 70: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	45, // 71: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	47, // 72: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	23, // 73: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	39, // 74: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	38, // 75: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	55, // 76: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	53, // 77: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	49, // 78: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	52, // 79: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	54, // 80: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 81: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	19, // 82: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	58, // 83: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	26, // 84: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	57, // 85: rkcy.v1.Response.debt:type_name -> rkcy.v1.Debt
+	4,  // 86: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 87: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	60, // 88: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 89: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	17, // 90: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	42, // 91: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	42, // 92: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6180,14 +6279,15 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_PositionRequest)(nil),
 		(*ProcessRecord_Barrier)(nil),
 		(*ProcessRecord_End)(nil),
+		(*ProcessRecord_LocalVisit)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[33].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[34].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[37].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[45].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[38].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[46].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -6205,7 +6305,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -159,8 +159,9 @@ type File struct {
 	// up and most transactions stay within a partition. It can be changed while the platform runs.
 	ActiveProcessors *string `protobuf:"bytes,18,opt,name=active_processors,json=activeProcessors,def=1" json:"active_processors,omitempty"`
 	// How a transaction reaches the instances that it calls. With `direct`, it takes the shortest route.
-	// With `log`, it travels through the process topic of each instance, even within one process, so
-	// `watch` shows every visit. That is several times slower. It can be changed while the platform runs.
+	// With `log`, it travels through the process topic of each instance, even within one process, until it
+	// has to wait for a lock. `watch` then shows every visit. That is several times slower. It can be changed
+	// while the platform runs.
 	Routing       *string `protobuf:"bytes,21,opt,name=routing,def=direct" json:"routing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
