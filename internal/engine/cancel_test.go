@@ -194,7 +194,9 @@ func TestCancelsAreBounded(t *testing.T) {
 			}}),
 		}})
 	}
-	x.work("alpha")
+	for range 2 { // they fill more than one batch
+		x.work("alpha")
+	}
 	x.takeOver("alpha")
 	if c := x.part("alpha").cancels; len(c.expiresMs) != maxCancels || len(c.order) != maxCancels {
 		t.Errorf("%d cancels, %d in order", len(c.expiresMs), len(c.order))

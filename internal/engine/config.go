@@ -116,6 +116,7 @@ type Config struct {
 	progressOff, outcomesOff, relayEpochsOff         bool
 	turnsOff                                         bool
 	callBarrierOff, callChangesOff, callOrderOff     bool
+	headroomOff                                      bool
 }
 
 const (

@@ -146,6 +146,8 @@ type layout struct {
 	// If byConcern is true, the second worker serves only the orders and their indexes, and the first only the rest.
 	byConcern    bool
 	withoutTurns bool
+	// recordBytes, if not 0, limits the size of a transaction, and so that of a batch.
+	recordBytes int
 }
 
 // workerOf returns the index of the worker that owns a partition.
@@ -238,7 +240,7 @@ func (r *burstRig) start() {
 	for worker := range r.workers {
 		cfg := engine.Config{
 			Sequencer: saga.Driver{}, Concerns: r.served(r.t), Functions: functions, ResponseTopic: traceResponse, Router: r,
-			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, BatchRecords: math.MaxInt,
+			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, BatchRecords: math.MaxInt, RecordBytes: r.recordBytes,
 		}
 		if r.withoutTurns {
 			cfg = cfg.WithoutTurns()
@@ -399,6 +401,20 @@ func TestWorkPerCommitGrowsWithoutTurns(t *testing.T) {
 	l.withoutTurns = true
 	if c := runBurst(t, buySeats, l, 100); c.restarts < 6 {
 		t.Errorf("%v; the workload should collapse", c)
+	}
+}
+
+// The burst fills several batches. If the transaction that fills one were suspended with its locks, the others would
+// queue behind it, fill the next batch when they are woken, and so on.
+func TestOneWarmWorkerNeedsNoLocks(t *testing.T) {
+	r := newBurstRig(t, matchOrders, layout{workers: 1, recordBytes: 400_000}, 1000)
+	before := r.stats()
+	if rounds := r.finish(r.requests); rounds < 3 {
+		t.Fatalf("the burst has taken only %d rounds, so it has not filled enough batches", rounds)
+	}
+	after := r.stats()
+	if waits, restarts := after.LockWaits-before.LockWaits, after.Restarts-before.Restarts; waits+restarts > 0 {
+		t.Errorf("%d lock waits and %d restarts; want none", waits, restarts)
 	}
 }
 

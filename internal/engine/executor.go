@@ -79,7 +79,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	}
 	// A visit in memory would be lost in a crash, so it must run in this batch. If it cannot, or if a long saga would
 	// keep the batch from being committed, it takes the log even to a partition of this engine.
-	if to == nil || x.env.travels(v) || x.out.isFull() || x.env.mustYield(v) {
+	if to == nil || x.env.travels(v) || !x.out.hasRoom(0) || x.env.mustYield(v) {
 		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
 	}
@@ -108,8 +108,8 @@ func (x *executor) sendThroughLog(p *partition, to record.TopicPartition, v *rkc
 	x.out.sendVisit(to.Topic, to.Partition, key, v)
 }
 
-// drain wakes waiters and runs local visits until none are left. Once the batch is full, the visits go
-// through the log, and the waiters stay until the next batch.
+// drain wakes waiters and runs local visits until none are left. Once the batch is full, the waiters stay until the next
+// one. The visits continue while it has room, and then go through the log.
 func (x *executor) drain() {
 	for !x.env.halted {
 		// Waiters go first, because they have arrived before the local visits, and commands keep their order.
@@ -124,7 +124,7 @@ func (x *executor) drain() {
 			l.part.touched = true
 			x.out.origin = origin.Origin{}
 			x.out.reserved -= l.reserved
-			if x.out.mustPause() {
+			if x.out.mustSplit() {
 				// Unlike a waiter, the visit has no state record, so it cannot stay in memory until the next batch.
 				x.sendThroughLog(l.part, l.part.tp, l.visit)
 				continue

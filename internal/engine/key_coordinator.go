@@ -331,7 +331,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	}
 	p.touched = true
 	for i, w := range rec.GetWaiters() {
-		if k.out.mustPause() {
+		if k.out.mustSplit() {
 			rest := codec.Clone(rec)
 			rest.Waiters = rest.GetWaiters()[i:]
 			running.Replace(rest)

@@ -55,16 +55,19 @@ type output struct {
 	outbound  outbound
 }
 
-// isFull reports whether the batch has reached its size limit, so that no new work may start.
-func (o *output) isFull() bool { return o.isFullWith(0) }
+// isFull reports whether the batch is so large that no new work may start. The transaction that is running still has
+// room to finish; see hasRoom.
+func (o *output) isFull() bool { return !o.hasRoom(o.env.cfg.headroom()) }
 
-// isFullWith reports whether the given number of additional bytes would fill the batch.
-func (o *output) isFullWith(bytes int) bool {
-	return o.bytes+o.reserved+bytes >= o.env.cfg.limits.full()
-}
-
-// mustPause reports whether work that can be resumed has to wait for the next batch.
+// mustPause reports whether work that has not begun has to wait for the next batch.
 func (o *output) mustPause() bool { return o.isFull() && !o.env.cfg.sizesOff }
+
+// hasRoom reports whether the running transaction may continue in the batch, if it has the given number of bytes that
+// are not counted yet.
+func (o *output) hasRoom(bytes int) bool { return o.bytes+o.reserved+bytes < o.env.cfg.limits.full() }
+
+// mustSplit reports whether the rest of the running transaction has to wait for the next batch.
+func (o *output) mustSplit() bool { return !o.hasRoom(0) && !o.env.cfg.sizesOff }
 
 // canStart reports whether the engine may take up further work that is waiting.
 func (o *output) canStart() bool { return !o.isFull() && !o.env.halted }
@@ -86,7 +89,7 @@ func (o *output) finish() Effects {
 // newRecord returns a record of the batch, and counts its size.
 func (o *output) newRecord(topic string, partition int32, key, value []byte) record.Record {
 	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value}
-	if !o.isFull() { // omit trace headers in a full batch: they can be long, and a visit can emit thousands of records
+	if o.hasRoom(0) { // otherwise omit trace headers: they can be long, and a visit can emit thousands of records
 		r.Headers = o.origin.Headers()
 	}
 	o.count(&r)

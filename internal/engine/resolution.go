@@ -57,9 +57,9 @@ func (x *executor) deliver(v *rkcyv1.Visit, at *rkcyv1.Participant, m *rkcyv1.Ma
 // resolveLocally applies a marker without a message, if possible, and reports whether it has.
 func (x *executor) resolveLocally(v *rkcyv1.Visit, at *rkcyv1.Participant, m *rkcyv1.Marker) bool {
 	own := x.env.partitions[tpOf(at)]
-	// A marker is small, but the changes that it commits can be large. A full batch therefore sends it even to its own
-	// partition. If the batch fills up halfway, that message resolves the remaining locks.
-	if own == nil || x.env.travels(v) || x.out.isFull() {
+	// A marker is small, but the changes that it commits can be large. A batch without room therefore sends it even to its
+	// own partition. If the room runs out halfway, that message resolves the remaining locks.
+	if own == nil || x.env.travels(v) || !x.out.hasRoom(0) {
 		return false
 	}
 	return x.resolveLocks(own, m)
@@ -129,7 +129,7 @@ func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
 		p.locks.EndTurns(txn.ID(m.GetTxnId()), m.GetAttempt(), func(s *locktable.Entry) { x.scheduleWake(p, s) })
 	}
 	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Entry) bool {
-		if m.GetCommit() && x.out.mustPause() { // an abort writes no change, so it always fits
+		if m.GetCommit() && x.out.mustSplit() { // an abort writes no change, so it always fits
 			return false
 		}
 		p.touched = true

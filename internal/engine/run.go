@@ -494,7 +494,7 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 	// A run's changes must fit into its batch, so a large transaction continues in the next one. Its first instance is
 	// exempt, or it might never progress. The size of one change is bounded, and sizeLimits allows for it.
 	alone := len(r.opened) == 0 || (len(r.opened) == 1 && r.opened[0] == e)
-	hasRoom := alone || !r.x.out.isFullWith(r.changeBytes)
+	hasRoom := alone || r.x.out.hasRoom(r.changeBytes)
 	return hasRoom && r.isAvailable(e, s, write)
 }
 

@@ -804,7 +804,10 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 			}
 		}
 		if !calm && cl.sim.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
-			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-cl.sim.rng.IntN(200))
+			// Without the headroom, even the simulation's small transactions are split.
+			left := cl.sim.rng.IntN(200)
+			e.env.cfg.headroomOff = left%4 > 0
+			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-e.env.cfg.headroom()-left)
 		}
 		e.dispatcher.process(in)
 		cl.recordAttempts(e)

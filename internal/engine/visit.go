@@ -252,8 +252,8 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 			// directly would let an older intent overwrite it.
 			x.lock(v, e)
 		case e.change == nil: // it was only read, and the decision needs no lock
-		case i > 0 && x.out.mustPause():
-			// The batch is full, so a marker writes the change in a later one. Until then, the lock keeps others from
+		case i > 0 && x.out.mustSplit():
+			// The batch has no room, so a marker writes the change in a later one. Until then, the lock keeps others from
 			// seeing half of the transaction. sizeLimits allows for the first change.
 			x.lock(v, e)
 		default:
