@@ -16,6 +16,9 @@ concerns:
   - name: offer
     partitions: 4
 
+# The game demonstrates transactions across workers, so it allows several although it has no partition keys.
+without_partition_key: [all]
+
 storage:
   targets:
     - name: main

@@ -17,6 +17,9 @@ concerns:
   - {name: item, partitions: 2}
   - {name: stock, partitions: 2}
 
+# Items belong to no warehouse, so a new order may have to read them on another worker.
+without_partition_key: [item]
+
 storage:
   targets:
     - name: main

@@ -82,7 +82,7 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []*
 	if rate < minAdviceRate {
 		return nil
 	}
-	// A partition key would keep transactions within a worker, but is no remedy: a published Concern cannot gain one.
+	unkeyed := topology.WithoutPartitionKey(p)
 	update := "and run " + c.command("platform update")
 	single := "use one active processor: set active_processors and processor.workers to 1, " + update
 	crossed := fmt.Sprintf("%.0f%% of the transactions cross workers", 100*crossing/rate)
@@ -109,6 +109,9 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []*
 		own := busiest.GetHottest()[0]
 		return advice(fmt.Sprintf("%s, and most transactions visit %s %q", full, own.GetConcern(), own.GetKey()),
 			"make its handlers cheaper, or split the instance; only one worker can own it")
+	case len(loads) == 1 && len(unkeyed) > 0: // with several workers, the platform file has accepted these
+		return advice(full, "make the handlers cheaper; before you add partitions or workers, give a partition key to "+
+			strings.Join(unkeyed, ", ")+", or their transactions will cross workers and be much slower")
 	default:
 		return advice(full, "if it has a core to itself, "+addWorker(p, s, update)+
 			"; if many transactions then cross workers, go back")

@@ -17,7 +17,17 @@ import (
 func platformWith(active, partitions int32) *rkcyv1.PlatformConfig {
 	return &rkcyv1.PlatformConfig{
 		Name: "bank", Environment: "test", ActiveProcessors: active,
-		Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: partitions, Generation: 1}},
+		Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: partitions, Generation: 1, PartitionKey: 1}},
+	}
+}
+
+func TestAdviceAsksForPartitionKeyBeforePartitions(t *testing.T) {
+	p := platformWith(1, 1)
+	p.Concerns[0].PartitionKey = 0
+	busy := &adminv1.Worker{Loads: []*adminv1.WorkerLoad{{TransactionsPerSecond: 1000, Busy: 0.9}}}
+	got := problem.Texts((&Config{}).advise(p, &adminv1.PlatformStatus{Workers: []*adminv1.Worker{busy}}))
+	if len(got) != 1 || !strings.Contains(got[0], "give a partition key to account") || strings.Contains(got[0], "set partitions") {
+		t.Errorf("got %q", got)
 	}
 }
 

@@ -59,7 +59,7 @@ func (s servers) with(t *testing.T, settings ...string) servers {
 }
 
 // allActive is the setting with which every processor owns partitions. A second processor is otherwise a standby.
-const allActive = "active_processors: all"
+const allActive = "active_processors: all\nwithout_partition_key: [all]"
 
 // game is a running process of the test application.
 type game struct {

@@ -129,7 +129,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 	case isCause(env.stats.Hops - earlier.Hops): // even with log routing, a waiter makes no hop within its worker
 		causes = append(causes, "hops between workers")
 		remedies = append(remedies, "run one active processor with one worker; "+
-			"more of them help only Concerns that were published with a common partition key")
+			"more of them help only Concerns that have a common partition key")
 	case len(causes) == 0 && c.MovedMs > 0 && env.nowMs-c.MovedMs < contendedAfter.Milliseconds():
 		// A slow queue need not move between two calls.
 		causes = append(causes, "the slow transactions before it")

@@ -127,6 +127,9 @@ func (c Config) Validate() error {
 	if c.Roles == (Roles{}) {
 		errs = append(errs, errors.New("no role to run; enable at least one in Roles"))
 	}
+	if c.Roles.Processor { // processor.workers is not published, so no update need have seen it
+		errs = append(errs, c.Platform.CheckWorkers(nil))
+	}
 	if c.Roles.Edge && len(c.Application.Services) == 0 {
 		errs = append(errs, errors.New("the application has no edge services; set Application.Services or disable the edge role"))
 	}

@@ -143,6 +143,8 @@ func (c nodeConfig) platform() platformfile.Config {
 		ActiveProcessors: new(strconv.Itoa(max(c.Active, 1))),
 		Routing:          new(cmp.Or(c.Routing, platformv1.Default_File_Routing)),
 		Name:             new(platformName), Environment: new(cmp.Or(c.Environment, platformv1.Default_File_Environment)),
+		WithoutPartitionKey: []string{platformfile.AllConcerns}, // some workloads measure what that costs
+
 		Kafka:    &platformv1.Kafka{Bootstrap: new(c.Bootstrap), Extra: c.Settings},
 		Concerns: concerns,
 		Storage: &platformv1.Storage{

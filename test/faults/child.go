@@ -87,6 +87,8 @@ func (s site) platform() platformfile.Config {
 		ActiveProcessors: new(cmp.Or(s.Active, platformv1.Default_File_ActiveProcessors)),
 		Routing:          new(cmp.Or(s.Routing, platformv1.Default_File_Routing)),
 		Name:             new(s.Name),
+
+		WithoutPartitionKey: []string{platformfile.AllConcerns},
 		Kafka: &platformv1.Kafka{Bootstrap: new(s.Bootstrap), Extra: map[string]string{
 			"delivery.timeout.ms": timeout, "socket.timeout.ms": timeout,
 		}},

@@ -142,7 +142,7 @@ func openShop(t *testing.T) *shopper {
 	text, err := os.ReadFile("../../examples/shop/platform.yaml")
 	if err == nil {
 		err = os.WriteFile(file, bytes.Replace(text, []byte("name: shop"),
-			fmt.Appendf(nil, "active_processors: all\nname: shop-%d", time.Now().UnixMilli()), 1), 0o600)
+			fmt.Appendf(nil, "active_processors: all\nwithout_partition_key: [all]\nname: shop-%d", time.Now().UnixMilli()), 1), 0o600)
 	}
 	if err != nil {
 		t.Fatal(err)

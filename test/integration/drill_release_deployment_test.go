@@ -163,7 +163,7 @@ func newDeployment(t *testing.T, first release, active string, diffs []string) *
 }
 
 func (d *deployment) env() []string {
-	return append(d.system.env(), "RKCY_NAME="+d.name, "RKCY_ACTIVE_PROCESSORS="+d.active)
+	return append(d.system.env(), "RKCY_NAME="+d.name, "RKCY_ACTIVE_PROCESSORS="+d.active, "RKCY_WITHOUT_PARTITION_KEY=[all]")
 }
 
 // run runs a shell command with the program of a release.

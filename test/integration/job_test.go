@@ -83,7 +83,7 @@ func jobSurvivesKill(t *testing.T, accounts, rate int) {
 	s, migrations := newBareServers(t), t.TempDir()
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: account, partitions: 4}]\nstorage: {targets: [{name: main}]}\n"+
-		"processor: {workers: 2}\n", s.name))
+		"processor: {workers: 2}\nwithout_partition_key: [all]\n", s.name))
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

@@ -58,6 +58,7 @@ func newSystem(t testing.TB, settings ...string) *system {
 	s.file = filepath.Join(t.TempDir(), "platform.yaml")
 	s.write(fmt.Sprintf(`name: %s
 %s
+without_partition_key: [all]
 concerns:
   - name: player
     partitions: %d

@@ -54,6 +54,7 @@ func allActive(file platformfile.Config) {
 		panic("set partition counts, or no transaction can cross workers")
 	}
 	file.ActiveProcessors = new("all")
+	file.WithoutPartitionKey = []string{platformfile.AllConcerns}
 }
 
 // partitioned returns a Concern's entry in a platform file.

@@ -144,6 +144,8 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 	app := realmApplication()
 	w := newDepot(t, app, realmConcerns(2, 2, 2)...)
 	w.file.ActiveProcessors = new("2")
+	w.wantError(w.publish(app), "these have no partition key: purse_email, purse_by_sponsor.")
+	w.file.WithoutPartitionKey = []string{"purse_email", "purse_by_sponsor"}
 	w.must(w.publish(app))
 	p, other := w.start(app, node.AllRoles()), w.start(app, node.Roles{Processor: true})
 

@@ -24,6 +24,9 @@ func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
 		Edge:    &platformv1.Edge{ResponsePartitions: new(p.GetResponsePartitions()), Callers: p.GetCallers()},
 		Storage: &platformv1.Storage{}, ActiveProcessors: new(topology.ActiveProcessorsText(p)), Routing: new(topology.Routing(p)),
 	}
+	if p.GetActiveProcessors() != 1 { // the exceptions are not published, but the version's file must have had these
+		f.WithoutPartitionKey = topology.WithoutPartitionKey(p)
+	}
 	f.Kafka = &platformv1.Kafka{MaxMessageBytes: new(strconv.Itoa(topology.MessageBytes(p)))}
 	if p.GetSegmentBytes() != 0 {
 		f.Kafka.SegmentBytes = new(strconv.FormatInt(p.GetSegmentBytes(), 10))

@@ -43,6 +43,9 @@ events: {topics: [{name: orders}]}
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
+	if err := exported.CheckWorkers(nil); err != nil {
+		t.Errorf("the exported file cannot be published: %v", err)
+	}
 	if !proto.Equal(exported.Proto(), original.Proto()) || exported.Primary().GetName() != "main" ||
 		strings.Contains(string(text), "secret") {
 		t.Errorf("the exported file publishes\n%v\nwant\n%v\n%s", exported.Proto(), original.Proto(), text)

@@ -59,7 +59,13 @@ func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Confi
 				return nil, err
 			}
 		}
-		return inheritPartitionKeys(cfg, s.Current.GetConfig()).WithPublishedCounts(s.Current.GetConfig()).Proto(), nil
+		current := s.Current.GetConfig()
+		wanted := inheritPartitionKeys(cfg, current).WithPublishedCounts(current)
+		// This precedes the plan, whose remedy for too few partitions would make things worse without a partition key.
+		if err := wanted.CheckWorkers(current); err != nil {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
+		}
+		return wanted.Proto(), nil
 	})
 }
 
@@ -68,6 +74,9 @@ func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Confi
 func FirstConfig(ctx context.Context, admin *kafka.Admin, cfg platformfile.Config) (*rkcyv1.PlatformConfig, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
+	}
+	if err := cfg.CheckWorkers(nil); err != nil {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	brokers, err := admin.Brokers(ctx)
 	if err != nil {

@@ -93,7 +93,7 @@ func TestUpdateExtendsJournalTopic(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(log))
 	defer admin.Close()
-	const guild = registrytest.Small + "  - {name: guild, partitions: 3}\n"
+	const guild = registrytest.Small + "  - {name: guild, partitions: 3}\nwithout_partition_key: [all]\n"
 	for _, c := range []struct {
 		file     string
 		want     int
@@ -167,6 +167,18 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	if txn.CodeOf(err) != errcode.FailedPrecondition ||
 		!strings.Contains(err.Error(), topic+" exists with 7 partitions, but the configuration needs 2") {
 		t.Errorf("a conflicting topic: %v", err)
+	}
+}
+
+// A file that no application has completed answers for the published Concerns that it omits too.
+func TestUpdateRefusesWorkersWithoutPartitionKeys(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	const file = "name: rpg\nactive_processors: 2\nconcerns:\n  - {name: player, partitions: 2}\n"
+	registrytest.Update(t, log, file+"  - {name: guild, partitions: 2, partition_key: 1}\n  - {name: item}\n  - {name: rkcy_job}\n"+
+		"without_partition_key: [player, item]\n")
+	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file))
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "no partition key: player, item.") {
+		t.Errorf("got %v", err)
 	}
 }
 

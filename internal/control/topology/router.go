@@ -3,6 +3,7 @@ package topology
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -85,6 +86,17 @@ func (r *Router) Config() *rkcyv1.PlatformConfig { return r.table.Load().config 
 // PartitionerOf returns the function that maps a published Concern's keys to partitions, in every generation.
 func PartitionerOf(c *rkcyv1.ConcernConfig) record.Partitioner {
 	return record.Partitioner(c.GetPartitionKey())
+}
+
+// WithoutPartitionKey returns the names of the application's Concerns and indexes that have no partition key. p may be nil.
+func WithoutPartitionKey(p *rkcyv1.PlatformConfig) (names []string) {
+	for _, c := range p.GetConcerns() {
+		builtIn := strings.HasPrefix(c.GetName(), "rkcy_") // such as the state of jobs, which the application cannot change
+		if PartitionerOf(c) == record.NoPartitionKey && !builtIn {
+			names = append(names, c.GetName())
+		}
+	}
+	return names
 }
 
 // CheckPartitionKey returns an error unless a published Concern has the given partition key.

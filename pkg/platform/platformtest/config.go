@@ -24,7 +24,8 @@ type Config struct {
 	Processors int
 	// ActiveProcessors is the number of processors that own partitions, whatever the platform file says.
 	// They come first in Platform.Processors, and the others are standbys. Only with several do
-	// transactions move between processors and leave locks. Default 1, at most Partitions.
+	// transactions move between processors and leave locks. Unlike in production, that needs no partition
+	// keys. Default 1, at most Partitions.
 	ActiveProcessors int
 	// DSN identifies an empty PostgreSQL database, in which the application's migrations create the
 	// tables. By default, storage is in memory.

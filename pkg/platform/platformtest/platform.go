@@ -122,6 +122,8 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	}
 	cfg := platformfile.Config{File: &platformv1.File{
 		Name: new("test"), Environment: new("test"), ActiveProcessors: new(strconv.Itoa(p.cfg.ActiveProcessors)),
+		WithoutPartitionKey: []string{platformfile.AllConcerns}, // a test uses several processors in order to cross them
+
 		Kafka:   &platformv1.Kafka{Bootstrap: new(bootstrap)},
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new(target), Dsn: &dsn}}},
 		Edge: &platformv1.Edge{

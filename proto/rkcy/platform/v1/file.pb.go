@@ -155,16 +155,20 @@ type File struct {
 	// How long a retry with the same idempotency key gets the original response.
 	IdempotencyWindow *string `protobuf:"bytes,17,opt,name=idempotency_window,json=idempotencyWindow,def=24h" json:"idempotency_window,omitempty"`
 	// Number of processors that own partitions, or "all". The other processors are standbys. A
-	// transaction that spans processors is much slower, so use more than one only if one cannot keep
-	// up and most transactions stay within a partition. It can be changed while the platform runs.
+	// transaction that spans processors is much slower, so more than one needs partition keys; see
+	// `without_partition_key`. It can be changed while the platform runs.
 	ActiveProcessors *string `protobuf:"bytes,18,opt,name=active_processors,json=activeProcessors,def=1" json:"active_processors,omitempty"`
 	// How a transaction reaches the instances that it calls. With `direct`, it takes the shortest route.
 	// With `log`, it travels through the process topic of each instance, even within one process, until it
 	// has to wait for a lock. `watch` then shows every visit. That is several times slower. It can be changed
 	// while the platform runs.
-	Routing       *string `protobuf:"bytes,21,opt,name=routing,def=direct" json:"routing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Routing *string `protobuf:"bytes,21,opt,name=routing,def=direct" json:"routing,omitempty"`
+	// The Concerns, indexes and unique fields that may lack a partition key although `active_processors` or
+	// `processor.workers` is above 1, or `[all]`. Their transactions cross workers, which is correct, but can
+	// be many times slower than a single worker.
+	WithoutPartitionKey []string `protobuf:"bytes,22,rep,name=without_partition_key,json=withoutPartitionKey" json:"without_partition_key,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 // Default values for File fields.
@@ -322,6 +326,13 @@ func (x *File) GetRouting() string {
 		return *x.Routing
 	}
 	return Default_File_Routing
+}
+
+func (x *File) GetWithoutPartitionKey() []string {
+	if x != nil {
+		return x.WithoutPartitionKey
+	}
+	return nil
 }
 
 // Kafka configures the connection to the brokers.
@@ -2089,7 +2100,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\tR\x04size\x12\x15\n" +
 	"\x06one_of\x18\x05 \x03(\tR\x05oneOf\x12\x18\n" +
 	"\apattern\x18\x06 \x01(\tR\apattern\x12\x12\n" +
-	"\x04form\x18\a \x01(\tR\x04form\"\xf1\b\n" +
+	"\x04form\x18\a \x01(\tR\x04form\"\xa5\t\n" +
 	"\x04File\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x83\x01\n" +
 	"\venvironment\x18\x02 \x01(\t:\x03devB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\venvironment\x12=\n" +
@@ -2111,7 +2122,8 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x12idempotency_window\x18\x11 \x01(\t:\x0324hB\x10\xf2\x86\x19\f\x1a\n" +
 	"1h to 365dR\x11idempotencyWindow\x12\x81\x01\n" +
 	"\x11active_processors\x18\x12 \x01(\t:\x011BQ\xf2\x86\x19M2\x13all|[1-9][0-9]{0,3}:6a number from 1 to the largest partition count, or allR\x10activeProcessors\x123\n" +
-	"\arouting\x18\x15 \x01(\t:\x06directB\x11\xf2\x86\x19\r*\x06direct*\x03logR\arouting\"\x8a\x03\n" +
+	"\arouting\x18\x15 \x01(\t:\x06directB\x11\xf2\x86\x19\r*\x06direct*\x03logR\arouting\x122\n" +
+	"\x15without_partition_key\x18\x16 \x03(\tR\x13withoutPartitionKey\"\x8a\x03\n" +
 	"\x05Kafka\x12\x1c\n" +
 	"\tbootstrap\x18\x01 \x01(\tR\tbootstrap\x126\n" +
 	"\bsecurity\x18\x02 \x01(\v2\x1a.rkcy.platform.v1.SecurityR\bsecurity\x128\n" +
