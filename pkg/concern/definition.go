@@ -25,7 +25,7 @@ type Definition struct {
 	KeyOf func(proto.Message) string
 	// PartitionKey selects the part of a key that determines the instance's partition. Parts are those of
 	// txn.JoinKey, counted from 1. Instances with the same value are on the same worker, in all Concerns. It can
-	// also be WholeKey, or 0 for no partition key. It cannot change once the Concern is published.
+	// also be WholeKey, or 0 for no partition key. It cannot change once the Concern has had several partitions.
 	PartitionKey int32
 	// Mapping describes how instances are stored in the database.
 	Mapping storage.Mapping

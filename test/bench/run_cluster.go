@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"time"
 
 	"google.golang.org/grpc"
 
-	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	bankv1 "github.com/rocketcycle/rocketcycle/test/bench/proto/bank/v1"
 )
 
@@ -96,7 +94,7 @@ func pay(hashes int32) call {
 		if rnd.Float64() < remoteShare {
 			in.ToRealm = (in.GetRealm() + 1) % realms
 		}
-		_, err := bankv1.NewBankClient(conn).Pay(edgeclient.WithPartitionKey(ctx, strconv.Itoa(int(in.GetRealm()))), in)
+		_, err := bankv1.NewBankClient(conn).Pay(ctx, in)
 		return err
 	}
 }

@@ -1,6 +1,8 @@
-import { type DescMethod, getOption } from "@bufbuild/protobuf";
+import { type DescMethod, getOption, type Message } from "@bufbuild/protobuf";
+import { reflect } from "@bufbuild/protobuf/reflect";
 import { MethodOptions_IdempotencyLevel } from "@bufbuild/protobuf/wkt";
 import { http } from "./gen/google/api/annotations_pb.js";
+import { function$ } from "./gen/rkcy/v1/options_pb.js";
 
 /**
  * newIdempotencyKey returns a UUIDv7 for the given time, by which processors recognize a new or an expired key. The
@@ -13,6 +15,13 @@ export function newIdempotencyKey(unixMs: number, partitionKey?: string): string
   const variant = (8 + (parseInt(random.charAt(3), 16) & 3)).toString(16);
   const tag = partitionKey !== undefined && /^[ -|~]{1,128}$/.test(partitionKey) ? `{${partitionKey}}` : "";
   return `${tag}${time.slice(0, 8)}-${time.slice(8)}-7${random.slice(0, 3)}-${variant}${random.slice(4, 7)}-${random.slice(8)}#random`;
+}
+
+/** partitionKeyOf returns the value of the request's field that the method's option partition_key names, if any. */
+export function partitionKeyOf(method: DescMethod, input: Message): string | undefined {
+  const name = getOption(method, function$).partitionKey;
+  const field = method.input.fields.find((f) => f.name === name);
+  return field && String(reflect(method.input, input).get(field));
 }
 
 /** isRandomKey reports whether a key has the form that newIdempotencyKey gives it. */

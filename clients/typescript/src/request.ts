@@ -4,7 +4,7 @@ import type { Clock } from "./clock.js";
 import { authorized, type Edges } from "./edges.js";
 import { attemptError, blamesEdge, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, UnknownOutcomeError } from "./errors.js";
 import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
-import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey } from "./idempotency.js";
+import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey, partitionKeyOf } from "./idempotency.js";
 import type { Session } from "./session.js";
 import { SocketBroken } from "./socket.js";
 
@@ -44,7 +44,8 @@ export async function send<I extends DescMessage, O extends DescMessage>(
   let refreshed = false;
   try {
     if (honorsKeys(method)) {
-      key = header.get("idempotency-key") || newIdempotencyKey(await clock.now({ signal: request.signal, timeoutMs }));
+      key = header.get("idempotency-key") ||
+        newIdempotencyKey(await clock.now({ signal: request.signal, timeoutMs }), partitionKeyOf(method, input));
       header.set("idempotency-key", key);
     }
     // Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom a

@@ -90,6 +90,26 @@ test("a request is not in doubt while the client asks a frozen edge for the time
   assert.deepEqual([error.code, error instanceof UnknownOutcomeError, client.url], [Code.DeadlineExceeded, false, "http://b"]);
 });
 
+test("a generated key begins with the method's partition key, and a caller's key is unchanged", async (t) => {
+  const { client, calls } = await setup(t);
+  const bank = client.service(Bank);
+  for (const [send, want] of [
+    [() => bank.open({ owner: "eu" }), /^\{eu\}[0-9a-f-]{36}#random$/],
+    [() => bank.move({ contact: { case: "branch", value: 7 } }), /^\{7\}[0-9a-f-]{36}#random$/],
+    [() => bank.open({}), uuidV7],
+    [() => bank.open({ owner: "eu" }, { headers: { "idempotency-key": "mine" } }), /^mine$/],
+  ] as const) {
+    const result = send();
+    const first = await calls.next();
+    first.drop();
+    const retry = await calls.next();
+    retry.send(AccountSchema, {});
+    await result;
+    assert.match(first.key ?? "", want);
+    assert.equal(retry.key, first.key);
+  }
+});
+
 test("keys are dated by the edge's clock, however the device's is set", async (t) => {
   const { client, calls } = await setup(t);
   let skewMs = 0;

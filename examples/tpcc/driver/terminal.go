@@ -3,14 +3,12 @@ package driver
 import (
 	"context"
 	"errors"
-	"strconv"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
 // terminal sends the requests of one user, who belongs to a warehouse and a district.
@@ -22,7 +20,6 @@ type terminal struct {
 
 // next sends a random request of the standard mix (clause 5.2.3), and returns the name of its transaction.
 func (t terminal) next(ctx context.Context) (name string, err error) {
-	ctx = client.WithPartitionKey(ctx, strconv.Itoa(int(t.warehouse)))
 	switch n := between(1, 100); {
 	case n <= 45:
 		return NewOrder, t.newOrder(ctx)

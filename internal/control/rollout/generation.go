@@ -47,8 +47,9 @@ func repartitionsOf(current, wanted *rkcyv1.PlatformConfig) []Repartition {
 		if want == nil || want.GetPartitions() == have.GetPartitions() {
 			continue
 		}
+		// The same update may declare the partition key, which then decides where the instances go.
 		out = append(out, Repartition{have.GetName(), have.GetPartitions(), want.GetPartitions(), have.GetGeneration(),
-			want.GetGeneration(), topology.PartitionerOf(have)})
+			want.GetGeneration(), topology.PartitionerOf(want)})
 	}
 	return out
 }

@@ -22,6 +22,18 @@ func inheritPartitionKeys(cfg platformfile.Config, current *rkcyv1.PlatformConfi
 	return cfg
 }
 
+// dividedWithoutKey returns the Concerns that an update divides for the first time, although they have no partition key.
+func dividedWithoutKey(current, wanted *rkcyv1.PlatformConfig) (names []string) {
+	for _, name := range topology.WithoutPartitionKey(wanted) {
+		have, _ := topology.ConcernOf(current, name) // nil if the Concern is new
+		want, _ := topology.ConcernOf(wanted, name)
+		if topology.IsUndivided(have) && want.GetPartitions() > 1 {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // checkColocation returns an error if equal partition keys could select different partition numbers. The Concerns
 // that have a partition key, and the idempotency coordinator, need the same partition count.
 func checkColocation(p *rkcyv1.PlatformConfig) error {

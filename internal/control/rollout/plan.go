@@ -225,6 +225,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 			changes = append(changes, text)
 		}
 		field := func(name string) string { return "concerns[" + have.GetName() + "]." + name }
+		change(field("partition_key"), topology.PartitionerOf(have), topology.PartitionerOf(want))
 		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()),
 			quantity.RetentionText(want.GetProcessRetentionMs()))
 		change(field("retention.storage"), quantity.RetentionText(have.GetStorageRetentionMs()),
@@ -252,6 +253,9 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	}
 	changes = append(changes, callerChanges(current.GetCallers(), wanted.GetCallers())...)
 	changes = append(changes, RepartitionTexts(repartitionsOf(current, wanted))...)
+	if names := dividedWithoutKey(current, wanted); len(names) > 0 {
+		changes = append(changes, "these can then no longer gain a partition key: "+strings.Join(names, ", "))
+	}
 	for _, t := range wanted.GetEventTopics() {
 		switch i := slices.IndexFunc(current.GetEventTopics(), func(o *platformv1.EventTopic) bool { return o.GetName() == t.GetName() }); {
 		case i < 0:

@@ -206,6 +206,30 @@ func TestUpdateKeepsPartitionKeys(t *testing.T) {
 	}
 }
 
+func TestUndividedConcernGainsPartitionKey(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	file := func(settings string) string { return "name: rpg\nconcerns: [{name: guild, " + settings + "}]\n" }
+	registrytest.Update(t, log, file("partitions: 1"))
+
+	u := must[*rollout.Update](t)(rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file("partitions: 4, partition_key: 2"))))
+	if r := u.Repartitions(); len(r) != 1 || r[0].Partitioner != 2 {
+		t.Errorf("an update that declares the key and adds partitions moves the instances by %+v", r)
+	}
+
+	u, v := registrytest.Update(t, log, file("partition_key: 1"))
+	guild := v.GetConfig().GetConcerns()[0]
+	if len(u.Repartitions()) > 0 || guild.GetPartitionKey() != 1 {
+		t.Errorf("%v has published %v", u.Actions, guild)
+	}
+	if err := topology.CheckPartitionKey(guild, 0); err != nil {
+		t.Errorf("the program without the key: %v", err)
+	}
+	guild.Generation += 2 // it has had more partitions meanwhile, whose topics may still be read
+	if topology.CheckPartitionKey(guild, 0) == nil {
+		t.Error("the program without the key is accepted after a repartitioning")
+	}
+}
+
 // An update recreates a deleted topic only if the rest of the log does not depend on its records.
 func TestPlanDoesNotReplaceDeletedLogTopics(t *testing.T) {
 	_, v := registrytest.Update(t, registrytest.Broker(t, 1), registrytest.Small)

@@ -99,13 +99,19 @@ func WithoutPartitionKey(p *rkcyv1.PlatformConfig) (names []string) {
 	return names
 }
 
-// CheckPartitionKey returns an error unless a published Concern has the given partition key.
+// IsUndivided reports whether a published Concern has only ever had one partition. Every partition key then maps all
+// its keys to partition 0, so its log does not depend on that choice.
+func IsUndivided(c *rkcyv1.ConcernConfig) bool {
+	return c.GetPartitions() == 1 && c.GetGeneration() == FirstGeneration
+}
+
+// CheckPartitionKey returns an error unless the log of a published Concern agrees with the given partition key.
 func CheckPartitionKey(c *rkcyv1.ConcernConfig, part int32) error {
-	if c.GetPartitionKey() == part {
+	if c.GetPartitionKey() == part || IsUndivided(c) {
 		return nil
 	}
-	return fmt.Errorf("the partition key of %s cannot be changed from %v to %v, because its log is partitioned by it; "+
-		"keep the published definition, or start a new log with the command \"log recover\"",
+	return fmt.Errorf("the partition key of %s cannot be changed from %v to %v, because its log has been divided into partitions; "+
+		"use the release with the published definition, or start a new log with the command \"log recover\"",
 		c.GetName(), PartitionerOf(c), record.Partitioner(part))
 }
 

@@ -35,6 +35,8 @@ type Client struct {
 	calls   sync.WaitGroup // also counts the shared streams
 	waiters sync.Pool
 	home    int // index in cfg.Addrs of the first edge
+	// partitionKeyFields caches the results of partitionKeyField.
+	partitionKeyFields sync.Map
 
 	mu      sync.Mutex
 	at      int // index in cfg.Addrs of the current edge

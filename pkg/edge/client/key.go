@@ -9,9 +9,13 @@ import (
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // NewIdempotencyKey returns a key like those that the client generates, for a caller that stores it before the first
@@ -80,10 +84,50 @@ const maxTagBytes = 128
 // idempotency keys that the client generates then begin with "{value}", so that their records are on the same worker
 // as those instances. The value affects only speed. It is ignored if it has more than 128 bytes, or contains a closing
 // brace or anything but printable ASCII.
+//
+// A method that has the option partition_key needs no such context, except for NewIdempotencyKey: the client takes the
+// value from its request.
 func WithPartitionKey(ctx context.Context, value string) context.Context {
 	tag := "{" + value + "}"
 	if len(value) > maxTagBytes || !printable(value) || strings.Contains(value, "}") {
 		tag = ""
 	}
 	return context.WithValue(ctx, tagKey{}, tag)
+}
+
+// withPartitionKeyOf adds the partition key of a request to ctx, if its method declares one and the caller has chosen none.
+func (c *Client) withPartitionKeyOf(ctx context.Context, r *request) context.Context {
+	name := c.partitionKeyField(r.method)
+	in, isMessage := r.in.(proto.Message)
+	if name == "" || !isMessage || ctx.Value(tagKey{}) != nil {
+		return ctx
+	}
+	m := in.ProtoReflect()
+	field := m.Descriptor().Fields().ByName(name)
+	if field == nil { // the caller has passed another type than the method's
+		return ctx
+	}
+	if value := m.Get(field).String(); value != "" { // an integer is formatted as in a key
+		return WithPartitionKey(ctx, value)
+	}
+	return ctx
+}
+
+// partitionKeyField returns the option partition_key of a method that is given as /package.Service/Method. It returns ""
+// if the method has none, or this program does not know it.
+func (c *Client) partitionKeyField(method string) protoreflect.Name {
+	cached, _ := c.partitionKeyFields.Load(method)
+	if name, ok := cached.(protoreflect.Name); ok {
+		return name
+	}
+	fullName := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(fullName))
+	m, isMethod := d.(protoreflect.MethodDescriptor)
+	if err != nil || !isMethod {
+		return ""
+	}
+	options, _ := proto.GetExtension(m.Options(), rkcyv1.E_Function).(*rkcyv1.FunctionOptions)
+	name := protoreflect.Name(options.GetPartitionKey())
+	c.partitionKeyFields.Store(method, name)
+	return name
 }

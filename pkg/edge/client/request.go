@@ -122,7 +122,7 @@ func (c *Client) setKey(ctx context.Context, r *request) (err error) {
 	switch {
 	case !r.writes || strings.HasPrefix(strings.TrimPrefix(r.method, "/"), "rkcy."): // the platform's own methods need none
 	case len(keys) == 0:
-		r.key, err = c.NewIdempotencyKey(ctx)
+		r.key, err = c.NewIdempotencyKey(c.withPartitionKeyOf(ctx, r))
 	default:
 		r.key, keys = keys[0], keys[1:]
 		r.plain = !printable(r.key)

@@ -125,8 +125,8 @@ type ConcernOptions struct {
 	Index []*Index `protobuf:"bytes,10,rep,name=index,proto3" json:"index,omitempty"`
 	// The column of the key, such as a realm or a tenant, that selects an instance's partition. In all
 	// Concerns that have this option, instances with the same value are on the same worker. So are the
-	// index lists and unique values whose columns include this one. It cannot be added, changed or
-	// removed once the Concern is published. By default, instances are spread by a hash of their key.
+	// index lists and unique values whose columns include this one. It can be added, changed or removed
+	// until the Concern gets a second partition. By default, instances are spread by a hash of their key.
 	PartitionKey string `protobuf:"bytes,11,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
 	// The existing table has no key, as is common for history and audit tables. Each create appends a
 	// row, and every other command is rejected. The key field has no column: it only selects the
@@ -1151,7 +1151,8 @@ type FunctionOptions struct {
 	// Version of a saga. Increase it when a change alters the calls that the saga makes.
 	Version uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	// Name of the request's string or integer field that holds the partition key of the function's instances. The
-	// function starts on their worker, which saves a hop if several processors are active. It affects only speed.
+	// function starts on their worker, and our clients place the idempotency keys that they generate there. That saves
+	// hops if several processors are active. It affects only speed.
 	PartitionKey  string `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

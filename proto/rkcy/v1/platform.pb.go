@@ -447,7 +447,8 @@ type ConcernConfig struct {
 	// The index was published after the indexed Concern, so it begins in PHASE_DECLARED.
 	IndexAdded bool `protobuf:"varint,11,opt,name=index_added,json=indexAdded,proto3" json:"index_added,omitempty"`
 	// The part of a key that selects its partition, counted from 1. It is -1 if the whole key is the
-	// partition key, and 0 if the Concern has none. It never changes.
+	// partition key, and 0 if the Concern has none. It can change only while the Concern has never had
+	// more than one partition.
 	PartitionKey int32 `protobuf:"varint,15,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
 	// What the visibility rule grants to end users and withholds from them, such as "+public" and "-private:3". A
 	// program whose rule allows more does not start. Empty if no application has published the Concern.
