@@ -392,6 +392,7 @@ func TestBindRejectsInvalidJobs(t *testing.T) {
 		"not the type":         {job.New("x", func(txn.Tx, *account.Amount) error { return nil })},
 		"ballance":             {valid.Where("ballance = 0")},
 		"has the type text":    {valid.Where("id < now-90d")},
+		"the time now-1d":      {valid.Where(`id < "now-1d"`)},
 		"has the type bigint":  {valid.Where("balance < now")},
 		`"now-3w" is not`:      {trees.Where("planted < now-3w")},
 		`"now-999999d" is not`: {trees.Where("planted < now-999999d")},

@@ -127,7 +127,7 @@ func (j *Job) begin(previous *jobv1.Job, in *jobv1.Control, now time.Time) *jobv
 		Rate: cmp.Or(in.GetRate(), DefaultRate), Batch: cmp.Or(in.GetBatch(), DefaultBatch),
 	}
 	if planned := in.GetScheduledMs(); planned != 0 {
-		s.TimeMs = planned
+		s.TimeMs = min(planned, s.GetTimeMs()) // a planner whose clock is ahead must not make young rows old
 		s.ScheduledMs = planned
 		// A schedule has no limits of its own, so those that an operator has set stay in force.
 		s.Rate = cmp.Or(previous.GetRate(), DefaultRate)

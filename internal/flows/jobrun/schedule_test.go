@@ -67,7 +67,8 @@ func TestRelativeTimeIsThatOfTheRun(t *testing.T) {
 		"NOT planted >= now-90d": "89 90 future unset",
 		"planted > now":          "89 90 91 unset",
 		"planted < now+1h30m":    "unset",
-		`id = "now"`:             "89 90 91 future unset",
+		`planted < "now-90d"`:    "89 90 future unset",
+		"id = now":               "89 90 91 future unset",
 	} {
 		b := newBank(t, 0, job.New("fell", fell).Where(filter))
 		planned := b.Now().Truncate(time.Minute)
@@ -81,6 +82,18 @@ func TestRelativeTimeIsThatOfTheRun(t *testing.T) {
 		if got := strings.Join(slices.Sorted(maps.Keys(b.Instances(nested.TreeConcern))), " "); got != want {
 			t.Errorf("%s leaves %s, want %s", filter, got, want)
 		}
+	}
+}
+
+// The planned time of "schedule run" comes from the clock of the operator's machine.
+func TestRunPlannedByFastClockDeletesNothingEarly(t *testing.T) {
+	b := newBank(t, 0, job.New("fell", fell).Where("planted < now-90d"))
+	b.Put(&nested.Tree{Id: "young", Planted: timestamppb.New(b.Now().Add(-89 * day))})
+	b.Put(&nested.Tree{Id: "old", Planted: timestamppb.New(b.Now().Add(-91 * day))})
+	b.scheduled(b.Now().Add(365 * day))
+	b.drive()
+	if got := slices.Sorted(maps.Keys(b.Instances(nested.TreeConcern))); !slices.Equal(got, []string{"young"}) {
+		t.Errorf("the run leaves %q, want the young tree", got)
 	}
 }
 

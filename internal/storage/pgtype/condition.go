@@ -219,7 +219,9 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	if value.prefix {
 		return paths[0].begins(negated(operator, not), value.text)
 	}
-	if value.word && !f.now.IsZero() && relativeTime.MatchString(value.text) {
+	// Quotes make no difference, or "now-90d" would be compared as text. Nobody asks for equality with a relative time,
+	// so there the word is an ordinary value.
+	if ordering := operator != "=" && operator != "!="; ordering && !f.now.IsZero() && relativeTime.MatchString(value.text) {
 		return paths[0].compareRelative(negated(operator, not), value.text, f.now)
 	}
 	return paths[0].compare(negated(operator, not), value.text)

@@ -16,14 +16,18 @@ var relativeTime = regexp.MustCompile(`(?i)^now($|[+-])`)
 // precedes all times, but a job for the orders that were closed long ago must not delete those that are still open.
 func (p Path) compareRelative(operator, literal string, now time.Time) (Condition, error) {
 	if typ := unlimited(p.Type); typ != TimestampTZ && typ != Timestamp {
-		return Condition{}, fmt.Errorf("%s has the type %s, so it cannot be compared with the time %s; "+
-			"use a Timestamp field, or quote the value if it is text", p.Name, p.Type, literal)
+		return Condition{}, fmt.Errorf("%s has the type %s, so it cannot be compared with the time %s; use a Timestamp field",
+			p.Name, p.Type, literal)
 	}
 	offset, ok := parseOffset(literal[len("now"):])
 	if !ok {
 		return Condition{}, fmt.Errorf("%s: %q is not a relative time, such as now, now-90d or now+1h30m", p.Name, literal)
 	}
-	c, err := p.compare(operator, now.Add(offset).UTC().Format(time.RFC3339Nano))
+	at, err := p.wallClock(now.Add(offset))
+	if err != nil {
+		return Condition{}, err
+	}
+	c, err := p.compare(operator, at.Format(time.RFC3339Nano))
 	if err != nil || p.SQL == p.Bare {
 		return c, err
 	}
@@ -32,6 +36,21 @@ func (p Path) compareRelative(operator, literal string, now time.Time) (Conditio
 	plain := c
 	plain.Path.SQL = p.Bare
 	return Condition{Operator: And, Terms: []Condition{isSet, c, plain}}, nil
+}
+
+// wallClock returns the value that stands for an instant in the path's column. A column with the option time_zone holds
+// local times, so west of Greenwich its newest rows would otherwise seem to be hours old.
+func (p Path) wallClock(instant time.Time) (time.Time, error) {
+	columns := Described(p.Field)
+	if len(columns) == 0 {
+		return instant.UTC(), nil
+	}
+	zone, err := zoneOf(columns[0])
+	if err != nil {
+		return time.Time{}, err
+	}
+	_, offset := instant.In(zone).Zone()
+	return instant.UTC().Add(time.Duration(offset) * time.Second), nil
 }
 
 // parseOffset parses a signed number of days of 24 hours, or a Go duration. The empty text is 0.
