@@ -41,6 +41,8 @@ type lister struct {
 	own     *tableSet
 	timeout time.Duration
 	scans   scans
+	// minMatchLimit is the constant of that name, except in tests.
+	minMatchLimit float64
 }
 
 // Read calls fn with a read-only transaction that sees one state of the database. If complete is

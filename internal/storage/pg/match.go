@@ -19,6 +19,8 @@ const (
 	matchPageBytes = 16 << 20
 	// rowCost is about how many matches the database can sort at the cost of sending one whole row to a job.
 	rowCost = 10
+	// minMatchLimit is the number of matches below which an index is cheaper, whatever the size of the table.
+	minMatchLimit = rowCost * matchPage
 
 	// preferIndex makes the planner use an index if any can serve. Left to itself it trusts the statistics, which after
 	// a purge still count the deleted rows. The memory lets it keep the lowest keys of a page without a temporary file.
@@ -31,7 +33,7 @@ set_config('max_parallel_workers_per_gather', '0', true), set_config('work_mem',
 func (l *lister) Extent(ctx context.Context, concern string, filter pgtype.Condition) (extent pgtype.Extent, err error) {
 	err = l.readKeys(ctx, concern, func(tx pgx.Tx, q *listQuery) (err error) {
 		table := nameOf(q.mapping)
-		extent.Count, extent.Indexed, err = q.countMatches(ctx, tx, filter)
+		extent.Count, extent.Indexed, err = q.countMatches(ctx, tx, filter, l.minMatchLimit)
 		if err == nil && !extent.Indexed {
 			err = tx.QueryRow(ctx, "SELECT count(*) FROM "+table).Scan(&extent.Count)
 		}
@@ -48,7 +50,9 @@ func (l *lister) Extent(ctx context.Context, concern string, filter pgtype.Condi
 }
 
 // countMatches counts the rows that match a filter. ok is false if they should not be read through an index.
-func (q *listQuery) countMatches(ctx context.Context, db pgx.Tx, filter pgtype.Condition) (count uint64, ok bool, err error) {
+func (q *listQuery) countMatches(
+	ctx context.Context, db pgx.Tx, filter pgtype.Condition, minLimit float64,
+) (count uint64, ok bool, err error) {
 	matching, noColumn := q.matching(filter)
 	if noColumn != nil {
 		return 0, false, nil //nolint:nilerr // the job can still evaluate the filter in memory
@@ -69,7 +73,7 @@ func (q *listQuery) countMatches(ctx context.Context, db pgx.Tx, filter pgtype.C
 		return 0, false, err
 	}
 	// Each page sorts all matches, so n of them cost n²/matchPage. From this number on, reading the table is cheaper.
-	limit := uint64(math.Sqrt(rowCost * matchPage * max(size.rows, rowCost*matchPage)))
+	limit := uint64(math.Sqrt(minLimit * max(size.rows, minLimit)))
 	sql := fmt.Sprintf("SELECT count(*) FROM (SELECT FROM (%s) AS t LIMIT %d) AS t", matching, limit)
 	err = trial.QueryRow(ctx, sql, q.args...).Scan(&count)
 	return count, count < limit, err

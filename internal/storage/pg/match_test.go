@@ -40,6 +40,21 @@ func TestExtentUsesAnIndexThatServesTheFilter(t *testing.T) {
 	}
 }
 
+// 800 of 1,000 rows match. The limit is the geometric mean of minMatchLimit and the number of rows.
+func TestExtentCoversTheTableAboveTheMatchLimit(t *testing.T) {
+	target, old := plantTrees(t, 1000, 4)
+	execute(t, target.cfg.DSN, "CREATE INDEX ON tree (planted)")
+	for limit, want := range map[float64]pgtype.Extent{
+		600: {Count: 1000, Last: "1000"},
+		700: {Indexed: true, Count: 800, Last: "1000"},
+	} {
+		target.minMatchLimit = limit
+		if got, err := target.Extent(t.Context(), nested.TreeConcern, old); err != nil || got != want {
+			t.Errorf("with a limit of at least %v, the extent is %+v, want %+v: %v", limit, got, want, err)
+		}
+	}
+}
+
 func TestMatchesPagesInKeyOrderWhileTheIndexedColumnChanges(t *testing.T) {
 	const n, keyBytes = 11_000, 2000
 	target, old := plantTrees(t, n, keyBytes)

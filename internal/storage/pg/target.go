@@ -58,7 +58,9 @@ func Open(cfg Config) (*Target, error) {
 		conns: conns, binding: t.binding, releases: t.releases, timeout: cfg.LoadTimeout,
 		breaker: breaker{pause: cfg.BreakerPause, now: time.Now},
 	}
-	t.lister = &lister{db: conns.queries, binding: t.binding, own: t.releases.own, timeout: cfg.ListTimeout}
+	t.lister = &lister{
+		db: conns.queries, binding: t.binding, own: t.releases.own, timeout: cfg.ListTimeout, minMatchLimit: minMatchLimit,
+	}
 	return t, nil
 }
 
