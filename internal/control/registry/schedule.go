@@ -89,6 +89,13 @@ func (s *State) Overruns(c *platformv1.Schedule, now time.Time) bool {
 	return now.Sub(calendar.Next(time.UnixMilli(open.GetBegunMs()))) > MissedAfter
 }
 
+// Withdrawn reports whether a run is no longer open, or its schedule has been paused since its planned time.
+func (s *State) Withdrawn(r *rkcyv1.ScheduleRun) bool {
+	open := OpenRun(s.Schedule(r.GetSchedule()))
+	// An earlier pause does not count, because an operator can still request a run during it.
+	return open.GetId() != r.GetId() || s.SchedulePaused(r.GetSchedule()).GetTimeMs() > r.GetPlannedMs()
+}
+
 // updateSchedule applies change to a copy of a schedule's state, because earlier States share the
 // original.
 func (s *State) updateSchedule(name string, change func(*rkcyv1.ScheduleState)) {

@@ -114,3 +114,19 @@ func TestRunFromBeforeRecoveryKeepsItsAge(t *testing.T) {
 		}
 	}
 }
+
+func TestRunIsWithdrawnByLaterPauseOrRemoval(t *testing.T) {
+	r := &rkcyv1.ScheduleRun{Schedule: "nightly", Id: "a", PlannedMs: 100}
+	for pausedMs, want := range map[int64]bool{0: false, 50: false, 150: true} {
+		s := &State{schedules: []*rkcyv1.ScheduleState{{Name: "nightly", Runs: []*rkcyv1.ScheduleRun{r}}}}
+		if pausedMs > 0 {
+			s.Pauses = []*rkcyv1.Operation{{TimeMs: pausedMs, Scope: &rkcyv1.PauseScope{Schedule: "nightly"}}}
+		}
+		if got := s.Withdrawn(r); got != want {
+			t.Errorf("after a pause at %d, the run is withdrawn: %v, want %v", pausedMs, got, want)
+		}
+	}
+	if !(&State{}).Withdrawn(r) {
+		t.Error("the run of a removed schedule is not withdrawn")
+	}
+}

@@ -192,7 +192,9 @@ func (s *schedules) runJob(ctx context.Context, r *rkcyv1.ScheduleRun) error {
 	if j == nil { // the schedule has been changed since this run began
 		return status.Errorf(codes.Unimplemented, "this program has no job %q", name)
 	}
-	for {
+	// A run can wait for days behind another run of the job, and must not start once its schedule has been paused or
+	// removed. If it has started, the job finishes without this edge.
+	for !s.runner.State().Withdrawn(r) {
 		ended, err := j.RunScheduled(ctx, s.runner.Transactions, time.UnixMilli(r.GetPlannedMs()))
 		if ended {
 			return nil
@@ -205,6 +207,7 @@ func (s *schedules) runJob(ctx context.Context, r *rkcyv1.ScheduleRun) error {
 			return err
 		}
 	}
+	return nil
 }
 
 // run calls the method of a run or runs its job, and records the outcome. If ctx is done first, another edge repeats
