@@ -207,7 +207,7 @@ func (q *Queue) insert(t *Timer) {
 	}
 }
 
-// The memory of a timer besides the bytes of its visit, and of each step of a saga; see TestTimersCountTheirMemory.
+// The memory of a timer besides the bytes of its visit, and of each call that it has recorded; see TestTimersCountTheirMemory.
 const (
 	timerOverhead = 2000
 	stepOverhead  = 400
@@ -215,7 +215,7 @@ const (
 
 // sizeOf estimates the memory of a timer with the visit v.
 func sizeOf(v *rkcyv1.Visit) int64 {
-	return int64(codec.Size(v) + timerOverhead + stepOverhead*len(v.GetSaga().GetSteps()))
+	return int64(codec.Size(v) + timerOverhead + stepOverhead*len(protocol.Calls(v)))
 }
 
 // Wake makes the timers that await a change of an instance due at once. This is not persisted, so the partition's
