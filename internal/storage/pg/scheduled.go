@@ -27,7 +27,8 @@ FROM unnest($2::text[], $3::text[]) AS u(key, name)))`
 SELECT $1, * FROM unnest($2::text[], $3::text[], $4::uuid[], $5::bigint[], $6::bigint[], $7::bytea[], $8::bigint[], $9::bytea[])`
 	deleteAllScheduled = `DELETE FROM ` + scheduledTable
 
-	// selectScheduled reads a call's bytes only if the calls before it have left room. %s is a further condition.
+	// selectScheduled reads a call's bytes only if the calls before it have left room. %s is the condition that selects
+	// an index.
 	selectScheduled = `SELECT due_ms, position, key, name, CASE WHEN NOT $6 THEN txn END FROM (
 SELECT *, sum(bytes) OVER (ORDER BY due_ms, position ROWS UNBOUNDED PRECEDING) - bytes AS before FROM (
 SELECT * FROM ` + scheduledTable + ` WHERE concern = $1 AND (due_ms, position) >= ($2, $3) %s ORDER BY due_ms, position LIMIT $4
@@ -54,9 +55,12 @@ func queueScheduled(work *pgx.Batch, b sink.Batch) error {
 			calls = append(calls, p.GetNext().GetVisit().GetTxn())
 		}
 	}
-	if len(keys) > 0 {
-		work.Queue(deleteScheduled, b.Partition.Concern, keys, names)
+	if len(keys) == 0 {
+		return nil
 	}
+	work.Queue(beginProbe)
+	work.Queue(deleteScheduled, b.Partition.Concern, keys, names)
+	work.Queue(endProbe)
 	var rows scheduledRows
 	for i, call := range calls {
 		if err := rows.add(call); err != nil {
@@ -106,7 +110,8 @@ func (r *scheduledRows) add(call *rkcyv1.Transaction) error {
 
 // LoadCalls implements processor.CallLoader.
 func (l *loader) LoadCalls(ctx context.Context, q protocol.CallQuery) (calls []protocol.StoredCall, err error) {
-	query, args := fmt.Sprintf(selectScheduled, ""), []any{q.Concern, q.From.DueMs, q.From.Position, q.Limit, q.MaxBytes, q.KeysOnly}
+	query := fmt.Sprintf(selectScheduled, "AND bytes > 0")
+	args := []any{q.Concern, q.From.DueMs, q.From.Position, q.Limit, q.MaxBytes, q.KeysOnly}
 	switch {
 	case q.ID != (txn.ID{}):
 		query, args = selectScheduledByID, []any{q.Concern, [16]byte(q.ID)}
@@ -117,6 +122,7 @@ func (l *loader) LoadCalls(ctx context.Context, q protocol.CallQuery) (calls []p
 		return l.releases.with(ctx, func(set *tableSet) error {
 			work := &pgx.Batch{}
 			l.binding.queueCheck(work, set)
+			work.Queue(beginProbe)
 			work.Queue(query, args...).Query(func(rows pgx.Rows) (err error) {
 				calls, err = pgx.CollectRows(rows, scanStoredCall)
 				return err
@@ -156,12 +162,13 @@ func (t *Target) EachCall(ctx context.Context, fn func(*rkcyv1.Transaction) erro
 // CallTotals implements processor.CallLoader. Its cost does not depend on the number of calls.
 func (t *Target) CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error) {
 	all := map[string]protocol.CallTotals{}
-	rows, err := t.pool.Query(ctx, selectScheduledTotals, protocol.UserCallBytes)
-	if err == nil {
+	work := &pgx.Batch{}
+	work.Queue(beginProbe)
+	work.Queue(selectScheduledTotals, protocol.UserCallBytes).Query(func(rows pgx.Rows) error {
 		var concern string
 		var user []byte
 		var calls int64
-		_, err = pgx.ForEachRow(rows, []any{&concern, &user, &calls}, func() error {
+		_, err := pgx.ForEachRow(rows, []any{&concern, &user, &calls}, func() error {
 			totals, known := all[concern]
 			if !known {
 				totals.OverQuota = map[string]bool{}
@@ -174,8 +181,9 @@ func (t *Target) CallTotals(ctx context.Context) (map[string]protocol.CallTotals
 			all[concern] = totals
 			return nil
 		})
-	}
-	if err != nil {
+		return err
+	})
+	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
 		return nil, fmt.Errorf("postgres: read %s: %w", scheduledTotalTable, Describe(err))
 	}
 	return all, nil

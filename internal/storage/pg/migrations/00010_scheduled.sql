@@ -12,7 +12,9 @@ CREATE TABLE rkcy_scheduled (
     txn      bytea  NOT NULL, -- rkcy.v1.Transaction
     PRIMARY KEY (concern, key, name)
 );
-CREATE INDEX rkcy_scheduled_order ON rkcy_scheduled (concern, due_ms, position);
+-- The condition is always true. It keeps the planner from using this index to look up a name, as it would for a Concern
+-- that its statistics lack.
+CREATE INDEX rkcy_scheduled_order ON rkcy_scheduled (concern, due_ms, position) WHERE bytes > 0;
 CREATE INDEX rkcy_scheduled_txn_id ON rkcy_scheduled (txn_id);
 
 -- The sums of rkcy_scheduled for each end user. The row with an empty end_user covers all calls of its Concern.
@@ -26,8 +28,10 @@ CREATE TABLE rkcy_scheduled_total (
 CREATE INDEX rkcy_scheduled_total_bytes ON rkcy_scheduled_total (bytes);
 
 -- Triggers keep the sums, so that they are also right after an operator has deleted calls. Rows are never updated.
+-- A plan that was cached while the sums were few must not keep scanning them.
 -- +goose StatementBegin
-CREATE FUNCTION rkcy_count_scheduled() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+CREATE FUNCTION rkcy_count_scheduled() RETURNS trigger LANGUAGE plpgsql
+SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     sign int := CASE TG_OP WHEN 'INSERT' THEN 1 ELSE -1 END;
 BEGIN
