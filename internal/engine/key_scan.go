@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
@@ -15,9 +16,10 @@ import (
 type KeyScan struct {
 	// Concern is the name of the Concern whose keys must be passed to AddKeys. It is "" in a scan of idempotency records.
 	Concern string
-	// Partition and Generation select the rows of idempotency records that must be passed to AddTerms.
+	// Partition, Generation and Window select the rows of idempotency records that must be passed to AddTerms.
 	Partition  record.TopicPartition
 	Generation uint32
+	Window     time.Duration
 	// Deleted is set by the caller in a scan of a Concern. It must be read after the keys.
 	Deleted record.DeletedVersions
 	// Failed is set by the caller if the scan is incomplete.
@@ -69,8 +71,8 @@ func (e *Engine) NextKeyScan() *KeyScan {
 		if p := e.nextRecordScan(); p != nil {
 			k.scanningRecords = true
 			return &KeyScan{
-				Partition: p.tp, Generation: p.concern.Generation, owner: k, parts: []*partition{p},
-				terms: p.keys.completed.BeginScan(),
+				Partition: p.tp, Generation: p.concern.Generation, Window: e.env.cfg.IdempotencyWindow(),
+				owner: k, parts: []*partition{p}, terms: p.keys.completed.BeginScan(),
 			}
 		}
 	}

@@ -215,7 +215,7 @@ func (cl *simCluster) scan(scan *KeyScan, calm bool) {
 	switch {
 	case scan.Failed:
 	case scan.Concern == "" && !s.idempotency.scansOff:
-		s.idempotency.table.Scan(scan.Generation, scan.Partition.Partition, scan.AddTerms)
+		s.idempotency.table.Scan(scan.Generation, scan.Partition.Partition, s.now.Add(-scan.Window), scan.AddTerms)
 	case scan.Concern != "" && !s.bugs.tableScansOff:
 		var keys []string
 		scan.Deleted = record.DeletedVersions{}

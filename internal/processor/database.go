@@ -23,8 +23,8 @@ type KeyLoader interface {
 	) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
 	// ScanKeys reads the data for a partition's Bloom filter of idempotency keys. It calls add with
 	// the index terms (see idempotency.Row) of each row that is indexed by key hashes and belongs
-	// either to the partition or to another generation. It may include other rows as well.
-	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error
+	// either to the partition or to another generation, unless it has expired. It may include other rows as well.
+	ScanKeys(ctx context.Context, generation uint32, partition int32, window time.Duration, add func(terms []int64)) error
 }
 
 // CallLoader reads scheduled calls from a database. It must be safe for concurrent use.
@@ -175,7 +175,7 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 		}
 		return err == nil
 	}
-	err := cfg.Loader.ScanKeys(ctx, scan.Generation, scan.Partition.Partition, scan.AddTerms)
+	err := cfg.Loader.ScanKeys(ctx, scan.Generation, scan.Partition.Partition, scan.Window, scan.AddTerms)
 	if err != nil {
 		cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic,
 			"partition", scan.Partition.Partition, "error", err)

@@ -109,7 +109,9 @@ func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[str
 	return nil, time.Time{}, nil
 }
 
-func (emptyDatabase) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }
+func (emptyDatabase) ScanKeys(context.Context, uint32, int32, time.Duration, func([]int64)) error {
+	return nil
+}
 
 func newRig(t *testing.T, partitions int32) *rig {
 	t.Helper()

@@ -2,6 +2,7 @@ package idempotency
 
 import (
 	"errors"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -11,6 +12,11 @@ import (
 
 // indexBytes is the approximate memory that the index needs for one record.
 const indexBytes = 64
+
+// ExpiryMargin is how long an expired record stays in the database and in the filter. The age of a UUIDv7 idempotency
+// key is taken from its timestamp, which is too late if the client's clock runs fast. With the margin, such a key has
+// also expired by the time its record is gone, so a late retry is rejected instead of run again.
+const ExpiryMargin = time.Minute
 
 // A Store holds the recent outcome records of one partition, and a summary of the keys of older
 // records, which exist only in the database. It is not safe for concurrent use.

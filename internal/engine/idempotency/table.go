@@ -49,11 +49,11 @@ func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Idempot
 }
 
 // Scan calls the add callback with the index terms of every row that can contain idempotency keys
-// of the given partition. That includes all rows of other generations, in which keys were partitioned
-// differently.
-func (t *Table) Scan(generation uint32, partition int32, add func(terms []int64)) {
+// of the given partition. That includes the rows of other generations, in which keys were partitioned
+// differently. It omits those that were written more than ExpiryMargin before since.
+func (t *Table) Scan(generation uint32, partition int32, since time.Time, add func(terms []int64)) {
 	for _, r := range t.rows {
-		if r.generation != generation || r.partition == partition {
+		if r.written.After(since.Add(-ExpiryMargin)) && (r.generation != generation || r.partition == partition) {
 			add(r.block.GetTerms())
 		}
 	}

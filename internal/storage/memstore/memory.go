@@ -319,15 +319,15 @@ func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration
 	return found, since, err
 }
 
-// ScanKeys passes to the add function the index terms of the idempotency records that may belong to
+// ScanKeys passes to the add function the index terms of the unexpired idempotency records that may belong to
 // a partition.
-func (m *Memory) ScanKeys(_ context.Context, generation uint32, partition int32, add func(terms []int64)) error {
+func (m *Memory) ScanKeys(_ context.Context, generation uint32, partition int32, window time.Duration, add func(terms []int64)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err := m.check(); err != nil {
 		return err
 	}
-	m.keys.Scan(generation, partition, add)
+	m.keys.Scan(generation, partition, m.Now().Add(-window), add)
 	return nil
 }
 

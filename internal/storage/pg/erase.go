@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 )
 
 const (
@@ -25,7 +27,7 @@ type Eraser struct{ Target *Target }
 // The history begins at since.
 func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration, since time.Time) error {
 	for deleted := int64(eraseBatch); deleted == eraseBatch; {
-		tag, err := e.Target.pool.Exec(ctx, deleteOutcomes, window+expiryMargin, since, eraseBatch)
+		tag, err := e.Target.pool.Exec(ctx, deleteOutcomes, window+idempotency.ExpiryMargin, since, eraseBatch)
 		if err != nil {
 			return fmt.Errorf("postgres: delete expired rows of %s: %w", outcomeTable, Describe(err))
 		}

@@ -117,7 +117,7 @@ func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		if target.ScanInstanceKeys(ctx, "thing", func([]string) error { return nil }) == nil ||
-			target.ScanKeys(ctx, 1, 0, func([]int64) {}) == nil {
+			target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) == nil {
 			t.Error("a second scan has taken the last connection")
 		}
 		found, err := target.Load(t.Context(), "thing", []string{"a"})

@@ -34,12 +34,9 @@ WHERE written < now() - $1::interval AND (NOT history OR last < $2) LIMIT $3 FOR
 	beginKeys  = `SELECT now() - $1::interval, set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
 	selectKeys = `SELECT records FROM ` + outcomeTable +
 		` WHERE key_terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
-	scanKeys = `SELECT key_terms FROM ` + outcomeTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
-
-	// expiryMargin delays the deletion of expired records. The age of a UUIDv7 idempotency key is taken from its
-	// timestamp, which is too late if the client's clock runs fast. With the margin, such a key has also expired
-	// by the time its record is deleted, so a late retry is rejected instead of run again.
-	expiryMargin = time.Minute
+	// The history keeps rows for much longer than the window, and a filter is sized for the keys of one window.
+	scanKeys = `SELECT key_terms FROM ` + outcomeTable + `
+WHERE hashed AND (generation <> $1 OR partition = $2) AND written >= now() - $3::interval`
 )
 
 // rowKind identifies the blocks that may share a row. A processor loads the key hashes of its own partition, so the
@@ -123,16 +120,18 @@ func (l *loader) LoadKeys(
 // ScanKeys supplies the data from which a processor rebuilds a partition's Bloom filter of idempotency keys. It
 // calls add with the index terms of each row, that is, the values under which the row is indexed; add must not
 // retain them. It reads only the rows that have keys without a UUIDv7 timestamp, which are indexed by their hash.
-// Of these, it reads the rows of the given partition, and all rows of other generations, whose partition count may
+// Of these, it reads the unexpired rows of the given partition, and of other generations, whose partition count may
 // differ.
-func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error {
+func (t *Target) ScanKeys(
+	ctx context.Context, generation uint32, partition int32, window time.Duration, add func(terms []int64),
+) error {
 	if err := t.keyScans.Acquire(ctx, 1); err != nil {
 		return fmt.Errorf("postgres: scan %s: %w", outcomeTable, err)
 	}
 	defer t.keyScans.Release(1)
 	work := &pgx.Batch{}
 	t.queueCheck(work, t.releases.own)
-	work.Queue(scanKeys, int64(generation), partition).Query(func(rows pgx.Rows) error {
+	work.Queue(scanKeys, int64(generation), partition, window+idempotency.ExpiryMargin).Query(func(rows pgx.Rows) error {
 		var terms []int64
 		_, err := pgx.ForEachRow(rows, []any{&terms}, func() error {
 			add(terms)

@@ -58,22 +58,25 @@ func TestIdempotencyRecords(t *testing.T) {
 	}
 	wantFound(time.Hour, stored...)
 
-	for _, c := range []struct {
-		generation uint32
-		partition  int32
-		want       bool
-	}{{1, 0, true}, {1, 1, false}, {2, 1, true}} {
+	wantScanned := func(generation uint32, partition int32, window time.Duration, want bool) {
+		t.Helper()
 		var terms []int64
-		err := target.ScanKeys(t.Context(), c.generation, c.partition, func(more []int64) { terms = append(terms, more...) })
-		if err != nil || slices.Contains(terms, idempotency.DigestOf("order-1").Hash()) != c.want {
-			t.Errorf("%+v: ScanKeys = %v, %v", c, terms, err)
+		err := target.ScanKeys(t.Context(), generation, partition, window, func(more []int64) { terms = append(terms, more...) })
+		if err != nil || slices.Contains(terms, idempotency.DigestOf("order-1").Hash()) != want {
+			t.Errorf("ScanKeys(%d, %d, %v) = %v, %v; want the key: %t", generation, partition, window, terms, err, want)
 		}
 	}
+	wantScanned(1, 0, time.Hour, true)
+	wantScanned(1, 1, time.Hour, false)
+	wantScanned(2, 1, time.Hour, true)
 
 	// Expired records are hidden at once, and deleted later.
 	execute(t, dsn, "UPDATE rkcy_outcome SET written = written - interval '2 hours'")
 	wantFound(time.Hour)
 	wantFound(3*time.Hour, stored...)
+	wantScanned(1, 0, time.Hour, false)
+	wantScanned(2, 1, time.Hour, false)
+	wantScanned(1, 0, 2*time.Hour, true) // within the margin
 	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, "order-2"))); err != nil {
 		t.Fatal(err)
 	}

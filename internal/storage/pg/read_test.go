@@ -71,7 +71,7 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 		"ScanInstanceKeys": func() error {
 			return target.ScanInstanceKeys(ctx, storagetest.First, func([]string) error { return nil })
 		},
-		"ScanKeys":           func() error { return target.ScanKeys(ctx, 1, 0, func([]int64) {}) },
+		"ScanKeys":           func() error { return target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) },
 		"List":               func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.First}); return err },
 		"List with children": func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.WithChildren}); return err },
 		"Read":               func() error { return target.Read(ctx, false, func(pgx.Tx) error { return nil }) },

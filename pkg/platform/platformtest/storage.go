@@ -164,11 +164,11 @@ func (o outage) LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol
 }
 
 // ScanKeys implements processor.KeyLoader.
-func (o outage) ScanKeys(ctx context.Context, generation uint32, partition int32, add func([]int64)) error {
+func (o outage) ScanKeys(ctx context.Context, generation uint32, partition int32, window time.Duration, add func([]int64)) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.ScanKeys(ctx, generation, partition, add)
+	return o.Target.ScanKeys(ctx, generation, partition, window, add)
 }
 
 // ScanInstanceKeys implements processor.TableScanner.

@@ -31,7 +31,9 @@ func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[str
 }
 
 // ScanKeys implements processor.KeyLoader.
-func (emptyDatabase) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }
+func (emptyDatabase) ScanKeys(context.Context, uint32, int32, time.Duration, func([]int64)) error {
+	return nil
+}
 
 // LoadCalls implements processor.CallLoader.
 func (emptyDatabase) LoadCalls(context.Context, protocol.CallQuery) ([]protocol.StoredCall, error) {
