@@ -1,23 +1,23 @@
 package engine
 
-import "github.com/rocketcycle/rocketcycle/internal/engine/cache"
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
 
-// Preload caches rows that no transaction has asked for, except those that may be out of date. It evicts nothing:
-// it stops at the first row that does not fit in the cache, and reports whether there was one.
+// Preload caches rows that no transaction has asked for, except those that may be out of date. It stops at the first
+// row for which cache.Table.MakeRoom finds no room, and reports whether there was one.
 func (e *Engine) Preload(offers []Offer) (full bool) {
-	install := func(o Offer) { e.loader.offer(o, (*cache.Table).Preload) }
-	e.guard(func() { full = preload(offers, e.env.cfg.CacheBytes-e.env.cache.Bytes(), install) })
-	return full
-}
-
-// preload passes rows to install until they exceed room bytes, and reports whether they did.
-func preload(offers []Offer, room int64, install func(Offer)) (full bool) {
-	for _, o := range offers {
-		room -= cache.SizeOf(o.Key, o.Instance)
-		if room < 0 {
-			return true
+	install := func(t *cache.Table, key string, row *rkcyv1.Instance) {
+		full = !t.MakeRoom(cache.SizeOf(key, row))
+		if !full {
+			t.Preload(key, row)
 		}
-		install(o)
 	}
-	return false
+	e.guard(func() {
+		for i := 0; i < len(offers) && !full; i++ {
+			e.loader.offer(offers[i], install)
+		}
+	})
+	return full
 }

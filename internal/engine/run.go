@@ -124,6 +124,7 @@ func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind
 		spare: spare, entries: spare.entries, opened: spare.opened,
 	}
 	x.runner.arena.Reset()
+	x.env.cache.BeginRun()
 	if !r.resumed { // most transactions end in their first run, so their steps need no memory of their own
 		v.Steps = spare.steps
 	}

@@ -130,13 +130,18 @@ func (w *WarmCopy) Size() (instances int, bytes, pinnedBytes int64) {
 // serve reads before that.
 func (w *WarmCopy) View() *cache.View { return w.r.p.instances.View() }
 
-// Preload is like Engine.Preload. The rows may take up to room bytes.
+// Preload is like Engine.Preload, but evicts nothing. The rows may take up to room bytes.
 func (w *WarmCopy) Preload(offers []Offer, room int64) (full bool) {
-	return preload(offers, room, func(o Offer) {
+	for _, o := range offers {
+		room -= cache.SizeOf(o.Key, o.Instance)
+		if room < 0 {
+			return true
+		}
 		if o.View == w.View() && o.View.StillMissing(o.Key, o.Version) {
 			w.r.p.instances.Preload(o.Key, o.Instance)
 		}
-	})
+	}
+	return false
 }
 
 // ReadRange calls fn for each record of a partition in a range of offsets that still exists.

@@ -103,6 +103,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	}
 	found := make([]Found, len(r.Keys))
 	var misses []miss
+	counted := false
 	for i, key := range r.Keys {
 		if err := txnlimit.CheckKey(key); err != nil {
 			found[i].Err = txn.Errorf(errcode.InvalidArgument, "%w", err)
@@ -116,6 +117,10 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		if at == nil {
 			found[i].Err = errNotOwner(r.Concern, key)
 			continue
+		}
+		if !counted { // like a run, a read is one use however many keys it has
+			counted = true
+			at.view.CountUse()
 		}
 		lookup, err := at.await(ctx, key, r)
 		switch {

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
-	"weak"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
@@ -23,24 +21,23 @@ const (
 	preloadBytes, maxPreloadRows = 1 << 20, 1000
 	// preloadAttempts is the number of times that a row is read if its cache rejects it as possibly stale.
 	preloadAttempts = 5
+	// refillInterval is the time between checks for caches that ask to be preloaded again.
+	refillInterval = time.Second
+	// refillRest is how many times its own duration the preloader rests after such a refill. The rows of a table with
+	// constant deletions are all rejected, so its scan would otherwise run all the time.
+	refillRest = 4
 )
 
 // preloader fills the caches of a processor from the primary database, for the Concerns that have Served.Preload
-// set. It preloads each partition once per cache, whether that belongs to a worker or to the standby. See
-// docs/design/cache.md#preloading.
+// set. It preloads each partition when it gets a new cache, whether that belongs to a worker or to the standby, and
+// again if the cache asks for that. See docs/design/cache.md#preloading.
 type preloader struct {
 	p *Processor
 	// wake is signaled when a partition gets a new cache.
 	wake chan struct{}
-	// pending is the number of partitions that are being preloaded, or whose preloading has failed. Any goroutine
-	// may load it.
-	pending atomic.Int64
 
 	// The remaining fields belong to the goroutine that calls run.
 
-	// done maps each preloaded process partition to the view that identifies its cache. The pointers are weak, so
-	// that they do not keep a discarded cache in memory.
-	done map[record.TopicPartition]weak.Pointer[cache.View]
 	// open maps each partition that the running scan still fills to the view of its cache.
 	open map[record.TopicPartition]*cache.View
 	// rows is the number of rows to read with the next query.
@@ -56,17 +53,16 @@ var (
 	errTurnOver = errors.New("the turn of the Concern is over")
 )
 
-// run preloads new caches until ctx ends.
+// run preloads caches until ctx ends.
 //
 // It works in rounds, in each of which a Concern may load four times as much as in the one before. Small tables, which
 // tend to be the hot ones, are thus complete first, and a large one cannot take the whole cache.
 func (pl *preloader) run(ctx context.Context) {
-	concerns := slices.DeleteFunc(slices.Clone(pl.p.cfg.Concerns), func(c Served) bool { return !c.Preload })
-	pl.done = map[record.TopicPartition]weak.Pointer[cache.View]{}
 	share, pause := int64(firstPreloadShare), minPreloadPause
+	refilling := false // whether the round follows one that has left nothing to do
 	for ctx.Err() == nil {
-		unfinished, failure := pl.round(ctx, concerns, share)
-		pl.countPending(concerns)
+		began := time.Now()
+		unfinished, failure := pl.round(ctx, share)
 		var next <-chan time.Time
 		switch {
 		case unfinished:
@@ -81,10 +77,17 @@ func (pl *preloader) run(ctx context.Context) {
 			pause = min(2*pause, maxPreloadPause)
 		default:
 			pause = minPreloadPause
+			rest := refillInterval
+			if refilling {
+				rest += refillRest * time.Since(began)
+			}
+			next = time.After(rest)
 		}
+		refilling = !unfinished && failure == nil
 		select {
 		case <-pl.wake: // the small tables of the new caches go first
 			share = firstPreloadShare
+			refilling = false
 		case <-next:
 		case <-ctx.Done():
 		}
@@ -92,9 +95,8 @@ func (pl *preloader) run(ctx context.Context) {
 }
 
 // round lets each Concern load about share bytes. It reports whether any has more to load, and the last failure.
-func (pl *preloader) round(ctx context.Context, concerns []Served, share int64) (unfinished bool, failure error) {
-	pl.countPending(concerns)
-	for _, c := range concerns {
+func (pl *preloader) round(ctx context.Context, share int64) (unfinished bool, failure error) {
+	for _, c := range pl.p.cfg.Concerns {
 		err := pl.preload(ctx, c, share)
 		if errors.Is(err, errTurnOver) {
 			unfinished = true
@@ -105,16 +107,19 @@ func (pl *preloader) round(ctx context.Context, concerns []Served, share int64) 
 	return unfinished, failure
 }
 
-func (pl *preloader) countPending(concerns []Served) {
-	pending := 0
-	for _, c := range concerns {
-		pending += len(pl.needed(c))
+// pending returns the number of partitions whose preloading has not ended. It is safe for concurrent use.
+func (pl *preloader) pending() (n int) {
+	for _, c := range pl.p.cfg.Concerns {
+		n += len(pl.needed(c))
 	}
-	pl.pending.Store(int64(pending))
+	return n
 }
 
-// needed returns the views of the partitions of c that have a cache and have not been preloaded.
+// needed returns the views of the partitions of c that have a cache and are to be preloaded.
 func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
+	if !c.Preload {
+		return nil
+	}
 	views := map[record.TopicPartition]*cache.View{}
 	for i := range c.Partitions {
 		tp := record.TopicPartition{Topic: c.Topics.Process, Partition: i}
@@ -124,7 +129,7 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 		} else {
 			view = pl.p.standby.view(tp)
 		}
-		if view != nil && !view.Closed() && pl.done[tp] != weak.Make(view) {
+		if view != nil && !view.Closed() && !view.Preloaded() {
 			views[tp] = view
 		}
 	}
@@ -142,7 +147,7 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	ctx, cancel := context.WithTimeout(ctx, keyScanTimeout) // a dead connection must not keep other scans waiting forever
 	defer cancel()
 	name := c.Definition.Name
-	err := pl.p.cfg.Tables.ScanInstanceKeys(ctx, name, func(keys []string) error {
+	err := pl.p.cfg.Tables.ScanInstanceKeys(ctx, name, true, func(keys []string) error {
 		for len(keys) > 0 {
 			if pl.share < 0 {
 				return errTurnOver
@@ -164,8 +169,8 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	if err != nil && !errors.Is(err, errNothingOpen) {
 		return err
 	}
-	for tp, view := range pl.open {
-		pl.done[tp] = weak.Make(view)
+	for _, view := range pl.open {
+		view.SetPreloaded(true)
 	}
 	pl.p.cfg.Logger.Debug("preloading has ended", "concern", name, "complete_partitions", len(pl.open))
 	return nil
@@ -237,7 +242,7 @@ func (pl *preloader) offer(tp record.TopicPartition, offers []engine.Offer) bool
 		at.worker.call(func() { found, full = !view.Closed(), at.worker.engine.Preload(offers) })
 	}
 	if found && full {
-		pl.done[tp] = weak.Make(view)
+		view.SetPreloaded(true)
 	}
 	return found && !full
 }

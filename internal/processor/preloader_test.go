@@ -6,7 +6,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-	"weak"
 
 	"google.golang.org/protobuf/proto"
 
@@ -25,7 +24,7 @@ type sizedTables struct {
 	keys map[string][]string
 }
 
-func (d sizedTables) ScanInstanceKeys(_ context.Context, concern string, fn func([]string) error) error {
+func (d sizedTables) ScanInstanceKeys(_ context.Context, concern string, _ bool, fn func([]string) error) error {
 	return fn(d.keys[concern])
 }
 
@@ -67,7 +66,7 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 	p.standby.mu.Unlock()
 	signal(p.preloader.wake)
 	testkit.Until(t, "the cache is full", func() bool {
-		return p.standby.status().Instances > 29_000 && p.preloader.pending.Load() == 0
+		return p.standby.status().Instances > 29_000 && p.preloader.pending() == 0
 	})
 	cancel()
 	running.Wait()
@@ -116,13 +115,13 @@ func TestPreloadKeepsQueriesShortOnSlowDatabase(t *testing.T) {
 	db.insert(t, keys...)
 	cfg := (&rig{t: t, cfg: kafkatest.Config(t), prefix: "rig", partitions: 1}).config(0)
 	cfg.Loader, cfg.Tables, cfg.LoadTimeout, cfg.CacheBytes = slowRows{db.memoryDatabase}, db, 2*time.Second, 1<<20
+	preloading(&cfg)
 	p, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	tp := record.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
 	p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
-	p.preloader.done = map[record.TopicPartition]weak.Pointer[cache.View]{}
 	synctest.Test(t, func(t *testing.T) {
 		err := p.preloader.preload(t.Context(), cfg.Concerns[0], cfg.CacheBytes)
 		if n := p.standby.status().Instances; err != nil || n != len(keys) {

@@ -286,6 +286,7 @@ func (s *standby) trim() {
 		_, bytes, pinned := c.Size()
 		return bytes - pinned
 	}
+	bySize := func(a, b *engine.WarmCopy) int { return cmp.Compare(evictable(a), evictable(b)) }
 	copies, room := slices.Collect(maps.Values(s.copies)), s.p.cfg.CacheBytes
 	excess := -room
 	for _, c := range copies {
@@ -293,13 +294,15 @@ func (s *standby) trim() {
 		room -= pinned
 		excess += bytes
 	}
-	// With equal shares alone, the preloaded rows of cold tables would displace the working set of a hot one.
-	for _, c := range copies {
+	slices.SortFunc(copies, bySize)
+	// With equal shares alone, the preloaded rows of cold tables would displace the working set of a hot one. A standby
+	// sees no reads, so it cannot tell which tables are used, and takes from the largest.
+	for _, c := range slices.Backward(copies) {
 		if excess > 0 {
 			excess -= c.DropUnused(excess)
 		}
 	}
-	slices.SortFunc(copies, func(a, b *engine.WarmCopy) int { return cmp.Compare(evictable(a), evictable(b)) })
+	slices.SortFunc(copies, bySize)
 	w := Warmth{Partitions: len(copies)}
 	for i, c := range copies {
 		c.Trim(max(room, 0) / int64(len(copies)-i))

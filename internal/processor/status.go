@@ -54,7 +54,7 @@ type Status struct {
 func (p *Processor) Status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	sum := Status{Standby: p.standby.status(), Preloading: int(p.preloader.pending.Load())}
+	sum := Status{Standby: p.standby.status(), Preloading: p.preloader.pending()}
 	if s := p.assigner.conflict.Load(); s != nil && time.Since(s.Since) >= stallGrace {
 		sum.Stalls = append(sum.Stalls, *s)
 	}

@@ -109,6 +109,7 @@ type nodeCell struct {
 	Attempts         float64 `json:"attempts_per_op"`
 	DeathsPer        float64 `json:"deaths_per_op"`
 	HopsPer          float64 `json:"hops_per_op"`
+	RerunsPer        float64 `json:"reruns_per_op"`
 	LoadedPer        float64 `json:"loaded_per_op"`
 	Lost             uint64  `json:"commits_lost"`
 	// StorageLag is the storage worker's lag, in offsets, when the load ended. DrainSeconds is how

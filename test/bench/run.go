@@ -589,6 +589,7 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 		GCShare:          (to.GCSeconds - from.GCSeconds) / max(to.BusySeconds-from.BusySeconds, 1e-9),
 		DeathsPer:        per(p.Stats.Restarts, q.Stats.Restarts),
 		HopsPer:          per(p.Stats.Hops, q.Stats.Hops),
+		RerunsPer:        per(p.Stats.Reruns, q.Stats.Reruns),
 		LoadedPer:        per(p.Stats.Cache.Loads, q.Stats.Cache.Loads),
 		Lost:             q.Lost - p.Lost,
 	}

@@ -25,6 +25,7 @@ const (
 	goTPC          = "github.com/pingcap/go-tpc/cmd/go-tpc@v1.0.12"
 	tpccWarehouses = 2
 	tpccTerminals  = 64
+	tpccWarmOrders = 4000
 )
 
 func tpccApplication() node.Application {
@@ -67,10 +68,15 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 	if err := d.preloaded(ctx, 1); err != nil {
 		return err
 	}
-	if _, err := d.orders(ctx, 5*r.o.Warm); err != nil {
-		return err
+	// The cache adapts to the traffic, so the warm-up is a number of orders, whatever the machine's speed.
+	for orders := 0; orders < choose(r.o.Quick, 1, tpccWarmOrders); {
+		warm, err := d.orders(ctx, 5*r.o.Warm)
+		if err != nil {
+			return err
+		}
+		orders += warm.Ops
 	}
-	var ratios, cpu, bytes, objects, collector []float64
+	var ratios, reruns, cpu, bytes, objects, collector []float64
 	for range r.o.Rounds {
 		ours, err := d.orders(ctx, 2*r.o.Duration)
 		if err != nil {
@@ -89,12 +95,14 @@ func (r deployer) tpcc(ctx context.Context) (err error) {
 		r.progress(ours)
 		r.progress(cell{Broker: brokerNone, System: sysGoTPC, Workload: ours.Workload, InFlight: tpccTerminals, measured: rival})
 		ratios = append(ratios, ours.Rate/rival.Rate)
+		reruns = append(reruns, ours.Node.RerunsPer)
 		cpu, collector = append(cpu, ours.Node.CPUPer/1000), append(collector, 100*ours.Node.GCShare)
 		bytes, objects = append(bytes, ours.Node.AllocPer/1024), append(objects, ours.Node.ObjectsPer)
 	}
 	r.record(ratio{
 		Name: fmt.Sprintf("TPC-C, %d warehouses, %d in flight: new orders / go-tpc", warehouses, tpccTerminals), Target: 2.5,
 	}, ratios...)
+	r.record(ratio{Name: "TPC-C: reruns per new order", Target: 0.3, Less: true}, reruns...)
 	r.record(ratio{Name: "TPC-C: the node's CPU time per new order in ms", Less: true, Absolute: true}, cpu...)
 	r.record(ratio{Name: "TPC-C: KiB allocated per new order", Target: 150, Less: true}, bytes...)
 	r.record(ratio{Name: "TPC-C: objects allocated per new order", Less: true}, objects...)

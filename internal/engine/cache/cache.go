@@ -1,9 +1,9 @@
 // Package cache keeps the instances of a worker's partitions in memory.
 //
 // Each partition has a Table. The tables of a worker share one Cache, which bounds their total
-// size and evicts the least recently used instance. An instance cannot be evicted while it is
-// pinned by the lock table, retained for a load, or has a change that the database lacks. Therefore the
-// database is up to date for every instance that is not in memory.
+// size. A table evicts its least recently used instance, and the tables with the most uses per byte keep theirs
+// longest. An instance cannot be evicted while it is pinned by the lock table, retained for a load, or has a change
+// that the database lacks. Therefore the database is up to date for every instance that is not in memory.
 //
 // A table includes the changes of batches that are not yet in the journal. Its View hides them, and
 // serves direct reads from other goroutines. Everything else belongs to the engine's goroutine.
@@ -22,7 +22,9 @@ type Cache struct {
 	// usage is the sum over the tables.
 	usage
 	// clock counts the uses of instances, and so orders them across tables.
-	clock     uint64
+	clock uint64
+	// run counts the calls of BeginRun.
+	run       uint64
 	evictions uint64
 	// candidates is a reusable buffer for Evict.
 	candidates []candidate
@@ -40,7 +42,8 @@ func (u *usage) add(bytes, pinnedBytes int64) {
 type candidate struct {
 	table *Table
 	id    entryID
-	used  uint64
+	// cost is the time since the entry's last use, divided by the table's density. The highest is evicted first.
+	cost float64
 }
 
 // New returns a cache with a limit in bytes.
@@ -76,6 +79,8 @@ func (c *Cache) Detach(tables ...*Table) {
 // Evict drops instances until the cache is within its limit or only pinned and retained instances are left.
 // Negative entries, which record that an instance does not exist, are dropped first, unless they are kept.
 func (c *Cache) Evict() {
+	c.decayUses()
+	c.requestRefills()
 	if c.bytes > c.limit {
 		c.DropAbsent()
 	}
@@ -89,7 +94,7 @@ func (c *Cache) Evict() {
 	for c.bytes > c.limit && len(next) > 0 {
 		first := 0
 		for i := range next {
-			if next[i].used < next[first].used {
+			if next[i].cost > next[first].cost {
 				first = i
 			}
 		}
@@ -114,10 +119,11 @@ func (t *Table) appendCandidate(to []candidate, after entryID) []candidate {
 		return to
 	}
 	used := t.entries.at(id).used
-	if used > 0 { // an unused instance precedes the used ones of all tables, however late its own was attached
+	if used > 0 { // an unused instance is as old as the cache, however late its table was attached
 		used += t.clockBase
 	}
-	return append(to, candidate{t, id, used})
+	age := t.cache.clock - used + 1
+	return append(to, candidate{t, id, float64(age) / t.density()})
 }
 
 // DropAbsent drops the negative entries that are neither pinned nor kept. Either the filter can prove again that their

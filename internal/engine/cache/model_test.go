@@ -154,16 +154,26 @@ func (m *model) evict(limit int64) {
 	}
 	slices.SortFunc(victims, func(a, b victim) int { return a.used - b.used })
 	full := total > limit
-	for _, absent := range []bool{true, false} {
-		for _, v := range victims {
-			if absent == (v.current.GetVersion() == 0) && (total > limit || absent && full) {
-				total -= SizeOf(v.key, v.current)
-				delete(v.table.entries, v.key)
-			}
-		}
-	}
 	m.cache.limit = limit
 	m.cache.Evict()
+	// The model leaves it to the cache to choose the tables, and checks the order within each.
+	spared := map[*modelTable]bool{}
+	var largest int64
+	for _, v := range victims {
+		exists := v.current.GetVersion() > 0
+		if full && !exists || exists && !spared[v.table] && !v.table.Has(v.key) {
+			total -= SizeOf(v.key, v.current)
+			delete(v.table.entries, v.key)
+			if exists {
+				largest = max(largest, SizeOf(v.key, v.current))
+			}
+		} else if exists {
+			spared[v.table] = true
+		}
+	}
+	if total > limit && len(spared) > 0 || largest > 0 && total+largest <= limit {
+		m.Fatalf("eviction has left %d bytes, with a limit of %d", total, limit)
+	}
 }
 
 func (m *model) check() {

@@ -18,7 +18,11 @@ type Table struct {
 	// clockBase is the time, by the cache's clock, at which the table was attached.
 	clockBase uint64
 	usage
-	view *View
+	// lastRun is the last Cache.run that has counted as a use of the table.
+	lastRun uint64
+	// missed is set if a row has been loaded on demand since the last call of Cache.Evict.
+	missed bool
+	view   *View
 	// seed is random, so that clients cannot choose colliding keys. No result depends on it.
 	seed maphash.Seed
 
@@ -97,7 +101,9 @@ func (t *Table) Get(key string) (Instance, bool) {
 		return Instance{}, false
 	}
 	e := t.entries.at(id)
-	if !e.exists && e.change != 0 { // deleted and still in demand, like the root of a list that has become empty
+	if e.exists { // a new key would not need a load if the table were smaller
+		t.countUse()
+	} else if e.change != 0 { // deleted and still in demand, like the root of a list that has become empty
 		t.keep(e)
 	}
 	if !e.pinned() {
@@ -117,6 +123,11 @@ func (t *Table) Peek(key string) *rkcyv1.Instance {
 
 // Load adds a copy of an instance that was read from the database. If it exists, direct reads see it at once.
 func (t *Table) Load(key string, instance *rkcyv1.Instance) {
+	t.missed = t.missed || instance.GetVersion() > 0
+	t.load(key, instance)
+}
+
+func (t *Table) load(key string, instance *rkcyv1.Instance) {
 	t.view.mu.Lock()
 	id := t.findOrAdd(key)
 	t.store(id, key, InstanceOf(instance))
@@ -133,9 +144,9 @@ func (t *Table) Load(key string, instance *rkcyv1.Instance) {
 }
 
 // Preload is Load for an instance that is not in memory and that nobody has asked for. Until it is used, it is the first
-// to be evicted, so it never displaces an instance that is in use.
+// of its table to be evicted.
 func (t *Table) Preload(key string, instance *rkcyv1.Instance) {
-	t.Load(key, instance)
+	t.load(key, instance)
 	id := t.find(key)
 	if e := t.entries.at(id); e.in(lruList) {
 		e.used = 0

@@ -2,6 +2,7 @@ package cache
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,6 +26,11 @@ const (
 // can wait for the client's own writes. Changes and write intents are recorded before their batch
 // is appended to the journal, and thus before any client can learn of them.
 type View struct {
+	// uses counts the recent runs and direct reads that have used the table; see Table.density.
+	uses      atomic.Int64
+	preloaded atomic.Bool
+
+	// mu guards the remaining fields.
 	mu sync.Mutex
 	// table is nil once the view is closed. The table reads its own fields without the lock, because it is the only
 	// writer.
@@ -129,6 +135,17 @@ func (v *View) StillMissing(key string, version uint64) bool {
 	committed, _ := v.committed(key)
 	return committed == nil && v.version == version && v.table != nil
 }
+
+// CountUse records a use of the table. Call it once for each direct read, so that a table that is only read keeps its
+// share of the cache.
+func (v *View) CountUse() { v.uses.Add(1) }
+
+// Preloaded reports whether the table has been preloaded as far as it fits. The cache resets that if the table deserves
+// more room.
+func (v *View) Preloaded() bool { return v.preloaded.Load() }
+
+// SetPreloaded sets the result of Preloaded.
+func (v *View) SetPreloaded(preloaded bool) { v.preloaded.Store(preloaded) }
 
 // Close wakes all waiting readers, and makes later lookups report Result.Closed.
 func (v *View) Close() {

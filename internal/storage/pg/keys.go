@@ -42,6 +42,11 @@ JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` +
 JOIN pg_proc f ON f.oid = g.tgfoid AND strpos(f.prosrc, '` + insertedFunction + `') > 0
 LEFT JOIN ` + insertionTable + ` c ON c.concern = t.concern ORDER BY g.oid`
 
+	// selectPages returns 0 for a partitioned table, which is then scanned in its own order.
+	selectPages = `SELECT pg_relation_size($1::text::regclass) / current_setting('block_size')::bigint`
+	// firstRangePages is the length of the first range of lastPagesFirst.
+	firstRangePages = 16
+
 	selectGuarded = `SELECT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass($1)
 AND tgname IN ('` + ownGuard + `', '` + guardFunction + `') AND tgenabled IN ('O', 'A'))`
 )
@@ -73,7 +78,7 @@ func (t *Target) Stamps(ctx context.Context) (map[string]string, error) {
 
 // ScanInstanceKeys implements processor.TableScanner. It reads one snapshot, and fails if the Concern is an index that has
 // not been backfilled, or an imported table that has no write guard yet.
-func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, add func(keys []string) error) error {
+func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, recentFirst bool, add func(keys []string) error) error {
 	if err := t.keyScans.Acquire(ctx, 1); err != nil {
 		return readError(err)
 	}
@@ -87,8 +92,28 @@ func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, add func(
 				return readError(err)
 			}
 		}
-		return s.Keys(ctx, add)
+		if !recentFirst {
+			return s.Keys(ctx, add)
+		}
+		var pages int64
+		if err := s.tx.QueryRow(ctx, selectPages, nameOf(s.table.mapping)).Scan(&pages); err != nil {
+			return loadError(concern, err)
+		}
+		return s.keysWhere(ctx, lastPagesFirst(pages), add)
 	})
+}
+
+// lastPagesFirst returns conditions that divide a table into ranges of pages, from its end to its start. PostgreSQL
+// appends new rows unless it can reuse space, so the last pages tend to have the recent ones, and finding them needs no
+// index. A range is read forwards. Each is twice as long as the one before, so that a large table needs few.
+func lastPagesFirst(pages int64) (conditions []string) {
+	below := "true" // the first range is open, so that the conditions cover all rows, whatever the number of pages
+	for length := int64(firstRangePages); pages > length; length *= 2 {
+		pages -= length
+		conditions = append(conditions, fmt.Sprintf("%s AND ctid >= '(%d,0)'", below, pages))
+		below = fmt.Sprintf("ctid < '(%d,0)'", pages)
+	}
+	return append(conditions, below)
 }
 
 // queueGuarded adds a statement that fails while an imported table has no write guard. Processors already run before the

@@ -2,6 +2,8 @@ package pg
 
 import (
 	"context"
+	"slices"
+	"strconv"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -74,7 +76,7 @@ func TestInsertOnlyTableNeedsNoGuardForItsFilter(t *testing.T) {
 	if stamps, err := target.Stamps(t.Context()); err != nil || stamps["thing"] == "" {
 		t.Errorf("stamps %v (%v), want one for the table", stamps, err)
 	}
-	if err := target.ScanInstanceKeys(t.Context(), "thing", func([]string) error { return nil }); err != nil {
+	if err := target.ScanInstanceKeys(t.Context(), "thing", false, func([]string) error { return nil }); err != nil {
 		t.Error(err)
 	}
 }
@@ -87,7 +89,7 @@ func TestImportedTableIsScannedOnlyWithItsGuard(t *testing.T) {
 CREATE TABLE stock_0 PARTITION OF stock FOR VALUES WITH (MODULUS 1, REMAINDER 0); INSERT INTO stock VALUES (1, 5);`, m)
 	found := 0
 	scan := func() error {
-		return target.ScanInstanceKeys(t.Context(), m.Concern, func(keys []string) error {
+		return target.ScanInstanceKeys(t.Context(), m.Concern, true, func(keys []string) error {
 			found += len(keys)
 			return nil
 		})
@@ -103,6 +105,27 @@ CREATE TABLE stock_0 PARTITION OF stock FOR VALUES WITH (MODULUS 1, REMAINDER 0)
 	}
 }
 
+func TestKeyScanCanStartWithRecentRows(t *testing.T) {
+	const rows = 30_000
+	m := existing(t, "stock", "id integer key", "amount integer")
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE TABLE stock (id int PRIMARY KEY, amount int NOT NULL);
+INSERT INTO stock SELECT n, 0 FROM generate_series(1, `+strconv.Itoa(rows)+`) n;`, m)
+	if err := Grant(t.Context(), target.cfg.DSN, Guards([]storage.Mapping{m}, "")); err != nil {
+		t.Fatal(err)
+	}
+	var keys []string
+	err := target.ScanInstanceKeys(t.Context(), m.Concern, true, func(more []string) error {
+		keys = append(keys, more...)
+		return nil
+	})
+	if distinct := len(slices.Compact(slices.Sorted(slices.Values(keys)))); err != nil || len(keys) != rows || distinct != rows {
+		t.Fatalf("%d keys, of which %d are distinct (%v); want %d", len(keys), distinct, err, rows)
+	}
+	if newest, oldest := slices.Index(keys, strconv.Itoa(rows)), slices.Index(keys, "1"); newest > rows/4 || oldest < rows/2 {
+		t.Errorf("the newest row is at position %d, and the oldest at %d", newest, oldest)
+	}
+}
+
 func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 	kind := storagetest.NewKind()
 	target := readyAt(t, Config{
@@ -113,10 +136,10 @@ func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 		t.Fatal(err)
 	}
 	loaded := 0
-	err := target.ScanInstanceKeys(t.Context(), "thing", func([]string) error {
+	err := target.ScanInstanceKeys(t.Context(), "thing", false, func([]string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		if target.ScanInstanceKeys(ctx, "thing", func([]string) error { return nil }) == nil ||
+		if target.ScanInstanceKeys(ctx, "thing", false, func([]string) error { return nil }) == nil ||
 			target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) == nil {
 			t.Error("a second scan has taken the last connection")
 		}

@@ -71,8 +71,13 @@ JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
 // Keys calls fn with the keys of all rows and rejected changes, in batches. An instance that has both
 // is passed twice.
 func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error {
+	return s.keysWhere(ctx, []string{"true"}, fn)
+}
+
+// keysWhere is like Keys, but reads the rows that match each SQL condition in turn.
+func (s *Snapshot) keysWhere(ctx context.Context, conditions []string, fn func(keys []string) error) error {
 	var failure error
-	err := s.table.scanKeys(ctx, s.tx, func(keys []string) error {
+	err := s.table.scanKeys(ctx, s.tx, conditions, func(keys []string) error {
 		failure = fn(keys)
 		return failure
 	})
@@ -166,15 +171,33 @@ func (s *Snapshot) Load(
 const selectRejectedKeys = `SELECT key FROM ` + rejectedTable + ` WHERE concern = $1`
 
 // scanKeys implements Snapshot.Keys in the given transaction.
-func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, fn func(keys []string) error) error {
+func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, conditions []string, fn func(keys []string) error) error {
 	var columns []string
 	for _, c := range t.mapping.KeyColumns() {
 		columns = append(columns, "("+readAs(c, quote(c.Name))+")::text")
 	}
 	query := fmt.Sprintf("SELECT ARRAY[%s] FROM %s", strings.Join(columns, ", "), nameOf(t.mapping))
-	if t.mapping.InsertOnly {
-		query = "SELECT NULL::text[] WHERE false"
+	if t.mapping.InsertOnly { // its rows have no keys
+		conditions = nil
 	}
+	for _, condition := range conditions {
+		if err := fetchKeys(ctx, tx, query+" WHERE "+condition, fn); err != nil {
+			return err
+		}
+	}
+	rows, err := tx.Query(ctx, selectRejectedKeys, t.mapping.Concern)
+	if err != nil {
+		return err
+	}
+	keys, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil || len(keys) == 0 {
+		return err
+	}
+	return fn(keys)
+}
+
+// fetchKeys calls fn with the result of a query for the parts of keys, in batches.
+func fetchKeys(ctx context.Context, tx pgx.Tx, query string, fn func(keys []string) error) error {
 	if _, err := tx.Exec(ctx, "DECLARE rkcy_keys NO SCROLL CURSOR FOR "+query); err != nil {
 		return err
 	}
@@ -198,16 +221,6 @@ func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, fn func(keys []string) 
 			return err
 		}
 	}
-	if _, err := tx.Exec(ctx, "CLOSE rkcy_keys"); err != nil {
-		return err
-	}
-	rows, err := tx.Query(ctx, selectRejectedKeys, t.mapping.Concern)
-	if err != nil {
-		return err
-	}
-	keys, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	if err != nil || len(keys) == 0 {
-		return err
-	}
-	return fn(keys)
+	_, err := tx.Exec(ctx, "CLOSE rkcy_keys")
+	return err
 }
