@@ -98,7 +98,10 @@ type Config struct {
 	Budgets Budgets
 	// Observer, if not nil, is notified around each execution of a transaction step.
 	Observer Observer
-	Logger   *slog.Logger
+	// OnMiss, if not nil, is called when a visit begins to wait for the database, and must not retain the visit. Its
+	// result is called when the last of those loads ends, with that load's Concern, or "" for idempotency records.
+	OnMiss func(*rkcyv1.Visit) (loaded func(concern string, failed bool))
+	Logger *slog.Logger
 
 	// Only tests set the remaining fields.
 

@@ -150,7 +150,7 @@ func (e *Engine) endLoad(load *Load) {
 			if f.entry != nil {
 				e.executor.scheduleWake(f.part, f.entry)
 			}
-			e.executor.loads.afterFetch(f)
+			e.executor.loads.afterFetch(f, load)
 		}
 	}
 }

@@ -36,6 +36,8 @@ type loadWaiter struct {
 	retained []instanceRef
 	// pending is the number of fetches that the visit still waits for.
 	pending int
+	// loaded is the result of Config.OnMiss, or nil.
+	loaded func(concern string, failed bool)
 	// removed is set once the visit has resumed, expired or been cancelled.
 	removed bool
 }
@@ -178,6 +180,9 @@ func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, need
 		part: p, visit: v, sequence: p.nextSequence(), origin: lw.out.origin.Suspended(), retained: needed,
 		pending: len(fetches),
 	}
+	if onMiss := lw.env.cfg.OnMiss; onMiss != nil {
+		w.loaded = onMiss(v)
+	}
 	// Include the sequence number in the key, because duplicates of a request may wait for the same lookup.
 	visitKey := statelog.VisitKey(statelog.KindLoadWaiter, txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetVisit())
 	w.stateKey = string(binary.AppendUvarint([]byte(visitKey), w.sequence))
@@ -201,8 +206,8 @@ func (lw *loadWaiters) restore(p *partition, stateKey string, s *rkcyv1.Suspende
 	lw.ready = append(lw.ready, w)
 }
 
-// afterFetch schedules the timers and load waiters that have waited for a fetch.
-func (lw *loadWaiters) afterFetch(f *fetch) {
+// afterFetch schedules the timers and load waiters that have waited for a fetch of a load.
+func (lw *loadWaiters) afterFetch(f *fetch, load *Load) {
 	p := f.part
 	p.loads.timers -= len(f.timers)
 	for _, t := range f.timers {
@@ -215,6 +220,9 @@ func (lw *loadWaiters) afterFetch(f *fetch) {
 		w.pending--
 		if w.pending == 0 || (w.pending > 0 && failed) { // a negative count means that it has been scheduled
 			lw.scheduleResume(w)
+			if w.loaded != nil { // also if the visit has expired, or the slowest loads would go unmeasured
+				w.loaded(load.concern, failed || load.lookup.Err != nil)
+			}
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 
+	"go.opentelemetry.io/otel/trace"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -254,7 +256,9 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
 	defer cancel()
 	slices.Sort(keys)
+	loaded := p.telemetry.miss(trace.SpanContextFromContext(ctx))
 	rows := p.load(ctx, concern, slices.Compact(keys), nil)
+	loaded(concern, rows.Err != nil || len(rows.KeyErrs) > 0)
 	for _, m := range misses {
 		p.readMisses.Add(1)
 		if err := rows.ErrOf(m.key); err != nil {

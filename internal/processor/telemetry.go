@@ -26,7 +26,7 @@ type processorTelemetry struct {
 	tracer                                 trace.Tracer // nil if tracing is off
 	group                                  string
 	total, queue, execution, commit, kafka metric.Float64Histogram
-	calls, runs                            metric.Float64Histogram
+	calls, runs, misses                    metric.Float64Histogram
 	commands                               map[seam.Command]*commandTelemetry
 	// functions holds the labels of each function, by name.
 	functions    map[string][]metric.RecordOption
@@ -51,7 +51,8 @@ func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*proc
 		execution: i.Histogram("rkcy.step.execution.duration"), commit: i.Histogram("rkcy.step.commit.duration"),
 		kafka: i.Histogram("rkcy.commit.duration"), calls: i.Histogram("rkcy.call.duration"),
 		runs: i.Histogram("rkcy.function.duration"), functions: map[string][]metric.RecordOption{},
-		done: recordOption(attribute.String(telemetry.LabelOutcome, telemetry.OutcomeDone)),
+		misses: i.Histogram("rkcy.cache.miss.duration"),
+		done:   recordOption(attribute.String(telemetry.LabelOutcome, telemetry.OutcomeDone)),
 		failed: recordOption(
 			attribute.String(telemetry.LabelOutcome, telemetry.OutcomeFailed)),
 	}

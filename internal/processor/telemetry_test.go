@@ -233,6 +233,52 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 	}
 }
 
+func TestCacheMissHasSpanAndDuration(t *testing.T) {
+	r, db := newRig(t, 1), newMemoryDatabase()
+	db.insert(t, "called", "read")
+	spans, reader := tracetest.NewInMemoryExporter(), sdkmetric.NewManualReader()
+	provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans))
+	p, stop := r.startWith(func(c *Config) {
+		c.Loader, c.TracerProvider, c.MeterProvider = db, provider, sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))
+	})
+	ctx, request := provider.Tracer("test").Start(t.Context(), "request")
+	for range 2 { // only the first call misses
+		if _, err := txn.Do(ctx, r.client, listStep("Append", "called")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	db.down.Store(true)
+	if found, err := p.Read(ctx, Read{Concern: "list", Keys: []string{"read"}}); err != nil || found[0].Err == nil {
+		t.Fatalf("a read without the database: %v, %v", found, err)
+	}
+	stop()
+	var statuses []codes.Code
+	for _, s := range spans.GetSpans() {
+		if s.Name == "load" && s.Parent.SpanID() == request.SpanContext().SpanID() &&
+			slices.Contains(s.Attributes, attribute.String("rkcy.concern", "list")) {
+			statuses = append(statuses, s.Status.Code)
+		}
+	}
+	if want := []codes.Code{codes.Unset, codes.Error}; !slices.Equal(statuses, want) {
+		t.Errorf("the request's load spans have the statuses %v, want %v", statuses, want)
+	}
+	var got metricdata.ResourceMetrics
+	if err := reader.Collect(t.Context(), &got); err != nil {
+		t.Fatal(err)
+	}
+	counts := map[string]uint64{}
+	for _, m := range got.ScopeMetrics[0].Metrics {
+		for _, point := range m.Data.(metricdata.Histogram[float64]).DataPoints {
+			if m.Name == "rkcy.cache.miss.duration" {
+				counts[point.Attributes.Encoded(attribute.DefaultEncoder())] = point.Count
+			}
+		}
+	}
+	if counts["concern=list,outcome=done"] != 1 || counts["concern=list,outcome=failed"] != 1 {
+		t.Errorf("measured misses: %v, want one of each outcome", counts)
+	}
+}
+
 func (r *rig) startWith(change func(*Config)) (*Processor, func()) {
 	r.t.Helper()
 	cfg := r.config(0)

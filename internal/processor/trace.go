@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // tracedStep holds the span attributes of one execution of a command, or of one run of a function.
@@ -173,5 +174,42 @@ func (t *processorTelemetry) call(ctx context.Context, c *saga.Call) (context.Co
 		span.End()
 		t.calls.Record(ctx, time.Since(began).Seconds(), metric.WithAttributes(attribute.String(telemetry.LabelConcern, of.concern),
 			attribute.String(telemetry.LabelCommand, of.command), attribute.String(telemetry.LabelCode, code)))
+	}
+}
+
+// onMiss returns the value of engine.Config.OnMiss.
+func (t *processorTelemetry) onMiss() func(*rkcyv1.Visit) func(concern string, failed bool) {
+	if t == nil {
+		return nil
+	}
+	return func(v *rkcyv1.Visit) func(string, bool) {
+		h := v.GetTxn().GetHeaders()
+		return t.miss(txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]))
+	}
+}
+
+// miss starts to measure a request's wait for the database, and returns a function to call when it ends. It adds a
+// span only to a trace that is sampled.
+func (t *processorTelemetry) miss(request trace.SpanContext) func(concern string, failed bool) {
+	if t == nil {
+		return func(string, bool) {}
+	}
+	began := time.Now()
+	return func(concern string, failed bool) {
+		ctx, outcome := context.Background(), telemetry.OutcomeDone
+		if failed {
+			outcome = telemetry.OutcomeFailed
+		}
+		if t.tracer != nil && request.IsSampled() {
+			var span trace.Span
+			ctx, span = t.tracer.Start(trace.ContextWithSpanContext(ctx, request), "load", trace.WithTimestamp(began),
+				trace.WithAttributes(attribute.String("rkcy.concern", concern)))
+			if failed {
+				span.SetStatus(codes.Error, "the load has failed; the processor's log has the cause")
+			}
+			span.End()
+		}
+		t.misses.Record(ctx, time.Since(began).Seconds(), metric.WithAttributes(
+			attribute.String(telemetry.LabelConcern, concern), attribute.String(telemetry.LabelOutcome, outcome)))
 	}
 }

@@ -142,7 +142,7 @@ func (w *worker) newEngine() *engine.Engine {
 		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, MinShares: minShares,
 		IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes, Watchdog: &w.watchdog, Observer: w.recorder.observer(),
-		Logger: w.cfg.Logger,
+		OnMiss: w.p.telemetry.onMiss(), Logger: w.cfg.Logger,
 	})
 }
 

@@ -181,6 +181,9 @@ func Catalogue() []Metric {
 		{"rkcy.cache.hits", counter, "{instance}", processor, nil, "Instances that a transaction or a direct read used without a load."},
 		{"rkcy.cache.misses", counter, "{instance}", processor, nil, "Instances that were not in the cache, " +
 			"and were requested from the primary target. Transactions that wait for the same instance count as one miss."},
+		{"rkcy.cache.miss.duration", histogram, "s", processor, labels(LabelConcern, LabelOutcome),
+			"Time that a transaction or a direct read waited for the primary target, including the queue of loads. " +
+				"The Concern is that of the last load that it waited for, and is empty for an idempotency key."},
 		{"rkcy.cache.loads", counter, "{instance}", processor, nil, "Instances read from the primary target."},
 		{"rkcy.cache.evictions", counter, "{instance}", processor, nil, "Instances evicted from the cache."},
 		{"rkcy.cache.size", gauge, "By", processor, nil, "Size of the cached instances."},

@@ -117,9 +117,12 @@ func TestTelemetry(t *testing.T) {
 		t.Log(names())
 	})
 	families := map[string]*dto.MetricFamily{}
-	// These metrics appear only after an external call, after a caller is rate-limited, or with a job.
-	// This test has none of those.
-	others := []string{"rkcy.call.duration", "rkcy.edge.limited", "rkcy.job.instances", "rkcy.job.remaining", "rkcy.job.run.age"}
+	// These metrics appear only after an external call or a cache miss, after a caller is rate-limited, or with a job.
+	// This test needs none of those.
+	others := []string{
+		"rkcy.call.duration", "rkcy.cache.miss.duration", "rkcy.edge.limited",
+		"rkcy.job.instances", "rkcy.job.remaining", "rkcy.job.run.age",
+	}
 	testkit.Until(t, "all metrics", func() bool {
 		families = scrape(t, addr)
 		return !slices.ContainsFunc(telemetry.Catalogue(), func(m telemetry.Metric) bool {
