@@ -288,6 +288,9 @@ func TestPreloadedInstancesAreEvictedFirst(t *testing.T) {
 			t.Errorf("%s is in memory: %v, want %v", key, got, want)
 		}
 	}
+	if !s.Preload(offers[3:]) { // the evictions have made the offer stale
+		t.Error("a stale row hides that the cache is full")
+	}
 }
 
 func TestTableThatIsTooLargeGetsNoFilter(t *testing.T) {

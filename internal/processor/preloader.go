@@ -44,10 +44,12 @@ type preloader struct {
 	rows int
 	// share is the number of bytes that the running scan may still load.
 	share int64
+	// wasted is the size of the rows that the running scan has read in vain, because they were rejected.
+	wasted int64
 }
 
 var (
-	// errNothingOpen ends a scan that has no partition left to fill.
+	// errNothingOpen ends a scan that has no partition left that it can fill.
 	errNothingOpen = errors.New("no partition is left to preload")
 	// errTurnOver ends a scan that has used up its Concern's share of a round.
 	errTurnOver = errors.New("the turn of the Concern is over")
@@ -140,6 +142,7 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 // errTurnOver after about share bytes. The next scan starts over, and passes the cached instances without a load.
 func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	pl.open, pl.rows, pl.share = pl.needed(c), 8, share
+	pl.wasted = 0
 	if len(pl.open) == 0 {
 		return nil
 	}
@@ -160,7 +163,10 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 					return err
 				}
 			}
-			if len(pl.open) == 0 {
+			// Rejected rows fill no cache, so during a purge the scan would read the whole table, however large. A table
+			// that fits in the cache cannot waste this much.
+			hopeless := pl.wasted/preloadAttempts > pl.p.cfg.CacheBytes
+			if len(pl.open) == 0 || hopeless {
 				return errNothingOpen
 			}
 		}
@@ -224,6 +230,7 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 		for _, o := range some {
 			if o.View.Lookup(o.Key, false, nil).Value == nil {
 				rejected = append(rejected, o.Key)
+				pl.wasted += cache.SizeOf(o.Key, o.Instance)
 			} else { // only progress counts, so that the rounds end
 				pl.share -= cache.SizeOf(o.Key, o.Instance)
 			}

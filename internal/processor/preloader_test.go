@@ -129,3 +129,39 @@ func TestPreloadKeepsQueriesShortOnSlowDatabase(t *testing.T) {
 		}
 	})
 }
+
+func TestPreloadGivesUpWhileEveryRowIsRejected(t *testing.T) {
+	keys := numberedKeys("k", 20_000)
+	db := sizedTables{newMemoryDatabase(), map[string][]string{"list": keys}}
+	db.insert(t, keys...)
+	row := db.rows[keys[0]]
+	var warm *engine.WarmCopy
+	queries := 0
+	evictDuringQuery := func() {
+		queries++
+		version := warm.View().Lookup("other", false, nil).Version
+		warm.Preload([]engine.Offer{{View: warm.View(), Key: "other", Version: version, Instance: row}}, 1<<20)
+		warm.DropUnused(1)
+	}
+	cfg := (&rig{t: t, cfg: kafkatest.Config(t), prefix: "rig", partitions: 1}).config(0)
+	cfg.Loader, cfg.Tables = slowLoader{db.memoryDatabase, evictDuringQuery}, db
+	cfg.CacheBytes = 2 * maxPreloadRows * cache.SizeOf(keys[len(keys)-1], row)
+	preloading(&cfg)
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tp := record.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
+	warm = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
+	p.standby.copies[tp] = warm
+	synctest.Test(t, func(t *testing.T) {
+		if err := p.preloader.preload(t.Context(), cfg.Concerns[0], cfg.CacheBytes); err != nil {
+			t.Error(err)
+		}
+	})
+	// The whole table takes more than 100 queries.
+	if queries > 30 || p.standby.status().Instances > 0 || p.preloader.pending() > 0 {
+		t.Errorf("%d queries have loaded %d rows, and left %d partitions; want at most 30, and none of either",
+			queries, p.standby.status().Instances, p.preloader.pending())
+	}
+}
