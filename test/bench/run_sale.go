@@ -180,7 +180,7 @@ func (d *deployment) openSale(ctx context.Context, b burst) error {
 	if err := d.resize(1); err != nil {
 		return err
 	}
-	if err := sale.Open(ctx, d.conns[0]); err != nil {
+	if err := sale.Open(ctx, d.conns[0], sale.Event); err != nil {
 		return err
 	}
 	// Wait until the database has the seats. Otherwise, a restarted process would restore them from the log.

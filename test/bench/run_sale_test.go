@@ -44,7 +44,7 @@ func smallSale(t *testing.T) (*sale.Crowd, *pgx.Conn) {
 	check(err)
 	defer conn.Close()
 
-	check(sale.Open(t.Context(), conn))
+	check(sale.Open(t.Context(), conn, sale.Event))
 	requests, err := sale.Requests(tokens, "buyer", 21, rand.New(rand.NewPCG(1, 0)))
 	check(err)
 	crowd := sale.NewCrowd()

@@ -11,7 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -32,6 +32,9 @@ import (
 // envStadium makes the test binary run as the program of the ticket sale. Its value is the payment provider's URL.
 const envStadium = "RKCY_CHAOS_STADIUM"
 
+// envByEvent, if it is true, makes that program the release that declares the event as its partition key.
+const envByEvent = "RKCY_CHAOS_BY_EVENT"
+
 var buyersPerBurst = flag.Int("buyers", 2000, "number of buyers in each burst of the sale scenario")
 
 // paymentTime is how long the payment provider takes to respond.
@@ -45,7 +48,11 @@ storage: {targets: [{name: main}]}
 // runStadium never returns if this process was started as the program of the ticket sale.
 func runStadium() {
 	if url := os.Getenv(envStadium); url != "" {
-		os.Exit(platform.Main(sale.Application(partner.Client{URL: url})))
+		app := sale.Application(partner.Client{URL: url})
+		if os.Getenv(envByEvent) == "true" {
+			app = sale.PartitionByEvent(app)
+		}
+		os.Exit(platform.Main(app))
 	}
 }
 
@@ -53,7 +60,7 @@ func runStadium() {
 // replaced in a rolling deployment, and then the active one is killed. The processes and the clients have their default
 // settings. Every call must get the application's answer, and the tables and the payments must agree with the answers.
 func ticketSale(t *testing.T) {
-	s := openStadium(t)
+	s := openStadium(t, sale.Event)
 	// Each burst starts as soon as the standby is ready, so its cache may still be cold when it takes over.
 	s.burst("first stop", stopDuringBurst)
 	s.burst("second stop", stopDuringBurst)
@@ -84,11 +91,14 @@ func stopDuringBurst(p *process) {
 type stadium struct {
 	t        *testing.T
 	dsn      string
+	file     string
 	command  func(args ...string) *exec.Cmd
 	keyFile  string
 	tokens   *devtoken.Issuer
 	provider *partner.Fake
 	crowd    *sale.Crowd
+	// byEvent selects the release that command runs; see envByEvent.
+	byEvent bool
 	// clients each choose an edge at random, so there are enough of them to use both.
 	clients [8]*client.Client
 
@@ -97,8 +107,8 @@ type stadium struct {
 	running                 [2]*process
 }
 
-// openStadium starts both processes, and creates the seats.
-func openStadium(t *testing.T) *stadium {
+// openStadium starts both processes, and creates the events and their seats.
+func openStadium(t *testing.T, events ...string) *stadium {
 	t.Helper()
 	dir, kafka, name := t.TempDir(), broker(t), "sale-"+strings.ToLower(rand.Text()[:8])
 	s := &stadium{
@@ -120,20 +130,18 @@ func openStadium(t *testing.T) *stadium {
 	if err != nil {
 		t.Fatal(err)
 	}
-	file := filepath.Join(dir, "platform.yaml")
-	if err := os.WriteFile(file, fmt.Appendf(nil, stadiumFile, name), 0o600); err != nil {
+	s.file = filepath.Join(dir, "platform.yaml")
+	if err := os.WriteFile(s.file, fmt.Appendf(nil, stadiumFile, name), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s.command = func(args ...string) *exec.Cmd {
-		cmd := exec.Command(program, append(args, "-f", file)...)
-		cmd.Env = append(os.Environ(), "RKCY_KAFKA_BOOTSTRAP="+kafka, "RKCY_POSTGRES_DSN="+s.dsn, envStadium+"="+payments.URL)
+		cmd := exec.Command(program, append(args, "-f", s.file)...)
+		cmd.Env = append(os.Environ(), "RKCY_KAFKA_BOOTSTRAP="+kafka, "RKCY_POSTGRES_DSN="+s.dsn, envStadium+"="+payments.URL,
+			fmt.Sprint(envByEvent, "=", s.byEvent))
 		return cmd
 	}
-	for _, args := range [][]string{{"platform", "update"}, {"db", "migrate"}} {
-		if out, err := s.command(args...).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %v\n%s", args, err, out)
-		}
-	}
+	s.run("platform", "update")
+	s.run("db", "migrate")
 	s.launch(0)
 	s.launch(1)
 	for i := range s.clients {
@@ -143,11 +151,19 @@ func openStadium(t *testing.T) *stadium {
 		}
 		t.Cleanup(s.clients[i].Close)
 	}
-	if err := sale.Open(t.Context(), s.clients[0]); err != nil {
+	if err := sale.Open(t.Context(), s.clients[0], events...); err != nil {
 		t.Fatal(err)
 	}
 	s.audit()
 	return s
+}
+
+// run runs a command, which must succeed.
+func (s *stadium) run(args ...string) {
+	s.t.Helper()
+	if out, err := s.command(args...).CombinedOutput(); err != nil {
+		s.t.Fatalf("%v: %v\n%s", args, err, out)
+	}
 }
 
 // launch starts one of the two processes, and waits until it is ready.
@@ -170,22 +186,31 @@ func (s *stadium) launch(i int) {
 	})
 }
 
-var ownsPartitions = regexp.MustCompile(`(?m)^rkcy_partitions_owned\{.*\} [1-9]`)
+// metric returns the sum of the series of process i whose text begins with prefix.
+func (s *stadium) metric(i int, prefix string) (sum float64, err error) {
+	response, err := http.Get("http://" + s.metricsAddrs[i] + "/metrics")
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	for line := range strings.Lines(string(text)) {
+		if fields := strings.Fields(line); strings.HasPrefix(line, prefix) {
+			value, parseErr := strconv.ParseFloat(fields[len(fields)-1], 64)
+			sum, err = sum+value, errors.Join(err, parseErr)
+		}
+	}
+	return sum, err
+}
 
 // active returns the index of the process that owns the partitions.
 func (s *stadium) active() (index int) {
 	s.t.Helper()
 	testkit.Eventually(s.t, "a processor is active", func() error {
-		for i, addr := range s.metricsAddrs {
-			response, err := http.Get("http://" + addr + "/metrics")
-			if err != nil {
-				return err
-			}
-			text, err := io.ReadAll(response.Body)
-			response.Body.Close()
-			if err == nil && ownsPartitions.Match(text) {
+		for i := range s.running {
+			if owned, err := s.metric(i, "rkcy_partitions_owned{"); err != nil || owned > 0 {
 				index = i
-				return nil
+				return err
 			}
 		}
 		return errors.New("neither process owns a partition")

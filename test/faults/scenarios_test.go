@@ -17,6 +17,7 @@ func scenarios() []scenario {
 		{"shop", shop},
 		{"shop-webhook", shopWebhook},
 		{"sale", ticketSale},
+		{"growth", growth},
 		{"sagas", sagas},
 		{"late-append", lateAppend},
 		{"unguarded", unguarded},

@@ -20,7 +20,7 @@ import (
 	stadiumv1 "github.com/rocketcycle/rocketcycle/test/sale/proto/stadium/v1"
 )
 
-// Event is the key of the event that is on sale.
+// Event is the key of the event for which Requests asks.
 const Event = "concert"
 
 // Seats is the capacity of the stadium.
@@ -28,16 +28,19 @@ const Seats = sections * rowsPerSection * seatsPerRow
 
 const sections, rowsPerSection, seatsPerRow = 50, 25, 40
 
-// Open creates the event and its seats. Its holds outlast any run.
-func Open(ctx context.Context, conn grpc.ClientConnInterface) error {
+// Open creates the events, and divides the stadium's seats among them. Their holds outlast any run.
+func Open(ctx context.Context, conn grpc.ClientConnInterface, events ...string) error {
 	stadium := stadiumv1.NewStadiumServiceClient(conn)
-	event := &stadiumv1.Event{Id: Event, Title: "Concert", HoldSeconds: int32(2 * time.Hour / time.Second)}
-	if _, err := stadium.CreateEvent(ctx, event); err != nil {
-		return fmt.Errorf("create the event: %w", err)
+	for _, id := range events {
+		event := &stadiumv1.Event{Id: id, Title: "Concert", HoldSeconds: int32(2 * time.Hour / time.Second)}
+		if _, err := stadium.CreateEvent(ctx, event); err != nil {
+			return fmt.Errorf("create the event %s: %w", id, err)
+		}
 	}
 	for i := range int32(sections) {
+		event := events[int(i)%len(events)]
 		section := &stadiumv1.Section{
-			Id: txn.JoinKey(Event, fmt.Sprintf("s%02d", i)), EventId: Event, Name: fmt.Sprint("Section ", 100+i), Rank: i,
+			Id: txn.JoinKey(event, fmt.Sprintf("s%02d", i)), EventId: event, Name: fmt.Sprint("Section ", 100+i), Rank: i,
 			Price: int64(20_000 - 300*i),
 		}
 		_, err := stadium.AddSection(ctx, &stadiumv1.AddSectionRequest{Section: section, Rows: rowsPerSection, Width: seatsPerRow})
@@ -50,6 +53,9 @@ func Open(ctx context.Context, conn grpc.ClientConnInterface) error {
 
 // Request is a buyer's request for seats.
 type Request struct {
+	// Event is the key of the event.
+	Event string
+
 	buyer, token string
 	count        int32
 }
@@ -74,7 +80,7 @@ func Requests(tokens *devtoken.Issuer, prefix string, buyers int, rnd *rand.Rand
 			tries = 3
 		}
 		for range tries {
-			requests = append(requests, Request{buyer, token, 1 + rnd.Int32N(MaxTickets)})
+			requests = append(requests, Request{Event, buyer, token, 1 + rnd.Int32N(MaxTickets)})
 		}
 	}
 	return requests, nil
@@ -117,7 +123,7 @@ func NewCrowd() *Crowd { return &Crowd{receipts: map[string]*stadiumv1.Order{}} 
 
 // Hold sends a request. It returns the order, or nil if the buyer got none.
 func (c *Crowd) Hold(ctx context.Context, conn grpc.ClientConnInterface, r Request) *stadiumv1.Order {
-	in := &stadiumv1.SeatsRequest{EventId: Event, Count: r.count}
+	in := &stadiumv1.SeatsRequest{EventId: r.Event, Count: r.count}
 	order, err := stadiumv1.NewStadiumServiceClient(conn).Hold(r.context(ctx), in)
 	c.record("Hold", r, order, err)
 	return order
