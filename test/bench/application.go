@@ -117,18 +117,15 @@ func (c nodeConfig) application() node.Application {
 	}
 }
 
-// defaultPartitions is the partition count of the recorded runs. The platform's default could not use a second worker.
-const defaultPartitions = 4
-
 func (c nodeConfig) platform() platformfile.Config {
 	app := c.application()
 	var concerns []*platformv1.Concern
 	for _, d := range app.Concerns {
 		concerns = append(concerns, &platformv1.Concern{
-			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), defaultPartitions)), Preload: c.Preload,
+			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)), Preload: c.Preload,
 		})
 	}
-	edge := &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"), ResponsePartitions: new(int32(defaultPartitions))}
+	edge := &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")}
 	if c.JWKS != "" {
 		edge.Auth = &platformv1.Auth{
 			Issuers: []*platformv1.Issuer{

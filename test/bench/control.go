@@ -59,6 +59,9 @@ type usage struct {
 	BusySeconds float64 `json:"busy_seconds"`
 	// Processor is set only for nodes.
 	Processor processor.Status `json:"processor"`
+
+	// activeCPU is set in the sum of a deployment. It is the part of CPU that the active processors have used.
+	activeCPU time.Duration
 }
 
 // childHooks implements the operations that only nodes support.

@@ -51,7 +51,7 @@ func (r deployer) run(ctx context.Context) (err error) {
 		{wlOverload, r.overload}, {wlIdle, r.idle}, {wlScale, r.scale}, {wlScaleOut, r.scaleOut}, {wlColocation, r.colocation},
 		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlExchange, r.exchange}, {wlReplicated, r.replicated},
 		{wlSale, r.sale}, {wlDelayedSale, r.delayedSale}, {wlDelayedTrades, r.delayedTrades},
-		{wlRules, r.rules}, {wlBytes, r.bytes}, {wlMemory, r.memory},
+		{wlRules, r.rules}, {wlBytes, r.bytes}, {wlBacklog, r.backlog}, {wlMemory, r.memory},
 		{wlHold, r.hold}, // last, because PostgreSQL's work on its large tables would slow down the baselines
 	} {
 		if r.o.has(w.name) {
@@ -91,7 +91,7 @@ func (r deployer) deploy(ctx context.Context, environment string, data dataset, 
 		return nil, err
 	}
 	cfg := nodeConfig{
-		App: data.app, Bootstrap: r.at.bootstrap, DSN: dsn, Environment: environment, Partitions: r.o.Partitions,
+		App: data.app, Bootstrap: r.at.bootstrap, DSN: dsn, Environment: environment, Partitions: r.o.partitionsFor(1),
 		CacheBytes: r.o.CacheBytes, Roles: node.AllRoles(), Settings: r.o.Kafka,
 	}
 	if edit != nil {
@@ -118,6 +118,11 @@ func (r deployer) deploy(ctx context.Context, environment string, data dataset, 
 		return nil, err
 	}
 	return d, nil
+}
+
+// deployShared is like deploy, for a platform whose partitions several processors can share.
+func (r deployer) deployShared(ctx context.Context, environment string, data dataset) (*deployment, error) {
+	return r.deploy(ctx, environment+"-shared", data, func(c *nodeConfig) { c.Partitions = r.o.partitionsFor(2) })
 }
 
 // deployOne starts a platform with one node, which has the rows of a dataset in memory.
@@ -263,6 +268,9 @@ func (d *deployment) usage() (sum usage, err error) {
 		sum.AllocObjects += u.AllocObjects
 		sum.RSSBytes += u.RSSBytes
 		sum.CPU += u.CPU
+		if u.Processor.Partitions > 0 {
+			sum.activeCPU += u.CPU
+		}
 		sum.GCSeconds += u.GCSeconds
 		sum.BusySeconds += u.BusySeconds
 		p := &sum.Processor

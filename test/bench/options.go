@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -10,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // options configures a run. It is stored with the result.
@@ -79,6 +82,7 @@ const (
 	wlExchange   = "exchange"
 	wlReplicated = "replicated"
 	wlBytes      = "bytes"
+	wlBacklog    = "backlog"
 	wlMemory     = "memory"
 	wlRules      = "rules"
 	wlSale       = "sale"
@@ -127,7 +131,7 @@ func defaultWorkloads() []string {
 	return []string{
 		wlHold, wlService, wlCeiling, wlPublished, wlLatency, wlOverload, wlIdle, wlScale, wlScaleOut, wlColocation,
 		wlFailover, wlMisses, wlTPCC, wlExchange, wlReplicated, wlSale, wlDelayedSale, wlDelayedTrades,
-		wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
+		wlBacklog, wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
 	}
 }
 
@@ -162,14 +166,15 @@ func parseOptions(args []string) (options, error) {
 	f.IntVar(&o.Rounds, "rounds", 0, "how many times the two sides of a ratio are measured in turn (default 3, or 1 with -quick)")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.IntVar(&o.Characters, "characters", 1000, "number of game characters to create")
-	f.IntVar(&o.Partitions, "partitions", defaultPartitions, "number of partitions per topic")
+	f.IntVar(&o.Partitions, "partitions", 0,
+		"number of partitions per Concern (default 1, as in the platform, or 4 where several workers are measured)")
 	f.IntVar(&o.Workers, "workers", 1, "number of workers in each processor")
 	f.BoolVar(&o.LogOnly, "log-only", false, "submit transactions through Kafka instead of sending them directly to the processor")
 	f.IntVar(&o.Conns, "pgx-connections", 32,
 		"maximum number of database connections for the baseline measurements, which use PostgreSQL directly through pgx")
 	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "size of the processor's cache in bytes")
 	f.IntVar(&o.Changes, "changes", 0, "total number of changes that the \"storage\" workload writes to the database; "+
-		"each instance gets two (default 400000, or 60000 with -quick)")
+		"each instance gets two. \"backlog\" makes a quarter as many trades (default 400000, or 60000 with -quick)")
 	f.IntVar(&o.Takeover, "takeover", 0,
 		"number of instances in the \"failover\" and \"takeover\" workloads (default 1000000, or 100000 with -quick)")
 	f.IntVar(&o.KeyedRequests, "keyed-requests", 0,
@@ -293,17 +298,13 @@ func parseOptions(args []string) (options, error) {
 			o.Kafka[name] = value
 		}
 	}
-	if o.Characters < hotCharacters || o.Partitions < 1 || o.Workers < 1 || o.Conns < 1 || o.Changes < 2 || o.Takeover < 1 {
+	if o.Characters < hotCharacters || o.Partitions < 0 || o.Workers < 1 || o.Conns < 1 || o.Changes < 2 || o.Takeover < 1 {
 		faults = append(faults, fmt.Errorf("-characters must be at least %d, -changes at least 2, "+
-			"and -partitions, -workers, -pgx-connections and -takeover at least 1", hotCharacters))
+			"-partitions at least 0, and -workers, -pgx-connections and -takeover at least 1", hotCharacters))
 	}
-	singleProcessor := []string{wlService, wlCeiling, wlTPCC, wlExchange, wlReplicated, wlBytes, wlDelayedTrades}
-	if o.Partitions == 1 && slices.ContainsFunc(o.Workloads, func(w string) bool { return !slices.Contains(singleProcessor, w) }) {
-		faults = append(faults, fmt.Errorf("-partitions 1 supports only the workloads %s", strings.Join(singleProcessor, ", ")))
-	}
-	if o.Workers > o.Partitions {
+	if o.Workers > o.partitionsFor(o.Workers) {
 		faults = append(faults, fmt.Errorf("-workers %d exceeds -partitions %d; each worker needs at least one partition",
-			o.Workers, o.Partitions))
+			o.Workers, o.partitionsFor(o.Workers)))
 	}
 	for _, dir := range []string{o.paths.cpuProfile, o.paths.memProfile, o.paths.out} {
 		if dir != "" {
@@ -321,3 +322,14 @@ func choose[T any](cond bool, yes, no T) T {
 }
 
 func (o options) has(workload string) bool { return slices.Contains(o.Workloads, workload) }
+
+// sharedPartitions is the default number of partitions of a platform that has several workers.
+const sharedPartitions = 4
+
+// partitionsFor returns the number of partitions of a platform with the given number of workers.
+func (o options) partitionsFor(workers int) int {
+	if workers == 1 {
+		return cmp.Or(o.Partitions, int(platformv1.Default_Concern_Partitions))
+	}
+	return max(cmp.Or(o.Partitions, sharedPartitions), 2)
+}

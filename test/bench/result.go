@@ -116,6 +116,8 @@ type nodeCell struct {
 	// long the worker then took to catch up.
 	StorageLag   int64   `json:"storage_lag"`
 	DrainSeconds float64 `json:"drain_seconds"`
+	// ActiveCPUPer is CPUPer without the standbys. It is measured only for a deployment.
+	ActiveCPUPer float64 `json:"active_cpu_us_per_op,omitempty"`
 }
 
 // storageCell is the result of the storage workload, which runs a storage worker without a

@@ -326,7 +326,7 @@ func runPart(ctx context.Context, name string, run func(context.Context) error) 
 }
 
 func (r *runner) nodeConfig(ctx context.Context, environment, kind, bootstrap string, roles node.Roles) (nodeConfig, error) {
-	return r.nodeConfigOf(ctx, environment, kind, bootstrap, r.o.Partitions, roles)
+	return r.nodeConfigOf(ctx, environment, kind, bootstrap, r.o.partitionsFor(r.o.Workers), roles)
 }
 
 func (r *runner) nodeConfigOf(
@@ -584,6 +584,7 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 		AllocPer:         per(from.AllocBytes, to.AllocBytes),
 		ObjectsPer:       per(from.AllocObjects, to.AllocObjects),
 		CPUPer:           float64(to.CPU-from.CPU) / float64(time.Microsecond) / ops,
+		ActiveCPUPer:     float64(to.activeCPU-from.activeCPU) / float64(time.Microsecond) / ops,
 		BusyPer:          float64(q.Busy-p.Busy) / float64(time.Microsecond) / ops,
 		RSS:              to.RSSBytes,
 		GCShare:          (to.GCSeconds - from.GCSeconds) / max(to.BusySeconds-from.BusySeconds, 1e-9),

@@ -13,15 +13,20 @@ import (
 	bankv1 "github.com/rocketcycle/rocketcycle/test/bench/proto/bank/v1"
 )
 
-// scale compares one process with three, of which two are standbys, and with two active processors. It changes one
-// running platform in each round, so no idle process takes part in a measurement.
+// scale compares one process with three, of which two are standbys, and with two active processors. The latter run once
+// with the callers of one process, and once with that many each. No idle process takes part in a measurement.
 func (r deployer) scale(ctx context.Context) (err error) {
 	n := r.o.Characters
-	d, err := r.deploy(ctx, wlScale, characters(n), nil)
+	single, err := r.deploy(ctx, wlScale, characters(n), nil)
 	if err != nil {
 		return err
 	}
-	defer d.close(ctx, &err)
+	defer single.close(ctx, &err)
+	shared, err := r.deployShared(ctx, wlScale, characters(n))
+	if err != nil {
+		return err
+	}
+	defer shared.close(ctx, &err)
 	workloads := []comparison{ // the targets apply to two active processors
 		{uniformTrade, scaleInFlight, trade(pair, n), 0.6},
 		{uniformTrade, hotInFlight, trade(pair, n), 0.6},
@@ -30,35 +35,57 @@ func (r deployer) scale(ctx context.Context) (err error) {
 	}
 	setups := []struct {
 		name              string
+		d                 *deployment
 		processes, active int
-	}{{"1 process", 1, 1}, {"3 processes", 3, 1}, {"2 active", 2, 2}}
-	ratios := map[[2]int][]float64{} // by setup and workload
+		// callers multiplies the number of callers of each workload.
+		callers int
+	}{
+		{"1 process", single, 1, 1, 1}, {"3 processes", single, 3, 1, 1},
+		{"2 active", shared, 2, 2, 1}, {"2 active, twice the callers", shared, 2, 2, 2},
+	}
+	cells := map[[2]int][]cell{} // by setup and workload, one for each round
 	for range r.o.Rounds {
-		single := make([]float64, len(workloads))
 		for i, s := range setups {
-			if err := d.arrange(ctx, s.processes, s.active, workloads[0].call); err != nil {
+			if err := choose(s.d == single, shared, single).resize(0); err != nil {
+				return err
+			}
+			if err := s.d.arrange(ctx, s.processes, s.active, workloads[0].call); err != nil {
 				return err
 			}
 			for j, w := range workloads {
-				c, err := d.cell(ctx, w.name+", "+s.name, w.inFlight, w.call)
+				c, err := s.d.cell(ctx, w.name+", "+s.name, s.callers*w.inFlight, w.call)
 				if err != nil {
 					return err
 				}
-				if i == 0 {
-					single[j] = c.Rate
-				}
-				ratios[[2]int{i, j}] = append(ratios[[2]int{i, j}], c.Rate/single[j])
+				cells[[2]int{i, j}] = append(cells[[2]int{i, j}], c)
 			}
 		}
 	}
 	for i := 1; i < len(setups); i++ {
 		for j, w := range workloads {
-			name := fmt.Sprintf("%s, %d in flight, %s: rate / 1 process", w.name, w.inFlight, setups[i].name)
-			r.record(ratio{Name: name, Target: choose(setups[i].active == 1, 0.85, w.target)}, ratios[[2]int{i, j}]...)
+			name := fmt.Sprintf("%s, %d in flight, %s", w.name, w.inFlight, setups[i].name)
+			these, alone := cells[[2]int{i, j}], cells[[2]int{0, j}]
+			hasStandbys := setups[i].processes > setups[i].active
+			r.record(ratio{Name: name + ": rate / 1 process", Target: choose(hasStandbys, 0.85, w.target)},
+				quotients(these, alone, cellRate)...)
+			if hasStandbys { // on a machine of its own, this rather than the standbys' work would limit the rate
+				r.record(ratio{Name: name + ": CPU of the active one / 1 process", Less: true},
+					quotients(these, alone, func(c cell) float64 { return c.Node.ActiveCPUPer })...)
+			}
 		}
 	}
 	return nil
 }
+
+// quotients divides a figure of each round's cell in a by that of the same round in b.
+func quotients(a, b []cell, figure func(cell) float64) (values []float64) {
+	for i := range a {
+		values = append(values, figure(a[i])/figure(b[i]))
+	}
+	return values
+}
+
+func cellRate(c cell) float64 { return c.Rate }
 
 // arrange changes the numbers of processes and of active processors, and warms them up with c.
 func (d *deployment) arrange(ctx context.Context, processes, active int, c call) error {
@@ -84,14 +111,15 @@ const (
 	slowHandler = 200 * time.Microsecond
 )
 
-// pay returns a request for a payment between two wallets. Consecutive realms belong to different workers.
-func pay(hashes int32) call {
+// pay returns a request for a payment between two wallets. With the probability remote, the receiver is in the next
+// realm, which belongs to another worker.
+func pay(remote float64, hashes int32) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		from, to := pair(rnd, walletsPerRealm)
 		//nolint:gosec // the values are small
 		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1, Hashes: hashes}
 		in.ToRealm = in.GetRealm()
-		if rnd.Float64() < remoteShare {
+		if rnd.Float64() < remote {
 			in.ToRealm = (in.GetRealm() + 1) % realms
 		}
 		_, err := bankv1.NewBankClient(conn).Pay(ctx, in)
@@ -119,12 +147,12 @@ func (r deployer) scaleOut(ctx context.Context) (err error) {
 	defer d.close(ctx, &err)
 	var single float64
 	for _, active := range []int{1, 2, 4, 8} {
-		if err := d.arrange(ctx, active, active, pay(0)); err != nil {
+		if err := d.arrange(ctx, active, active, pay(remoteShare, 0)); err != nil {
 			return err
 		}
 		var rates []float64
 		for range r.o.Rounds {
-			c, err := d.cell(ctx, fmt.Sprintf("pay, blocking handler, %d active", active), active*hotInFlight, pay(0))
+			c, err := d.cell(ctx, fmt.Sprintf("pay, blocking handler, %d active", active), active*hotInFlight, pay(remoteShare, 0))
 			if err != nil {
 				return err
 			}
@@ -142,35 +170,63 @@ func (r deployer) scaleOut(ctx context.Context) (err error) {
 
 // colocation compares one process with two active processors, for a Concern with a partition key.
 func (r deployer) colocation(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlColocation, wallets(), nil)
+	single, err := r.deploy(ctx, wlColocation, wallets(), nil)
 	if err != nil {
 		return err
 	}
-	defer d.close(ctx, &err)
-	cheap, expensive := pay(0), pay(hashesIn(slowHandler))
-	var cpu, rate []float64
+	defer single.close(ctx, &err)
+	shared, err := r.deployShared(ctx, wlColocation, wallets())
+	if err != nil {
+		return err
+	}
+	defer shared.close(ctx, &err)
+	local, remote, slow := pay(0, 0), pay(remoteShare, 0), pay(remoteShare, hashesIn(slowHandler))
+	type measurement struct {
+		name     string
+		inFlight int
+		call     call
+	}
+	setups := []struct {
+		d            *deployment
+		active       int
+		measurements []measurement
+	}{
+		// No payment is remote for one process, so one measurement serves for both shares.
+		{single, 1, []measurement{{"1 process", scaleInFlight, remote}, {"slow handler, 1 process", scaleInFlight, slow}}},
+		{shared, 2, []measurement{
+			{"none remote, 2 active, twice the callers", 2 * scaleInFlight, local},
+			{"10% remote, 2 active, twice the callers", 2 * scaleInFlight, remote},
+			{"10% remote, 2 active", scaleInFlight, remote},
+			{"slow handler, 2 active", scaleInFlight, slow},
+		}},
+	}
+	cells := map[string][]cell{} // one for each round
 	for range r.o.Rounds {
-		var fast, slow [2]cell
-		for i, name := range []string{"1 process", "2 active"} {
-			if err := d.arrange(ctx, i+1, i+1, cheap); err != nil {
+		for _, s := range setups {
+			if err := s.d.arrange(ctx, s.active, s.active, remote); err != nil {
 				return err
 			}
-			fast[i], err = d.cell(ctx, "pay, "+name, scaleInFlight, cheap)
-			if err != nil {
-				return err
+			for _, m := range s.measurements {
+				c, err := s.d.cell(ctx, "pay, "+m.name, m.inFlight, m.call)
+				if err != nil {
+					return err
+				}
+				cells[m.name] = append(cells[m.name], c)
 			}
-			slow[i], err = d.cell(ctx, "pay, slow handler, "+name, scaleInFlight, expensive)
-			if err != nil {
+			if err := s.d.resize(0); err != nil {
 				return err
 			}
 		}
-		// The callers' CPU time is not the platform's, and would flatter the ratio.
-		cpu = append(cpu, (fast[1].cpu()-fast[1].LoadCPUPer)/(fast[0].cpu()-fast[0].LoadCPUPer))
-		rate = append(rate, slow[1].Rate/slow[0].Rate)
 	}
-	r.record(ratio{Name: "partition key, 10% remote, 2 active: CPU / 1 process", Target: 1.3, Less: true}, cpu...)
+	// The callers' CPU time is not the platform's, and would flatter the ratio.
+	cpu := func(c cell) float64 { return c.cpu() - c.LoadCPUPer }
+	for i, target := range []float64{1.15, 1.5, 1.3} {
+		name := setups[1].measurements[i].name
+		r.record(ratio{Name: "partition key, " + name + ": CPU / 1 process", Target: target, Less: true},
+			quotients(cells[name], cells["1 process"], cpu)...)
+	}
 	r.record(ratio{
 		Name: fmt.Sprintf("partition key, 10%% remote, handler of %v, 2 active: rate / 1 process", slowHandler), Target: 1.5,
-	}, rate...)
+	}, quotients(cells["slow handler, 2 active"], cells["slow handler, 1 process"], cellRate)...)
 	return nil
 }

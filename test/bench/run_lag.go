@@ -42,7 +42,7 @@ func (l lagCell) String() string {
 
 // lags measures the lag of the database during trades, with one processor and with several.
 func (r *runner) lags(ctx context.Context, kind, bootstrap string) error {
-	cfg, err := r.nodeConfig(ctx, "lag", kind, bootstrap, node.Roles{Processor: true, Storage: true})
+	cfg, err := r.nodeConfigOf(ctx, "lag", kind, bootstrap, r.o.partitionsFor(lagProcessors), node.Roles{Processor: true, Storage: true})
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 
 // processes measures trades between characters owned by different processes.
 func (r *runner) processes(ctx context.Context, kind, bootstrap string) error {
-	cfg, err := r.nodeConfig(ctx, "processes", kind, bootstrap, node.Roles{Processor: true, Storage: true})
+	cfg, err := r.nodeConfigOf(ctx, "processes", kind, bootstrap, r.o.partitionsFor(2), node.Roles{Processor: true, Storage: true})
 	if err != nil {
 		return err
 	}

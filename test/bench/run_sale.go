@@ -27,6 +27,8 @@ type burst struct {
 	baseline, skipLocked bool
 	// restart, if set, changes the configuration with which the platform restarts after the seats have been created.
 	restart func(*nodeConfig)
+	// shared gives the Concerns enough partitions for two active processors.
+	shared bool
 	// cold starts the burst as soon as the restarted process is ready, without waiting for its cache.
 	cold bool
 	// byEvent makes the event the partition key.
@@ -46,10 +48,10 @@ func bursts() []burst {
 		{name: "warm"},
 		{name: "restart", restart: func(*nodeConfig) {}, cold: true},
 		{name: "no-preload", restart: func(c *nodeConfig) { c.Preload = new(false) }, cold: true},
-		{name: "two-110", restart: twoActive, callers: fewCallers},
-		{name: "two", restart: twoActive},
-		{name: "keyed-110", restart: twoActive, byEvent: true, callers: fewCallers},
-		{name: "keyed", restart: twoActive, byEvent: true},
+		{name: "two-110", restart: twoActive, shared: true, callers: fewCallers},
+		{name: "two", restart: twoActive, shared: true},
+		{name: "keyed-110", restart: twoActive, shared: true, byEvent: true, callers: fewCallers},
+		{name: "keyed", restart: twoActive, shared: true, byEvent: true},
 		{name: "log", restart: func(c *nodeConfig) { c.Routing = "log" }},
 	}
 }
@@ -163,7 +165,10 @@ func (r deployer) runBurst(ctx context.Context, environment string, b burst) (_ 
 func (r deployer) deployStadium(ctx context.Context, environment, keyFile string, b burst) (*deployment, error) {
 	data := dataset{app: choose(b.byEvent, appSaleByEvent, appSale)}
 	if !b.baseline {
-		return r.deploy(ctx, environment, data, func(c *nodeConfig) { c.TokenKey = keyFile })
+		return r.deploy(ctx, environment, data, func(c *nodeConfig) {
+			c.TokenKey = keyFile
+			c.Partitions = r.o.partitionsFor(choose(b.shared, 2, 1))
+		})
 	}
 	dsn, err := r.database(ctx, environment+"-"+r.at.kind)
 	if err != nil {

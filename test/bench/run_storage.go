@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
+	"syscall"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -129,4 +131,41 @@ func (r *runner) storage(ctx context.Context, kind, bootstrap string) (err error
 	r.result.Storage = append(r.result.Storage, s)
 	_, _ = fmt.Fprintf(os.Stderr, "%-10s storage worker alone  %8.0f rows/s\n", kind, s.RowRate)
 	return nil
+}
+
+// backlog measures the storage worker alone on what real trades have left in the log: two changes each, and their outcome
+// and idempotency records. Every character trades once, so that no changes can be combined.
+func (r deployer) backlog(ctx context.Context) (err error) {
+	trades := max(r.o.Changes/4, 1)
+	d, err := r.deployOne(ctx, wlBacklog, characters(2*trades))
+	if err != nil {
+		return err
+	}
+	defer d.close(ctx, &err)
+	d.cfg.Roles = node.Roles{Edge: true, Processor: true}
+	if err := errors.Join(d.resize(0), d.resize(1)); err != nil {
+		return err
+	}
+	if err := d.preloaded(ctx, 2*trades); err != nil {
+		return err
+	}
+	err = all(ctx, trades, scaleInFlight, func(ctx context.Context, i int) error {
+		next := func(*rand.Rand, int) (a, b int) { return 2 * i, 2*i + 1 }
+		return d.operation(trade(next, 2*trades))(ctx, i, r.rnd(uint64(i))) //nolint:gosec // the value is never negative
+	})
+	if err != nil {
+		return err
+	}
+	syscall.Sync() // flush the broker's dirty pages now, or they would delay PostgreSQL's fsync calls
+
+	// The idle processor keeps running, because it may still have to report the last cut.
+	var ready storageReady
+	c, err := startChild("storage", storageConfig{Node: d.cfg, Changes: uint64(2 * trades)}, &ready) //nolint:gosec // as above
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.stop()) }()
+	r.record(ratio{Name: "storage worker alone: trades/s from a backlog, all rows distinct", Absolute: true},
+		float64(trades)/ready.Took.Seconds())
+	return d.audit(ctx)
 }
