@@ -124,7 +124,8 @@ func (x *executor) drain() {
 			l.part.touched = true
 			x.out.origin = origin.Origin{}
 			x.out.reserved -= l.reserved
-			if x.out.mustSplit() {
+			// Load waiters that are left for the next batch have no place in a lock queue, so the visit could overtake them.
+			if x.out.mustSplit() || len(x.loads.ready) > 0 {
 				// Unlike a waiter, the visit has no state record, so it cannot stay in memory until the next batch.
 				x.sendThroughLog(l.part, l.part.tp, l.visit)
 				continue

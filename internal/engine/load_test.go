@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -134,6 +136,25 @@ func (s *stepper) needsDatabase(command, key string) bool {
 	s.step(s.request(command, key))
 	s.flush()
 	return len(s.database.loads) > before
+}
+
+// In the headroom of a batch, no waiter resumes, but local visits still run.
+func TestLocalVisitDoesNotOvertakeLoadWaiter(t *testing.T) {
+	s := newStepper(t, 0)
+	s.Step(Input{Now: stepTime, Records: []record.Record{s.request("Append", "a")}})
+	load := s.startLoad(s.database.Load("alpha", []string{"a"}).Instances)
+	s.out.bytes = s.env.cfg.limits.full() - s.env.cfg.headroom()
+	s.Step(Input{Now: stepTime, Loads: []*Load{load}})
+
+	later := &rkcyv1.ProcessRecord{}
+	if err := proto.Unmarshal(s.request("Append", "a").Value, later); err != nil {
+		t.Fatal(err)
+	}
+	s.executor.forward(s.env.partitions[s.tp], later.GetVisit())
+	s.executor.drain()
+	if stats := s.env.stats; stats.LocalVisits != 1 || stats.Visits > 0 {
+		t.Errorf("%d visits have stayed in memory, and %d have run before the waiter; want 1 and 0", stats.LocalVisits, stats.Visits)
+	}
 }
 
 func TestOldRowIsNotInstalled(t *testing.T) {
