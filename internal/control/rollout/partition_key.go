@@ -22,6 +22,18 @@ func inheritPartitionKeys(cfg platformfile.Config, current *rkcyv1.PlatformConfi
 	return cfg
 }
 
+// checkKeyChange returns an error unless an update may give a published Concern the partition key of want.
+func checkKeyChange(have, want *rkcyv1.ConcernConfig) error {
+	// An older program still runs on an undivided Concern. If it made this update, its key would become permanent, and the
+	// current release could never start again.
+	from, to := topology.PartitionerOf(have), topology.PartitionerOf(want)
+	if topology.IsUndivided(have) && want.GetPartitions() > 1 && from != record.NoPartitionKey && from != to {
+		return fmt.Errorf("the partition key of %s cannot be changed from %v to %v while it gets more partitions; "+
+			"use the release with the published definition, or two updates", have.GetName(), from, to)
+	}
+	return topology.CheckPartitionKey(have, want.GetPartitionKey())
+}
+
 // dividedWithoutKey returns the Concerns that an update divides for the first time, although they have no partition key.
 func dividedWithoutKey(current, wanted *rkcyv1.PlatformConfig) (names []string) {
 	for _, name := range topology.WithoutPartitionKey(wanted) {

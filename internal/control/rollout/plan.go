@@ -218,7 +218,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		} else if text != "" {
 			changes = append(changes, text)
 		}
-		if err := topology.CheckPartitionKey(have, want.GetPartitionKey()); err != nil {
+		if err := checkKeyChange(have, want); err != nil {
 			errs = append(errs, err)
 		}
 		if text := visibilityChange(have, want); text != "" {

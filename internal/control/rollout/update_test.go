@@ -224,6 +224,10 @@ func TestUndividedConcernGainsPartitionKey(t *testing.T) {
 	if err := topology.CheckPartitionKey(guild, 0); err != nil {
 		t.Errorf("the program without the key: %v", err)
 	}
+	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file("partitions: 4, partition_key: 0")))
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "to none while it gets more partitions") {
+		t.Errorf("the program without the key divides the Concern: %v", err)
+	}
 	guild.Generation += 2 // it has had more partitions meanwhile, whose topics may still be read
 	if topology.CheckPartitionKey(guild, 0) == nil {
 		t.Error("the program without the key is accepted after a repartitioning")
