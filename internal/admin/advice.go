@@ -82,7 +82,6 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []*
 	if rate < minAdviceRate {
 		return nil
 	}
-	unkeyed := topology.WithoutPartitionKey(p)
 	update := "and run " + c.command("platform update")
 	single := "use one active processor: set active_processors and processor.workers to 1, " + update
 	crossed := fmt.Sprintf("%.0f%% of the transactions cross workers", 100*crossing/rate)
@@ -109,13 +108,24 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []*
 		own := busiest.GetHottest()[0]
 		return advice(fmt.Sprintf("%s, and most transactions visit %s %q", full, own.GetConcern(), own.GetKey()),
 			"make its handlers cheaper, or split the instance; only one worker can own it")
-	case len(loads) == 1 && len(unkeyed) > 0: // with several workers, the platform file has accepted these
-		return advice(full, "make the handlers cheaper; before you add partitions or workers, give a partition key to "+
-			strings.Join(unkeyed, ", ")+", or their transactions will cross workers and be much slower")
+	case len(loads) == 1 && len(topology.WithoutPartitionKey(p)) > 0: // with several workers, the platform file has accepted these
+		return advice(full, "make the handlers cheaper; before you add partitions or workers, "+c.partitionKeyRemedy(p))
 	default:
 		return advice(full, "if it has a core to itself, "+addWorker(p, s, update)+
 			"; if many transactions then cross workers, go back")
 	}
+}
+
+// partitionKeyRemedy says what the Concerns without a partition key need before they can have several workers.
+func (c *Config) partitionKeyRemedy(p *rkcyv1.PlatformConfig) string {
+	names := topology.WithoutPartitionKey(p)
+	remedy := "give a partition key to " + strings.Join(names, ", ")
+	if slices.ContainsFunc(p.GetConcerns(), func(k *rkcyv1.ConcernConfig) bool {
+		return slices.Contains(names, k.GetName()) && !topology.IsUndivided(k)
+	}) {
+		remedy += " (after a Concern has had several partitions, that takes " + c.command("log recover") + ")"
+	}
+	return remedy + ", or list them in without_partition_key and accept that their transactions will be much slower"
 }
 
 // addWorker returns the remedy that gives the platform more workers. update is the clause that ends a change of the platform file.

@@ -22,12 +22,17 @@ func platformWith(active, partitions int32) *rkcyv1.PlatformConfig {
 }
 
 func TestAdviceAsksForPartitionKeyBeforePartitions(t *testing.T) {
-	p := platformWith(1, 1)
-	p.Concerns[0].PartitionKey = 0
-	busy := &adminv1.Worker{Loads: []*adminv1.WorkerLoad{{TransactionsPerSecond: 1000, Busy: 0.9}}}
-	got := problem.Texts((&Config{}).advise(p, &adminv1.PlatformStatus{Workers: []*adminv1.Worker{busy}}))
-	if len(got) != 1 || !strings.Contains(got[0], "give a partition key to account") || strings.Contains(got[0], "set partitions") {
-		t.Errorf("got %q", got)
+	for partitions, want := range map[int32]string{
+		1: "give a partition key to account, or list them in without_partition_key",
+		4: "give a partition key to account (after a Concern has had several partitions",
+	} {
+		p := platformWith(1, partitions)
+		p.Concerns[0].PartitionKey = 0
+		busy := &adminv1.Worker{Loads: []*adminv1.WorkerLoad{{TransactionsPerSecond: 1000, Busy: 0.9}}}
+		got := problem.Texts((&Config{}).advise(p, &adminv1.PlatformStatus{Workers: []*adminv1.Worker{busy}}))
+		if len(got) != 1 || !strings.Contains(got[0], want) || strings.Contains(got[0], "set partitions") {
+			t.Errorf("%d partitions: got %q", partitions, got)
+		}
 	}
 }
 

@@ -7,8 +7,8 @@ min_insync_replicas: 2
 # The other replicas in process.yaml are standbys.
 active_processors: 1
 
-# Four partitions can keep four workers busy. Each takes three on the brokers;
-# see docs/guide/deployment.md.
+# In your own application, keep the default of one partition until a Concern has a partition key,
+# which it cannot gain afterwards. Each takes three on the brokers; see docs/guide/deployment.md.
 concerns:
   - name: player
     partitions: 4
