@@ -217,6 +217,7 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 
 	// A new log may have other partition keys.
 	app.Concerns[0].PartitionKey = 0
+	w.file.WithoutPartitionKey = append(w.file.WithoutPartitionKey, "realm")
 	w.command(app, "log", "recover", "--yes")
 	p = w.start(app, node.AllRoles())
 	checkRetries()
@@ -228,7 +229,7 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 
 func TestPublishedPartitionKeysAreBinding(t *testing.T) {
 	app := realmApplication()
-	w := newDepot(t, app, realmConcerns(1, 1, 1)...)
+	w := newDepot(t, app, realmConcerns(2, 2, 2)...)
 	for _, c := range []struct {
 		change func(*concern.Definition)
 		want   string
@@ -247,9 +248,9 @@ func TestPublishedPartitionKeysAreBinding(t *testing.T) {
 		w.wantError(err, c.want)
 	}
 
-	w.file.Concerns = realmConcerns(1, 1, 2)
-	w.wantError(w.publish(app), "realm has a partition key and 1 partitions, but guild has 2, and guild_ruler has 2")
-	w.file.Concerns = realmConcerns(1, 1, 1)
+	w.file.Concerns = realmConcerns(2, 2, 3)
+	w.wantError(w.publish(app), "realm has a partition key and 2 partitions, but guild has 3, and guild_ruler has 3")
+	w.file.Concerns = realmConcerns(2, 2, 2)
 
 	// A dropped index keeps its published partition key.
 	app.Concerns[1].Indexes = app.Concerns[1].Indexes[1:]
