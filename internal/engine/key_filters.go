@@ -2,6 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -38,8 +39,8 @@ func newKeyFilters(env *environment) *keyFilters {
 // done so.
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	key := s.GetKey()
-	// A repair is for rows that the platform has not written, so it must find one that the stamp has yet to reveal.
-	if s.GetCommand() == protocol.CommandRepair || !p.instances.IsAbsent(key) {
+	// These commands are for rows that the platform has not written, so they must find one that the stamp has yet to reveal.
+	if s.GetCommand() == protocol.CommandRepair || s.GetCommand() == protocol.CommandReindex || !p.instances.IsAbsent(key) {
 		return false
 	}
 	p.instances.Load(key, p.loads.deleted.Absent(key))
@@ -56,6 +57,17 @@ func (k *keyFilters) update(stamps map[string]string) {
 		delete(k.dueMs, name)
 	}
 	k.stamps = stamps
+}
+
+// DropPreloaded calls cache.Table.DropPreloaded for the partition with the given view, and reports whether the engine has it.
+func (e *Engine) DropPreloaded(view *cache.View) (found bool) {
+	for _, p := range e.env.sorted {
+		if p.instances.View() == view {
+			e.guard(p.instances.DropPreloaded)
+			return true
+		}
+	}
+	return false
 }
 
 // contradict handles a row that the filter of a Concern lacks.

@@ -118,6 +118,9 @@ func (w *WarmCopy) Trim(limit int64) { w.r.p.instances.Trim(limit) }
 // DropUnused is cache.Table.DropUnused.
 func (w *WarmCopy) DropUnused(bytes int64) (freed int64) { return w.r.p.instances.DropUnused(bytes) }
 
+// DropPreloaded is cache.Table.DropPreloaded.
+func (w *WarmCopy) DropPreloaded() { w.r.p.instances.DropPreloaded() }
+
 // Size returns the number of instances, the memory that the copy uses, and the part of it that Trim cannot free.
 func (w *WarmCopy) Size() (instances int, bytes, pinnedBytes int64) {
 	p := w.r.p

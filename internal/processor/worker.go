@@ -218,7 +218,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.member.wg.Go(func() { w.database.pollCallTotals(base) })
 	if w.first {
 		w.member.wg.Go(func() { w.p.standby.run(base, w.member) })
-		w.member.wg.Go(func() { w.p.preloader.run(ctx) })
+		w.member.wg.Go(func() { w.p.preloader.supervise(ctx) })
 	}
 	if err := w.supervise(ctx); err != nil {
 		return fmt.Errorf("processor: %w", err)

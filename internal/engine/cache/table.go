@@ -167,6 +167,15 @@ func (t *Table) DropUnused(bytes int64) (freed int64) {
 	return before - t.bytes
 }
 
+// DropPreloaded evicts all preloaded instances that nothing has used, and invalidates the rows that are being read for the
+// view, because another program may have changed the table.
+func (t *Table) DropPreloaded() {
+	t.DropUnused(math.MaxInt64)
+	t.view.mu.Lock()
+	defer t.view.mu.Unlock()
+	t.view.version++
+}
+
 // Restore applies a copy of a committed change that the database lacks. number is its sequence number.
 func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
 	t.view.mu.Lock()

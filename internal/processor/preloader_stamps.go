@@ -1,0 +1,68 @@
+package processor
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// supervise preloads until ctx ends, and drops the unused rows of each table whose stamp changes. Another program may have
+// changed those rows, and no change in the log would ever correct them.
+func (pl *preloader) supervise(ctx context.Context) {
+	if !slices.ContainsFunc(pl.p.cfg.Concerns, func(c Served) bool { return c.Preload }) {
+		return
+	}
+	var preloading sync.WaitGroup
+	defer preloading.Wait()
+	var last map[string]string
+	// outdated holds the partitions whose rows have yet to be dropped. One that is being taken over stays until it is found.
+	outdated := map[record.TopicPartition]bool{}
+	for started := false; ctx.Err() == nil; _ = supervise.Sleep(ctx, pollInterval) {
+		limited, cancel := context.WithTimeout(ctx, pl.p.cfg.LoadTimeout)
+		stamps, err := pl.p.cfg.Tables.Stamps(limited)
+		cancel()
+		switch {
+		case err != nil: // database.pollStamps logs it
+			stamps = last
+		case !started: // no row may be older than the first stamps
+			started, last = true, stamps
+			preloading.Go(func() { pl.run(ctx) })
+		}
+		for _, c := range pl.p.cfg.Concerns {
+			if name := c.Definition.Name; c.Preload && stamps[name] != last[name] {
+				for _, tp := range record.Partitions(c.Topics.Process, c.Partitions) {
+					outdated[tp] = true
+				}
+			}
+		}
+		last = stamps
+		maps.DeleteFunc(outdated, func(tp record.TopicPartition, _ bool) bool { return pl.drop(tp) })
+	}
+}
+
+// drop drops the preloaded rows of a partition, and reports whether it has found its cache.
+func (pl *preloader) drop(tp record.TopicPartition) (found bool) {
+	if pl.p.standby.dropPreloaded(tp) {
+		return true
+	}
+	if at := pl.p.views.get(tp); at != nil {
+		at.worker.call(func() { found = at.worker.engine.DropPreloaded(at.view) })
+	}
+	return found
+}
+
+// dropPreloaded is like preloader.drop for the standby's copies. It is safe for concurrent use.
+func (s *standby) dropPreloaded(tp record.TopicPartition) (found bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := s.copies[tp]
+	if c != nil {
+		c.DropPreloaded()
+		s.trim()
+	}
+	return c != nil
+}
