@@ -116,12 +116,20 @@ func (l *statusCollector) checkMismatches() {
 		if !slices.Contains(l.cfg.Router.Config().GetStorageTargets(), m.GetTarget()) {
 			continue
 		}
-		cause := fmt.Sprintf("storage target %s: instances of %s that differ from the log: %d", m.GetTarget(), m.GetConcern(), m.GetCount())
+		fault, verify := "differ from the log", l.cfg.command("db verify "+m.GetConcern())
+		remedy := fmt.Sprintf("list them with %s, run %s for each, and verify again",
+			verify, l.cfg.command("instance repair "+m.GetConcern()+" KEY --from SOURCE"))
+		switch {
+		case m.GetIndex() != "":
+			fault, remedy = "disagree with the index "+m.GetIndex(), "run "+l.cfg.command("platform build-index "+m.GetIndex()+" --again")
+		case m.GetParent() != "":
+			fault, remedy = "refer to a missing "+m.GetParent(), "create their parents, or change or delete them, and run "+verify
+		}
+		cause := fmt.Sprintf("storage target %s: instances of %s that %s: %d", m.GetTarget(), m.GetConcern(), fault, m.GetCount())
 		if keys := m.GetKeys(); len(keys) > 0 {
 			cause += fmt.Sprintf(", including %q", keys[:min(len(keys), maxMismatchKeys)])
 		}
-		p := l.report("instances_differ", cause, fmt.Sprintf("list them with %s, run %s for each, and verify again",
-			l.cfg.command("db verify "+m.GetConcern()), l.cfg.command("instance repair "+m.GetConcern()+" KEY --from SOURCE")))
+		p := l.report("instances_differ", cause, remedy)
 		p.Concern, p.Target = m.GetConcern(), m.GetTarget()
 	}
 }

@@ -5,21 +5,37 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// checkIndexes reports each index that is not active, and why.
+const waitForBuilder = "wait; a storage process that has the index must be running for the primary target"
+
+// checkIndexes reports each index that cannot be used, and why.
 func (l *statusCollector) checkIndexes() {
 	live := slices.DeleteFunc(l.state.Members(), func(m *rkcyv1.Member) bool { return !l.alive[m.GetId()] })
+	var marks map[string]sink.IndexMark
+	if at := positionOf(l.databases, l.cfg.Primary); at != nil {
+		marks = at.Indexes
+	}
 	for _, x := range l.state.Indexes() {
 		warn := func(state, remedy string) {
-			l.report("index_pending", "index "+x.GetName()+" "+state+", so it cannot be read", remedy)
+			effect := ", so it cannot be read"
+			if registry.IsEnforced(x) {
+				effect += ", and writes that need it fail"
+			}
+			l.report("index_pending", "index "+x.GetName()+" "+state+effect, remedy)
 		}
 		older := slices.IndexFunc(live, func(m *rkcyv1.Member) bool { return registry.Lacks(m, x) })
+		mark := marks[x.GetName()]
 		switch phase := x.GetPhase(); {
 		case phase == rkcyv1.IndexState_PHASE_CLOSING:
 			warn("is being closed",
 				"wait for the open transactions to end; until then, a processor that lacks the index cannot write "+x.GetOf())
+		case phase == rkcyv1.IndexState_PHASE_ACTIVE && mark.State == sink.IndexFilling:
+			warn(fmt.Sprintf("is being backfilled (%d of about %d rows and entries)", mark.Done, max(mark.Total, mark.Done)), waitForBuilder)
+		case phase == rkcyv1.IndexState_PHASE_ACTIVE && mark.Stale:
+			warn("may differ from the rows of "+x.GetOf()+", and is about to be rebuilt", waitForBuilder)
 		case phase == rkcyv1.IndexState_PHASE_ACTIVE:
 		case !slices.ContainsFunc(live, func(m *rkcyv1.Member) bool { return slices.Contains(m.GetConcerns(), x.GetName()) }):
 			// Only processors count. An edge or a portal of another release does not keep an index from being built.
@@ -28,14 +44,18 @@ func (l *statusCollector) checkIndexes() {
 					l.cfg.command("platform delete-index "+x.GetName()))
 		case x.GetFailure() != "":
 			l.report("index_failed", fmt.Sprintf("index %s cannot be built: %s", x.GetName(), x.GetFailure()),
-				"correct that, and the build continues within a minute, or deploy a release without the index. "+
-					"Meanwhile only reads of the index fail")
+				"correct that, and the build continues within a minute. Meanwhile only the requests that need the index fail")
 		case older >= 0:
 			warn("is declared, but processor "+live[older].GetClient()+" lacks it", "finish the deployment")
+		case x.GetPace().GetPaused():
+			warn("is not complete, and its build is paused", "run "+l.cfg.command("platform build-index "+x.GetName()))
 		case x.GetTotal() > 0:
-			warn(fmt.Sprintf("is being built (%d of %d entries)", x.GetDone(), x.GetTotal()), "wait")
+			warn(fmt.Sprintf("is being built (%d of %d entries)", x.GetDone(), x.GetTotal()),
+				"wait; to slow or pause the build, see "+l.cfg.command("platform build-index --help"))
+		case x.GetDone() > 0:
+			warn(fmt.Sprintf("is being built (%d rows compared)", x.GetDone()), "wait")
 		default:
-			warn("is being built", "wait; a storage process that has the index must be running for the primary target")
+			warn("is being built", waitForBuilder)
 		}
 	}
 }

@@ -49,6 +49,7 @@ func newMigrate(app node.Application) *cobra.Command {
 
 // migrate applies the pending migrations, checks the resulting schema and installs the write guards.
 func (t targetSession) migrate(ctx context.Context, app node.Application) error {
+	before, _ := t.Position(ctx) // a new database has none
 	applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
 	if err != nil {
 		return err
@@ -74,6 +75,13 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	}
 	for _, reason := range reasons {
 		t.printf("warning: %s", reason)
+	}
+	stale, err := awaitRebuilds(ctx, t.Target, before.Indexes)
+	if err != nil {
+		return err
+	}
+	for _, index := range stale {
+		t.printf("warning: the rows of index %s may have changed, so the platform rebuilds it; requests that need it fail until then", index)
 	}
 	t.printf("up to date")
 	return nil

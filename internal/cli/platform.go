@@ -25,7 +25,7 @@ func newPlatform(app node.Application) *cobra.Command {
 	cmd := group("platform", "Publish and inspect the platform's configuration")
 	cmd.AddCommand(newKey(app), newACLs(app))
 	if len(app.Concerns) > 0 { // a program without Concerns cannot know which tables "replace" must empty
-		cmd.AddCommand(newPlatformReplace(app), newDeleteIndex(app))
+		cmd.AddCommand(newPlatformReplace(app), newBuildIndex(app), newDeleteIndex(app))
 	}
 	return cmd
 }

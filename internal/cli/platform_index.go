@@ -3,22 +3,152 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/repartition"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
+
+// buildIndexFlags holds the flags of "platform build-index".
+type buildIndexFlags struct {
+	opsFlags
+	pace   rkcyv1.IndexState_Pace
+	again  bool
+	reason string
+}
+
+func newBuildIndex(app node.Application) *cobra.Command {
+	var f buildIndexFlags
+	cmd := &cobra.Command{
+		Use:   "build-index NAME",
+		Short: "Slow, pause or resume the build of an index, or build it again",
+		Long: `Slow, pause or resume the build of an index or unique field, or build it again.
+
+The platform builds indexes by itself, and "status" shows the progress. --rate and --pause
+apply to the running build, or else to the next one. Without them, it runs at full speed.
+
+Use --again if "db verify" reports that an index differs from its rows. It needs a database
+role that can write. Until the index has been compared and corrected, it cannot be read, and
+the writes that it has to check fail with UNAVAILABLE.`,
+		Example: fmt.Sprintf("  %[1]s platform build-index character_by_level --rate 500\n"+
+			"  %[1]s platform build-index character_by_level --again", app.Name),
+		Args: cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case len(args) != 1:
+				return usagef(`name one index; "status" names those that are being built`)
+			case len(f.reason) > admin.MaxReason:
+				return usagef("--reason: the reason has %d bytes; the limit is %d", len(f.reason), admin.MaxReason)
+			}
+			return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
+				return f.run(ctx, cmd.OutOrStdout(), l, args[0])
+			})
+		},
+	}
+	f.add(cmd, app, time.Minute)
+	cmd.Flags().Uint32Var(&f.pace.Rate, "rate", 0, "most entries to correct per second (default: no limit)")
+	cmd.Flags().BoolVar(&f.pace.Paused, "pause", false, "stop the build until the command is run without this flag")
+	cmd.Flags().BoolVar(&f.again, "again", false, "rebuild the index even if it is complete")
+	cmd.Flags().StringVar(&f.reason, "reason", "", "reason to record in the audit log")
+	return cmd
+}
+
+// buildIndexResult is the output of "platform build-index --json".
+type buildIndexResult struct {
+	// Audit is the ID of the entry in the audit log.
+	Audit string `json:"audit_id"`
+}
+
+func (f *buildIndexFlags) run(ctx context.Context, out io.Writer, l *platformAccess, index string) error {
+	var indexes []string
+	for _, c := range l.router.Config().GetConcerns() {
+		if c.GetIndexOf() != "" {
+			indexes = append(indexes, c.GetName())
+		}
+	}
+	if _, err := choose("index", []string{index}, indexes); err != nil {
+		return err
+	}
+	outcome := "runs at full speed"
+	switch {
+	case f.pace.GetPaused():
+		outcome = "is paused"
+	case f.pace.GetRate() > 0:
+		outcome = fmt.Sprintf("corrects at most %d entries per second", f.pace.GetRate())
+	}
+	outcome = "the current or next build of " + index + " " + outcome
+	auditor := admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }})
+	op, err := auditor.Begin(ctx, f.reason, "build index", index, nil)
+	if err != nil {
+		return err
+	}
+	err = registry.SetIndexPace(ctx, l.log, l.router.Names(), index, &f.pace)
+	if err == nil && f.again {
+		outcome = "index " + index + " is marked as stale; " + outcome
+		err = markStale(ctx, l, index)
+	}
+	if err != nil {
+		_ = auditor.End(ctx, op, "failed") // the first error matters more
+		return err
+	}
+	if err := auditor.End(ctx, op, outcome); err != nil {
+		return err
+	}
+	return write(out, f.json, buildIndexResult{op.GetId()}, func(w io.Writer) { _, _ = terminal.Fprintf(w, "%s\n", outcome) })
+}
+
+func markStale(ctx context.Context, l *platformAccess, index string) error {
+	if l.cfg.Primary().GetDsn() == "" {
+		return usagef("--again writes to the primary database; set its dsn in the platform file, or override it with --set")
+	}
+	target, err := openTarget(l.app, l.cfg.Primary(), l.log.Logger)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	if err := pg.MarkStale(ctx, target, index); err != nil {
+		return err
+	}
+	_, err = awaitRebuilds(ctx, target, nil)
+	return err
+}
+
+// awaitRebuilds returns the indexes that have become stale since the marks before, which may be nil. It gives a running
+// platform a few seconds to stop using them. One that is stopped learns of it when it loads an entry.
+func awaitRebuilds(ctx context.Context, target *pg.Target, before map[string]sink.IndexMark) (stale []string, _ error) {
+	for end := time.Now().Add(3 * time.Second); ; {
+		at, err := target.Position(ctx)
+		if err != nil {
+			return nil, err
+		}
+		waiting := false
+		for name, mark := range at.Indexes {
+			if mark.Stale && !before[name].Stale {
+				stale, waiting = append(stale, name), true
+			}
+		}
+		if !waiting || time.Now().After(end) || supervise.Sleep(ctx, 100*time.Millisecond) != nil {
+			return slices.Compact(slices.Sorted(slices.Values(stale))), nil
+		}
+	}
+}
 
 func newDeleteIndex(app node.Application) *cobra.Command {
 	var file fileFlags

@@ -197,6 +197,9 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 	for _, name := range plan.Republished {
 		lines = append(lines, "publish from the backup: config Concern "+name)
 	}
+	for _, name := range plan.IncompleteIndexes() {
+		lines = append(lines, "rebuild after the start: index "+name+", which is not complete; requests that need it fail until then")
+	}
 	for _, text := range plan.Warnings {
 		lines = append(lines, "warning: "+text)
 	}
@@ -275,6 +278,8 @@ type recoverResult struct {
 	Obligations []string `json:"obligations"`
 	// Republished are the config Concerns that are published from the backup.
 	Republished []string `json:"republished"`
+	// Rebuilt are the indexes that are not complete, and that the platform rebuilds after it has started.
+	Rebuilt []string `json:"rebuilt"`
 	// Warnings lists conditions that need the operator's attention, such as a replay that stops early.
 	Warnings []string `json:"warnings"`
 }
@@ -287,7 +292,7 @@ func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound),
 		Stale: list(plan.Stale), Paused: []string{},
 		Restored: plan.Restores, CutNumber: plan.From.CutNumber, Republished: list(plan.Republished),
-		Warnings: list(plan.Warnings), Obligations: []string{},
+		Warnings: list(plan.Warnings), Obligations: []string{}, Rebuilt: list(plan.IncompleteIndexes()),
 	}
 	if !plan.From.Time.IsZero() {
 		r.Time = new(plan.From.Time.UTC())

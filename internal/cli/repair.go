@@ -18,10 +18,8 @@ import (
 type repairResult struct {
 	// Differences lists the differences before the repair.
 	Differences []difference `json:"differences"`
-	// Writes is true if the repair needs a transaction, and false if nothing differs.
-	Writes bool `json:"writes"`
 	// State is the state that is written, with its version before the repair. It is null if the instance
-	// is deleted, or if nothing is written.
+	// is deleted.
 	State any `json:"state"`
 	// Transaction is the ID of the repair's transaction.
 	Transaction string `json:"txn_id,omitempty"`
@@ -92,7 +90,7 @@ func (f *repairFlags) run(ctx context.Context, out io.Writer, types admin.Types,
 	if err != nil {
 		return err
 	}
-	result := repairResult{Differences: []difference{}, Writes: plan.Writes, State: stateTree(types, concern, plan.State)}
+	result := repairResult{Differences: []difference{}, State: stateTree(types, concern, plan.State)}
 	for _, d := range plan.Differences {
 		result.Differences = append(result.Differences, describeDifference(types, d))
 	}
@@ -101,33 +99,23 @@ func (f *repairFlags) run(ctx context.Context, out io.Writer, types admin.Types,
 		if err != nil {
 			return err
 		}
-		result.Audit = audit
-		if plan.Writes {
-			result.Transaction = id.String()
-		}
+		result.Audit, result.Transaction = audit, id.String()
 	}
 	return write(out, f.json, result, func(w io.Writer) {
 		p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 		printDifferences(w, result.Differences)
-		switch {
-		case !result.Writes:
-			p("nothing to write: the log, the cache and all databases agree")
-		case result.State == nil:
+		if len(result.Differences) == 0 {
+			p("nothing differs, but the state is written again, so that no standby keeps another one")
+		}
+		if result.State == nil {
 			p("delete: according to the %s, the instance does not exist", f.from)
-		default:
+		} else {
 			p("write: %s", jsonText(result.State))
 		}
-		if plan.Unlogged {
-			p("note: the log does not have the previous state; " +
-				"if the edit has changed an indexed field or a reference, the old list may keep its entry")
-		}
-		switch {
-		case f.dryRun:
+		if f.dryRun {
 			p("dry run: nothing was done")
-		case result.Writes:
+		} else {
 			p("done, transaction %s, audit entry %s", result.Transaction, result.Audit)
-		default:
-			p("done, audit entry %s", result.Audit)
 		}
 	})
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -36,6 +37,42 @@ type verifyResult struct {
 	Tables []verifiedTable `json:"tables"`
 	// Differences lists the first differences, up to --limit.
 	Differences []difference `json:"differences"`
+	// Constraints has an entry for each index and reference in each storage target.
+	Constraints []verifiedConstraint `json:"constraints"`
+}
+
+// verifiedConstraint is the result of comparing the rows of a Concern with an index, or with the rows that they refer to.
+type verifiedConstraint struct {
+	Concern string `json:"concern"`
+	Target  string `json:"target"`
+	// Index is the name of a secondary index, or of the index of a unique field.
+	Index string `json:"index,omitempty"`
+	// Parent is the Concern that the rows refer to.
+	Parent string `json:"parent,omitempty"`
+	// Different is the number of missing and stale entries, or of rows without a parent.
+	Different int64 `json:"different"`
+	// Keys names the first such rows.
+	Keys []string `json:"keys,omitempty"`
+	// Skipped says why there was no comparison.
+	Skipped string `json:"skipped,omitempty"`
+}
+
+// text returns the line for the result, and what to do about a difference.
+func (c verifiedConstraint) text(program string) (line, remedy string) {
+	subject, fault := "index "+c.Index, "missing or stale entries"
+	remedy = fmt.Sprintf("index %s differs from its rows; run \"%s platform build-index %[1]s --again\"", c.Index, program)
+	if c.Parent != "" {
+		subject, fault = "references from "+c.Concern+" to "+c.Parent, "rows without a parent"
+		remedy = fmt.Sprintf("rows of %s refer to a missing %s; create their parents, or change or delete them", c.Concern, c.Parent)
+	}
+	subject += " in " + c.Target + ": "
+	switch {
+	case c.Skipped != "":
+		return subject + "not compared: " + c.Skipped, ""
+	case c.Different == 0:
+		return subject + "ok", ""
+	}
+	return fmt.Sprintf("%s%s: %d, including %q", subject, fault, c.Different, c.Keys), remedy
 }
 
 // verifiedTable counts the instances of one Concern in one storage target.
@@ -74,16 +111,17 @@ func newVerify(app node.Application) *cobra.Command {
 	var acknowledge string
 	cmd := &cobra.Command{
 		Use:   "verify [CONCERN...]",
-		Short: "Compare the log, the caches and the database rows",
-		Long: fmt.Sprintf(`Compare the log, the caches and the database rows, while the platform runs.
+		Short: "Compare the log, the caches, the database rows and their indexes",
+		Long: fmt.Sprintf(`Compare the log, the caches, the database rows and their indexes, while the platform runs.
 
 The command finds rows that another program has edited, deleted or inserted, and cached
 instances that differ from the log. It reads the storage topics and the tables of the given
 Concerns, or of all Concerns. A row whose last change is not in the log is counted as
-unchecked, and is compared only with the cache.
+unchecked, and is compared only with the cache. It also compares each active index and unique
+field with the rows, and checks that each reference has its parent.
 
-If anything differs, the exit code is %d, and "status" fails until each instance has been
-repaired with "instance repair", or a later run finds no difference.`, edgecmd.ExitOther),
+If anything differs, the exit code is %d, and "status" fails until the instances have been
+repaired and the indexes rebuilt, or a later run finds no difference.`, edgecmd.ExitOther),
 		Example:   fmt.Sprintf("  %[1]s db verify\n  %[1]s db verify %[2]s --target main --json", app.Name, firstConcern(app)),
 		Args:      cobra.ArbitraryArgs,
 		ValidArgs: storedConcerns(app),
@@ -120,7 +158,7 @@ const revealUsage = "show the values of fields that are marked as sensitive, whi
 func (f *opsFlags) verify(
 	ctx context.Context, cmd *cobra.Command, app node.Application, v *verify.Verifier, r verify.Request, limit int,
 ) error {
-	result, types := verifyResult{Tables: []verifiedTable{}, Differences: []difference{}}, f.types(app)
+	result, types := verifyResult{Tables: []verifiedTable{}, Differences: []difference{}, Constraints: []verifiedConstraint{}}, f.types(app)
 	found := 0
 	r.Found = func(d verify.Difference) {
 		found++
@@ -128,10 +166,19 @@ func (f *opsFlags) verify(
 			result.Differences = append(result.Differences, describeDifference(types, d))
 		}
 	}
+	r.Checked = func(c verify.Constraint) { result.Constraints = append(result.Constraints, verifiedConstraint(c)) }
 	bar := &progressBar{out: cmd.ErrOrStderr(), width: terminalWidth(cmd.ErrOrStderr()), percent: -1}
 	r.Progress = bar.set
 	summaries, failure := v.Verify(ctx, r)
 	bar.clear()
+	var lines []string
+	for _, c := range result.Constraints {
+		line, remedy := c.text(app.Name)
+		lines = append(lines, line)
+		if remedy != "" {
+			failure = errors.Join(&edgecmd.ExitError{Code: edgecmd.ExitOther, Err: errors.New(remedy)}, failure)
+		}
+	}
 	var unchecked, carried int64
 	for _, s := range summaries {
 		result.Tables, unchecked, carried = append(result.Tables, verifiedTable(s)), unchecked+s.Unchecked, carried+s.Carried
@@ -152,6 +199,9 @@ func (f *opsFlags) verify(
 		p("CONCERN\tTARGET\tCHECKED\tUNCHECKED\tCACHED\tDIFFERENT")
 		for _, t := range result.Tables {
 			p("%s\t%s\t%d\t%d\t%d\t%d", t.Concern, t.Target, t.Checked, t.Unchecked, t.Cached, t.Different)
+		}
+		for _, line := range lines {
+			p("%s", line)
 		}
 		printDifferences(w, result.Differences)
 		if found > limit {
@@ -252,7 +302,10 @@ func (f *opsFlags) withVerifier(
 		}
 		c := verify.Config{
 			Log: l.log, Published: published, Mappings: app.Mappings(), Targets: map[string]*pg.Target{},
-			Primary: l.cfg.Primary().GetName(), Author: author(),
+			Primary: l.cfg.Primary().GetName(), Author: author(), References: map[string][]concern.Reference{},
+		}
+		for _, d := range app.Concerns {
+			c.References[d.Name] = d.References
 		}
 		defer func() {
 			for _, target := range c.Targets {

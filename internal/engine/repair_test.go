@@ -81,9 +81,10 @@ func TestRepairOfDeletedRowKeepsVersionAndChildren(t *testing.T) {
 		k.repair(errcode.FailedPrecondition, "parent", "p2", 1, nil, &rkcyv1.Instance{})
 		k.consistent()
 
-		k.database["child/c2"] = personAt(1, "c2", "ted", "p1")
-		k.repair(0, "child", "c2", 1, nil, personAt(1, "c2", "ted", "p1")) // the previous state is unknown
-		k.knows("p1", "c2")
+		// The lists have the current state, as they do once they have been rebuilt from an edited row.
+		k.repair(0, "child", "c1", 2, nil, personAt(1, "c1", "tom", "p1"))
+		k.knows("p1", "c1")
+		k.knows("p2", "")
 	})
 }
 

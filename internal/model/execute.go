@@ -23,7 +23,7 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 		return upsert(s, *call, out)
 	}
 	if call.Indexes != nil {
-		if abort = checkPhases(c, call.Indexes); abort != nil {
+		if abort = checkPhases(c, call); abort != nil {
 			return abort
 		}
 	}

@@ -16,13 +16,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// checkPhases returns an error if a command would read an index that is not active, or would write without maintaining
-// an index that others may read. See docs/design/indexes.md#adding-and-dropping-indexes.
-func checkPhases(c *Command, phases *seam.Indexes) *txn.Error {
-	name := c.concern.Definition.Name
-	if (c.Name == indextree.CommandScan || c.Name == indextree.CommandLookup) && !phases.IsActive(name) {
+// checkPhases returns an error if a command would rely on an index that is not active, or would write without
+// maintaining an index that others may read. See docs/design/indexes.md#adding-and-dropping-indexes.
+func checkPhases(c *Command, call *seam.Call) *txn.Error {
+	name, phases := c.concern.Definition.Name, call.Indexes
+	reads := c.Name == indextree.CommandScan || c.Name == indextree.CommandLookup
+	// A rebuild may be waiting for a repair, and finds any duplicate that it creates.
+	reserves := call.Step.GetCommand() == txn.CommandCreate && call.Visit.GetTxn().GetCall().GetCommand() != protocol.CommandRepair
+	enforces := reserves || c.Name == commandRestrict
+	if reads && !phases.IsActive(name) || enforces && phases.Rebuilding[name] {
 		return txn.Errorf(errcode.Unavailable,
-			"the index %s is not active, so it cannot be read yet; the command \"status\" shows its progress", name).
+			"the index %s is not active, so it cannot be used yet; the command \"status\" shows its progress", name).
 			With(errdetail.Backfill, name)
 	}
 	if index := phases.Lacking[name]; index != "" && !c.readOnly && c.raw == nil {

@@ -2,12 +2,12 @@ package model
 
 import (
 	"cmp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -29,8 +29,9 @@ func misplacedRepair(concern.Context, proto.Message, []byte) (proto.Message, pro
 }
 
 // repair replaces the state of an instance with the state in the call's RepairPayload, without running a handler. The
-// instance's current state may have been loaded from a row that another program wrote, in which case the indexes have
-// never seen it. Updates for them are therefore computed from RepairPayload.Before, the state that they last saw.
+// instance's current state may have been loaded from a row that another program wrote. The indexes then have the entries
+// of RepairPayload.Before, the last state in the log, or those of the current state if they have been rebuilt since. The
+// repair replaces both, which is harmless: an entry is never inserted twice, and removing a missing one has no effect.
 func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 	if s.Definition.Mapping.InsertOnly {
 		return s.errInsertOnly()
@@ -65,21 +66,28 @@ func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
 	if err != nil {
 		return err
 	}
-	out.Deferred, err = s.constrain(call.Indexes, key, s.constrained(nil, before), after)
-	if err != nil {
-		return err
-	}
-	out.Steps, err = s.updateIndexes(call.Indexes, key, s.positions(nil, before), after)
-	if err != nil {
-		return err
-	}
-	// The previous state may not be known, so a list may lack the instance although its value seems unchanged. Without
-	// a sort key, as in the list of a parent's children, inserting it again cannot list it twice.
-	for _, x := range s.Definition.Indexes {
-		if value, _ := IndexPosition(&x, after); x.Order == nil && txnlimit.CheckKey(value) == nil && call.Indexes.Maintains(x.Name) {
-			out.Steps = append(out.Steps, s.indexStep(x, key, protocol.CommandInsert, value, nil))
+	current, _ := s.decode(call.Instance.Current, key) // no index has seen a state that cannot be decoded
+	for _, old := range [...]proto.Message{before, current} {
+		deferred, err := s.constrain(call.Indexes, key, s.constrained(nil, old), after)
+		if err != nil {
+			return err
 		}
+		steps, err := s.updateIndexes(call.Indexes, key, s.positions(nil, old), after)
+		if err != nil {
+			return err
+		}
+		out.Deferred, out.Steps = appendNew(out.Deferred, deferred), appendNew(out.Steps, steps)
 	}
 	call.Instance.Decoded = nil
 	return s.write(call, value, nil, in, out)
+}
+
+// appendNew appends those of the steps that the list lacks.
+func appendNew(list, steps []*rkcyv1.Step) []*rkcyv1.Step {
+	for _, step := range steps {
+		if !slices.ContainsFunc(list, func(other *rkcyv1.Step) bool { return proto.Equal(other, step) }) {
+			list = append(list, step)
+		}
+	}
+	return list
 }

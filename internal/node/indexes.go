@@ -4,11 +4,14 @@ import (
 	"context"
 	"slices"
 
+	"go.opentelemetry.io/otel/attribute"
+
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
 	"github.com/rocketcycle/rocketcycle/internal/storage/indexing"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,11 +38,14 @@ func (r *processorRole) setIndexes(s *registry.State) error {
 	}
 	phases := &seam.Indexes{
 		Revision: s.IndexRevision(), Unmaintained: map[string]bool{}, Unreadable: map[string]bool{},
-		Lacking: map[string]string{},
+		Rebuilding: map[string]bool{}, Lacking: map[string]string{},
 	}
 	for _, x := range s.Indexes() {
 		if x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE {
 			phases.Unreadable[x.GetName()] = true
+		}
+		if x.GetPhase() == rkcyv1.IndexState_PHASE_REBUILDING {
+			phases.Rebuilding[x.GetName()] = true
 		}
 		if x.GetPhase() == rkcyv1.IndexState_PHASE_DECLARED {
 			phases.Unmaintained[x.GetName()] = true
@@ -77,6 +83,29 @@ func (s *storageRole) runIndexing(ctx context.Context, router *topology.Router, 
 	return indexing.Run(ctx, indexing.Config{
 		Log: s.cfg.log(), Names: router.Names(), Member: s.id, State: s.member.State, Position: s.guard.Position, Target: s.buildTarget(),
 		Connect: func(ctx context.Context) (txn.Runner, error) { return s.storageClient(ctx, router, c) }, Logger: s.cfg.Logger,
-		Owns: owns,
+		Owns: owns, Primary: s.guard.Target,
 	})
+}
+
+// observeIndexes registers the metrics of backfills and builds.
+func (s *storageRole) observeIndexes(i *telemetry.Instruments) {
+	each := func(name string, value func(indexing.Progress) int64) {
+		i.Observe(name, func(sample telemetry.Sample) {
+			state, at := s.member.State(), s.guard.Position()
+			if state == nil || at == nil {
+				return
+			}
+			for _, x := range state.Indexes() {
+				sample(float64(value(indexing.ProgressOf(x, at.Indexes[x.GetName()]))), attribute.String(telemetry.LabelConcern, x.GetName()))
+			}
+		})
+	}
+	each("rkcy.index.building", func(p indexing.Progress) int64 {
+		if p.Building {
+			return 1
+		}
+		return 0
+	})
+	each("rkcy.index.build.done", func(p indexing.Progress) int64 { return p.Done })
+	each("rkcy.index.build.remaining", func(p indexing.Progress) int64 { return p.Remaining })
 }

@@ -61,6 +61,9 @@ func (n *Node) observe(m *monitor.Monitor) (stop func() error, err error) {
 		n.edge.observe(i)
 	}
 	n.storage.observeJobs(i)
+	if n.buildTarget() != nil {
+		n.storage.observeIndexes(i)
+	}
 	return i.Start(m.Observe(i))
 }
 

@@ -105,8 +105,8 @@ func (s *storageRole) start(ctx context.Context, router *topology.Router, c *com
 // one Concern.
 func (s *storageRole) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
-		Indexes: func() []*rkcyv1.IndexState { return s.member.State().Indexes() },
-		Stream:  s.cfg.log(), Published: s.published, Target: s.targets[target], TargetName: target, SessionTimeout: s.cfg.SessionTimeout,
+		State:  s.member.State,
+		Stream: s.cfg.log(), Published: s.published, Target: s.targets[target], TargetName: target, SessionTimeout: s.cfg.SessionTimeout,
 		Logger: s.cfg.Logger.With("target", target), TracerProvider: s.cfg.TracerProvider, MeterProvider: s.cfg.MeterProvider,
 	})
 	if err != nil {

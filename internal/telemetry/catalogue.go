@@ -223,5 +223,11 @@ func Catalogue() []Metric {
 		{"rkcy.job.remaining", gauge, "{instance}", storage, labels(LabelJob),
 			"Instances that a job's run has yet to read; 0 once it has ended. All storage workers report about the same value."},
 		{"rkcy.job.run.age", gauge, "s", storage, labels(LabelJob), "Time since a job's latest run was started or, if scheduled, due."},
+		{"rkcy.index.building", gauge, "", storage, labels(LabelConcern),
+			"1 while an index is being backfilled, built or rebuilt, so that requests cannot use it."},
+		{"rkcy.index.build.done", gauge, "{entry}", storage, labels(LabelConcern),
+			"Rows and entries that the current stage of an index's build has processed."},
+		{"rkcy.index.build.remaining", gauge, "{entry}", storage, labels(LabelConcern),
+			"Rows and entries that it has yet to process. It is 0 while a build compares the index with the rows."},
 	}
 }

@@ -57,8 +57,19 @@ func (s *State) IndexRevision() (revision uint64) {
 // applyIndex is a compare-and-set on the revision of an index.
 func (s *State) applyIndex(x *rkcyv1.IndexState) bool {
 	old := s.Index(x.GetName())
-	if old == nil || old.GetRevision() != x.GetRevision() {
+	switch {
+	case old == nil:
 		return false
+	case x.GetPace() != nil:
+		old.Pace = x.GetPace()
+		x = old
+	case old.GetRevision() != x.GetRevision():
+		return false
+	case x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && old.GetPhase() != x.GetPhase():
+		// The build is over, and so are its limits and the differences that a verification has found.
+		s.Mismatches = slices.DeleteFunc(slices.Clone(s.Mismatches), func(m *rkcyv1.Mismatch) bool { return m.GetIndex() == x.GetName() })
+	default:
+		x.Pace = old.GetPace()
 	}
 	if x.GetPhase() != old.GetPhase() {
 		x.Revision = s.IndexRevision() + 1
@@ -77,15 +88,28 @@ func (s *State) applyDeletions(next *rkcyv1.PlatformConfig) bool {
 		}
 	}
 	s.Pauses = slices.DeleteFunc(s.Pauses, func(op *rkcyv1.Operation) bool { return deleted(op.GetScope().GetConcern()) })
-	s.Mismatches = slices.DeleteFunc(slices.Clone(s.Mismatches), func(m *rkcyv1.Mismatch) bool { return deleted(m.GetConcern()) })
+	s.Mismatches = slices.DeleteFunc(slices.Clone(s.Mismatches), func(m *rkcyv1.Mismatch) bool {
+		return deleted(m.GetConcern()) || deleted(m.GetIndex())
+	})
 	return true
 }
 
 // SetIndex publishes the state of an index. It has no effect if the index has left the phase that began at x.Revision.
 func SetIndex(ctx context.Context, log kafka.Config, names topology.Names, x *rkcyv1.IndexState) error {
 	x = proto.CloneOf(x)
-	x.Of, x.Unique, x.Added = "", false, false
+	x.Of, x.Unique, x.Added, x.Pace = "", false, false, nil
 	return Append(ctx, log, names, keyIndex, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Index{Index: x}})
+}
+
+// SetIndexPace publishes the limits on the current or next build of an index.
+func SetIndexPace(ctx context.Context, log kafka.Config, names topology.Names, index string, pace *rkcyv1.IndexState_Pace) error {
+	x := &rkcyv1.IndexState{Name: index, Pace: pace}
+	return Append(ctx, log, names, keyIndex, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Index{Index: x}})
+}
+
+// IsEnforced reports whether an index has been active, and has been neither closed nor found to be violated since.
+func IsEnforced(x *rkcyv1.IndexState) bool {
+	return x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE || x.GetPhase() == rkcyv1.IndexState_PHASE_REBUILDING
 }
 
 // Lacks reports whether a member is a processor that serves the indexed Concern, but cannot maintain the index.
@@ -96,8 +120,7 @@ func Lacks(m *rkcyv1.Member, x *rkcyv1.IndexState) bool {
 // CheckUnique returns an error if a program that has the given Concerns and indexes lacks an active unique field.
 func (s *State) CheckUnique(concerns, indexes []string) error {
 	for _, x := range s.Indexes() {
-		if x.GetUnique() && x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE &&
-			Lacks(&rkcyv1.Member{Concerns: concerns, Indexes: indexes}, x) {
+		if x.GetUnique() && IsEnforced(x) && Lacks(&rkcyv1.Member{Concerns: concerns, Indexes: indexes}, x) {
 			c, _ := topology.ConcernOf(s.Current.GetConfig(), x.GetName()) // cannot fail: x is published
 			return txn.Errorf(errcode.FailedPrecondition,
 				"the unique index %s is active, so there is no way back to a release that lacks it%s",

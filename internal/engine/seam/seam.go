@@ -66,8 +66,9 @@ type Call struct {
 type Indexes struct {
 	// Revision grows whenever an index changes its phase.
 	Revision uint64
-	// Unmaintained and Unreadable hold names of index Concerns.
-	Unmaintained, Unreadable map[string]bool
+	// Unmaintained, Unreadable and Rebuilding hold names of index Concerns. No constraint can be checked against one that
+	// is being rebuilt.
+	Unmaintained, Unreadable, Rebuilding map[string]bool
 	// Lacking maps each Concern that must not be written to an index of it that this program cannot maintain.
 	Lacking map[string]string
 }

@@ -60,6 +60,8 @@ type manifest struct {
 	Checksums map[string]string `json:"sha256"`
 	Frontier  []byte            `json:"frontier"`
 	Applied   []appliedOffset   `json:"applied"`
+	// Indexes says which indexes are complete.
+	Indexes map[string]sink.IndexMark `json:"indexes,omitempty"`
 }
 
 // appliedOffset is an entry of sink.Position.Applied.
@@ -74,6 +76,7 @@ type appliedOffset struct {
 func (m *manifest) setPosition(at sink.Position) {
 	m.Platform, m.Environment, m.Log = at.Log.Platform, at.Log.Environment, at.Log.ID
 	m.CutNumber, m.Time, m.Diverged, m.Frontier = at.CutNumber, at.Time.UTC(), at.Diverged, at.Frontier
+	m.Indexes = at.Indexes
 	for _, p := range slices.SortedFunc(maps.Keys(at.Applied), sink.Partition.Compare) {
 		m.Applied = append(m.Applied, appliedOffset{p.Concern, p.Generation, p.Partition, at.Applied[p].Next, at.Applied[p].Number})
 	}
@@ -150,7 +153,7 @@ func (b *Backup) Position() sink.Position {
 	m := &b.manifest
 	at := sink.Position{
 		Log: sink.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, CutNumber: m.CutNumber, Time: m.Time,
-		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[sink.Partition]sink.AppliedOffset{},
+		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[sink.Partition]sink.AppliedOffset{}, Indexes: m.Indexes,
 	}
 	for _, a := range m.Applied {
 		at.Applied[sink.Partition{

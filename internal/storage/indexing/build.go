@@ -28,63 +28,137 @@ const (
 	maxFutilePasses = 5
 )
 
-// build corrects an index until a snapshot of the database shows no difference. Every change after that snapshot
-// maintains the index, so it then stays complete.
-func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) error {
+// violation is the error for a row that the index cannot hold.
+type violation struct{ error }
+
+func (v violation) Unwrap() error { return v.error }
+
+// Progress is the progress of an index's backfill, or of the current stage of its build.
+type Progress struct {
+	Building        bool
+	Done, Remaining int64
+}
+
+// ProgressOf returns the progress of an index, given its mark in the primary target.
+func ProgressOf(x *rkcyv1.IndexState, mark sink.IndexMark) Progress {
+	if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && !mark.Filled() {
+		return Progress{Building: true, Done: mark.Done, Remaining: max(mark.Total-mark.Done, 0)}
+	}
+	return Progress{Building: isBuilding(x), Done: x.GetDone(), Remaining: max(x.GetTotal()-x.GetDone(), 0)}
+}
+
+// builder makes one attempt to build an index.
+type builder struct {
+	*driver
+	index  *rkcyv1.IndexState
+	runner txn.Runner
+	// published is when the progress was last published.
+	published time.Time
+}
+
+// build corrects an index until a snapshot of the database shows no difference, and returns that snapshot's cut number.
+// Every change after it maintains the index, so it then stays complete.
+//
+// The differences wait in the database. No snapshot is therefore open while they are corrected, however slowly, and the
+// next builder continues with the remaining ones.
+func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) (cutNumber uint64, _ error) {
 	select {
 	case d.turn <- struct{}{}:
 		defer func() { <-d.turn }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return 0, ctx.Err()
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	runner, err := d.Connect(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	for fewest, futile := int64(math.MaxInt64), 0; futile < maxFutilePasses; {
-		found, err := d.pass(ctx, x, runner)
-		if err != nil || found == 0 {
-			return err
-		}
-		if found >= fewest {
-			futile++
-		}
-		fewest = min(fewest, found)
-		if err := supervise.Sleep(ctx, reportDelay); err != nil {
-			return err
-		}
+	b := &builder{driver: d, index: x, runner: runner}
+	left, err := pg.CountDifferences(ctx, d.Target, x.GetName())
+	if err == nil && left > 0 {
+		x.Total = max(x.GetTotal(), left)
+		x.Done = x.GetTotal() - left
+		err = b.correctAll(ctx)
 	}
-	return txn.Errorf(errcode.FailedPrecondition,
-		"rows of %s differ from the instances that the processors have; \"db verify %[1]s\" finds them", x.GetOf())
-}
-
-// pass compares the index with the rows once, corrects the differences, and returns their number.
-func (d *driver) pass(ctx context.Context, x *rkcyv1.IndexState, runner txn.Runner) (found int64, _ error) {
-	at, err := d.awaitDatabase(ctx, x)
 	if err != nil {
 		return 0, err
 	}
-	var published time.Time
-	err = pg.CompareIndex(ctx, d.Target, x.GetName(), at, func(total int64, some []pg.Difference) error {
-		if !some[len(some)-1].Stale { // the index can hold all rows
-			x.Failure = ""
+	for fewest, futile := int64(math.MaxInt64), 0; futile < maxFutilePasses; {
+		c, err := b.compare(ctx)
+		if err == nil && c.Differences > 0 {
+			err = b.correctAll(ctx)
 		}
-		x.Done, x.Total = found, total
-		if time.Since(published) >= progressInterval {
-			published = time.Now()
-			_ = registry.SetIndex(ctx, d.Log, d.Names, x) // the progress is only informational
+		switch {
+		case err != nil:
+			return 0, err
+		case c.Violation != nil:
+			return 0, violation{c.Violation}
+		case c.Differences == 0:
+			return c.CutNumber, nil
+		case c.Differences >= fewest:
+			futile++
 		}
-		found += int64(len(some))
+		fewest = min(fewest, c.Differences)
+	}
+	return 0, txn.Errorf(errcode.FailedPrecondition,
+		"rows of %s differ from the instances that the processors have; \"db verify %[1]s\" finds them", x.GetOf())
+}
+
+// compare compares the index with the rows once, and saves the differences.
+func (b *builder) compare(ctx context.Context) (*pg.Comparison, error) {
+	x := b.index
+	at, err := b.awaitDatabase(ctx, x)
+	if err != nil {
+		return nil, err
+	}
+	c := &pg.Comparison{Index: x.GetName(), From: at, Save: true, Progress: func(rows int64) {
+		x.Done, x.Total = rows, 0
+		b.publish(ctx)
+	}}
+	if err := c.Run(ctx, b.Target); err != nil {
+		return nil, err
+	}
+	if c.Violation == nil {
+		x.Failure = ""
+	}
+	x.Done, x.Total = 0, c.Differences
+	return c, nil
+}
+
+// correctAll corrects the saved differences, at the pace that the operator allows.
+func (b *builder) correctAll(ctx context.Context) error {
+	x := b.index
+	b.published = time.Time{}
+	for {
+		some, err := pg.TakeDifferences(ctx, b.Target, x.GetName())
+		if err != nil {
+			return err
+		}
+		if len(some) == 0 {
+			return supervise.Sleep(ctx, reportDelay)
+		}
 		for batch := range slices.Chunk(some, batchSize) {
-			if err := correct(ctx, runner, x, batch); err != nil {
+			b.publish(ctx)
+			began := time.Now()
+			if err := correct(ctx, b.runner, x, batch); err != nil {
 				return err
 			}
+			x.Done += int64(len(batch))
+			if rate := b.State().Index(x.GetName()).GetPace().GetRate(); rate > 0 {
+				share := time.Duration(len(batch)) * time.Second / time.Duration(rate)
+				_ = supervise.Sleep(ctx, share-time.Since(began)) // the next call fails if ctx has ended
+			}
 		}
-		return nil
-	})
-	return found, err
+	}
+}
+
+// publish publishes the progress, unless it has done so recently.
+func (b *builder) publish(ctx context.Context) {
+	if time.Since(b.published) >= progressInterval {
+		b.published = time.Now()
+		_ = registry.SetIndex(ctx, b.Log, b.Names, b.index) // the progress is only informational
+	}
 }
 
 // awaitDatabase returns a position of the database that includes every change that has not maintained the index.

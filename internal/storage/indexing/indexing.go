@@ -6,6 +6,7 @@
 package indexing
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,9 @@ type Config struct {
 	State func() *registry.State
 	// Position returns the last known position of the primary target, or nil.
 	Position func() *sink.Position
-	// Target is the primary target. Connect returns a client that lasts until its context ends. Both are used only if the
+	// Primary is the primary target.
+	Primary sink.Target
+	// Target is the same database. Connect returns a client that lasts until its context ends. Both are used only if the
 	// member builds indexes.
 	Target  *pg.Target
 	Connect func(context.Context) (txn.Runner, error)
@@ -65,7 +68,14 @@ const (
 	abandon
 	closeIndex
 	drain
+	// invalidate and reopen are the two halves of the response to a stale index. The first keeps transactions from relying on
+	// it, and the second then lets them load its entries again.
+	invalidate
+	reopen
 )
+
+// errRepeat keeps a task running for as long as the index is seen to be stale. It may become stale again at any time.
+var errRepeat = errors.New("the task is repeated")
 
 // task is the action for one phase of an index.
 type task struct {
@@ -81,6 +91,8 @@ type driver struct {
 
 	// The remaining fields belong to the goroutine of Run.
 
+	// at is the last result of Position.
+	at *sink.Position
 	// alive says for each member of the last check whether it had a session.
 	alive   map[string]bool
 	checked time.Time
@@ -97,9 +109,11 @@ func Run(ctx context.Context, cfg Config) error {
 	var settled *registry.State // a state that needs nothing from this process, whatever the sessions
 	for supervise.Sleep(ctx, pollInterval) == nil {
 		s := cfg.State()
-		if s == settled {
+		at := cfg.Position()
+		if s == settled && at == d.at {
 			continue
 		}
+		d.at, settled = at, nil
 		pending := slices.DeleteFunc(s.Indexes(), func(x *rkcyv1.IndexState) bool { return !d.mayAct(s, x) })
 		if len(pending) == 0 {
 			settled = s
@@ -133,10 +147,19 @@ func (d *driver) mayAct(s *registry.State, x *rkcyv1.IndexState) bool {
 	case rkcyv1.IndexState_PHASE_DECLARED:
 		return canBuild(s.Member(d.Member), x)
 	case rkcyv1.IndexState_PHASE_ACTIVE:
-		return registry.Lacks(s.Member(d.Member), x)
+		return registry.Lacks(s.Member(d.Member), x) || isStale(d.at, x)
 	default:
 		return true
 	}
+}
+
+// isStale reports whether an index must be rebuilt at a position, which may be nil. A backfill ends first.
+func isStale(at *sink.Position, x *rkcyv1.IndexState) bool {
+	return at != nil && at.Indexes[x.GetName()].Stale && at.Indexes[x.GetName()].Filled()
+}
+
+func isBuilding(x *rkcyv1.IndexState) bool {
+	return x.GetPhase() == rkcyv1.IndexState_PHASE_BUILDING || x.GetPhase() == rkcyv1.IndexState_PHASE_REBUILDING
 }
 
 func canBuild(m *rkcyv1.Member, x *rkcyv1.IndexState) bool {
@@ -180,11 +203,15 @@ func (d *driver) next(s *registry.State, x *rkcyv1.IndexState) action {
 		return begin
 	case phase == rkcyv1.IndexState_PHASE_BUILDING && lacked:
 		return abandon
-	case phase == rkcyv1.IndexState_PHASE_BUILDING && builds:
-		return build
-	case phase == rkcyv1.IndexState_PHASE_ACTIVE && !x.GetUnique() && registry.Lacks(s.Member(d.Member), x) && d.Owns():
+	case registry.IsEnforced(x) && !x.GetUnique() && registry.Lacks(s.Member(d.Member), x) && d.Owns():
 		// A standby writes nothing, so it has no reason to take the index from its readers.
 		return closeIndex
+	case phase == rkcyv1.IndexState_PHASE_ACTIVE && isStale(d.at, x):
+		return invalidate
+	case isBuilding(x) && builds && isStale(d.at, x): // even if the build is paused, because writes need the entries
+		return reopen
+	case isBuilding(x) && builds && !x.GetPace().GetPaused():
+		return build
 	case phase == rkcyv1.IndexState_PHASE_CLOSING:
 		return drain
 	}
@@ -199,14 +226,21 @@ func (d *driver) retry(ctx context.Context, a action, x *rkcyv1.IndexState) {
 			return
 		}
 		switch failure := pg.Redact(txn.AsError(err).Message); {
+		case errors.Is(err, errRepeat):
+			pause = time.Second
 		case a != begin && a != build: // writes may be waiting
-			d.Logger.Warn("cannot close an index; retrying", "index", x.GetName(), "error", err)
+			d.Logger.Warn("cannot change the phase of an index; retrying", "index", x.GetName(), "error", err)
 			pause = min(pause, time.Second)
 		case isTransient(err) && pause < lastingPause, failure == x.GetFailure():
 			d.Logger.Debug("cannot build an index; retrying", "index", x.GetName(), "error", err)
 		default:
 			d.Logger.Error("cannot build an index; retrying", "index", x.GetName(), "error", err)
 			x.Failure = failure
+			// The index now has every entry that it can hold. Constraints are checked against those, or no transaction
+			// could give the offending row another value.
+			if _, violated := errors.AsType[violation](err); violated {
+				x.Phase = rkcyv1.IndexState_PHASE_BUILDING
+			}
 			if err := registry.SetIndex(ctx, d.Log, d.Names, x); err != nil {
 				x.Failure = "" // publish it after the next attempt
 			}
@@ -225,24 +259,40 @@ func isTransient(err error) bool {
 
 // do performs an action, and publishes the phase to which it leads.
 func (d *driver) do(ctx context.Context, a action, x *rkcyv1.IndexState) (err error) {
-	next := rkcyv1.IndexState_PHASE_DECLARED
+	next := &rkcyv1.IndexState{Name: x.GetName(), Revision: x.GetRevision(), Phase: rkcyv1.IndexState_PHASE_DECLARED}
 	switch a {
-	case begin: // writes would fail if the index's table could not be read
-		next = rkcyv1.IndexState_PHASE_BUILDING
-		_, err = d.Target.Load(ctx, x.GetName(), []string{"all"})
+	case begin:
+		next.Phase = rkcyv1.IndexState_PHASE_BUILDING
+		err = pg.BeginBuild(ctx, d.Target, x.GetName(), x.GetRevision())
+		if err == nil { // writes would fail if the index's table could not be read
+			_, err = d.Target.Load(ctx, x.GetName(), []string{"all"})
+		}
 	case build:
-		next, err = rkcyv1.IndexState_PHASE_ACTIVE, d.build(ctx, x)
+		next.Phase = rkcyv1.IndexState_PHASE_ACTIVE
+		next.CompleteFrom, err = d.build(ctx, x)
 	case closeIndex:
-		next = rkcyv1.IndexState_PHASE_CLOSING
+		next.Phase = rkcyv1.IndexState_PHASE_CLOSING
 	case drain:
 		_, err = d.awaitPhase(ctx, x)
+	case invalidate:
+		next.Phase = rkcyv1.IndexState_PHASE_REBUILDING
+		var at sink.Position
+		at, err = d.Primary.Position(ctx)
+		if err == nil && !isStale(&at, x) { // the last known position was older than the last rebuild
+			err = errRepeat
+		}
+	case reopen:
+		if _, err := d.awaitPhase(ctx, x); err != nil {
+			return err
+		}
+		return cmp.Or(pg.BeginBuild(ctx, d.Target, x.GetName(), x.GetRevision()), errRepeat)
 	case abandon, none:
 	}
 	if err != nil {
 		return err
 	}
-	d.Logger.Info("changing the phase of an index", "index", x.GetName(), "phase", next.String())
-	return registry.SetIndex(ctx, d.Log, d.Names, &rkcyv1.IndexState{Name: x.GetName(), Revision: x.GetRevision(), Phase: next})
+	d.Logger.Info("changing the phase of an index", "index", x.GetName(), "phase", next.GetPhase().String())
+	return registry.SetIndex(ctx, d.Log, d.Names, next)
 }
 
 // awaitPhase waits until no transaction can use an earlier phase of the index, and returns the reports that prove it. It

@@ -119,6 +119,7 @@ func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, sift 
 	work.Queue(deferConstraints)
 	queuePosition(work, u)
 	set.queueCheckNumber(work)
+	set.queueMarks(work, u, changes)
 	if err := queueOutcomes(work, u.Batches); err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ var (
 	stateTables = []string{
 		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
 		scheduledTable, scheduledTotalTable,
+		indexTable, entryTable,
 	}
 	// platformTables adds the table that only the write guards change.
 	platformTables = slices.Concat(positionTables, stateTables, []string{insertionTable})

@@ -47,6 +47,7 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", position, role(r.Storage)),
 		fmt.Sprintf("GRANT SELECT ON %s, %s, %s TO %s", written, position, insertionTable, role(r.Read)),
+		fmt.Sprintf("GRANT SELECT ON %s TO %s", insertionTable, role(r.Storage)),
 	}
 }
 

@@ -44,10 +44,17 @@ BEGIN
 		`submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege',
             HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting +
-		` = ''on'' in the same transaction, and then "instance repair --from database" for each instance.';
+		` = ''on'' in the same transaction, and then "instance repair --from database" for each instance. ` +
+		`The indexes of the table cannot be used until they have been compared with its rows.';
     END IF;
     RETURN NULL;
 END $$`
+
+	// noteFirstRows is formatted with a Concern, and its table as a name and as a string. The rows that a table has before its
+	// first guard come from the migrations that created it.
+	noteFirstRows = `INSERT INTO ` + insertionTable + ` SELECT %s, pg_current_xact_id(), true WHERE EXISTS (SELECT FROM %s)
+AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = %s::regclass AND tgname = '` + ownGuard + `')
+ON CONFLICT (concern) DO UPDATE SET migrated = true; `
 
 	// readUnguarded lists the tables that exist, but whose guard is missing or does not fire in ordinary
 	// sessions, on the table itself or on a partition.
@@ -62,19 +69,26 @@ AND EXISTS (SELECT to_regclass(t.name)::oid UNION SELECT relid FROM pg_partition
 // A statement-level trigger fires only for the table that the statement names, so each partition gets one.
 // A row-level trigger covers the other routes to a row: a partition that is created later, which inherits
 // the trigger, and a parent of the table.
+//
+// Any program could write the table while it had no guard, so installing one counts as such a write.
 func createGuard(function, table, events, concern, writer string) string {
 	call := fmt.Sprintf("EXECUTE FUNCTION %s(%s, %s)", function, literal("", concern), literal("", writer))
 	rowLevel := fmt.Sprintf("CREATE OR REPLACE TRIGGER %s_row AFTER %s ON %s "+
 		"FOR EACH ROW WHEN (current_setting('%s', true) IS DISTINCT FROM 'on' OR %s NOT IN ('', current_user)) %s",
 		function, events, table, guardSetting, literal("", writer), call)
 	return fmt.Sprintf(`DO $rkcy$ DECLARE root regclass := %s; part regclass; BEGIN
+IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = root AND tgname = '%s' AND tgenabled IN ('O', 'A'))
+    AND to_regproc('`+insertedFunction+`') IS NOT NULL THEN
+    PERFORM `+insertedFunction+`(%s);
+END IF;
 FOR part IN SELECT root UNION SELECT relid FROM pg_partition_tree(root) LOOP
     EXECUTE %s || part::text || %s;
 END LOOP;
 IF EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = root) OR EXISTS (SELECT FROM pg_inherits WHERE inhrelid = root) THEN
     %s;
 END IF;
-END $rkcy$`, literal("", table), literal("", fmt.Sprintf("CREATE OR REPLACE TRIGGER %s BEFORE TRUNCATE OR %s ON ", function, events)),
+END $rkcy$`, literal("", table), function, literal("", concern),
+		literal("", fmt.Sprintf("CREATE OR REPLACE TRIGGER %s BEFORE TRUNCATE OR %s ON ", function, events)),
 		literal("", " FOR EACH STATEMENT "+call), rowLevel)
 }
 
@@ -88,7 +102,8 @@ func ownGuards(mappings []storage.Mapping) (tables []string, create map[string]s
 		}
 		for _, w := range wanted(m) {
 			tables = append(tables, w.table)
-			create[w.table] = createGuard(ownGuard, w.table, rowEvents, m.Concern, "")
+			create[w.table] = fmt.Sprintf(noteFirstRows, literal("", m.Concern), w.table, literal("", w.table)) +
+				createGuard(ownGuard, w.table, rowEvents, m.Concern, "")
 		}
 	}
 	return tables, create

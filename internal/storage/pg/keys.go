@@ -14,15 +14,14 @@ const (
 	// workerSetting is the session variable that storage workers set to "on" in addition to guardSetting. Unlike that
 	// variable, it is not set by people who bypass a guard.
 	workerSetting = "rkcy.storage_worker"
-	// insertedFunction records in insertionTable that a Concern's table may have gained keys without a transaction of the
-	// platform.
+	// insertedFunction records in insertionTable that a Concern's table may have changed without a transaction of the
+	// platform, and marks its indexes as stale.
 	insertedFunction = "rkcy_inserted"
 	insertionTable   = "rkcy_insertion"
 
-	// recordInsert is the statement with which a guard records that it has allowed an insert, or an update, which can change
-	// a key. An insert by a trigger is recorded even in a storage worker's transaction. The function is missing until the
-	// platform's migrations have run.
-	recordInsert = `IF (TG_OP IN ('INSERT', 'UPDATE') AND current_setting('` + workerSetting +
+	// recordInsert is the statement with which a guard records that it has allowed such a write. An insert by a trigger
+	// is recorded even in a storage worker's transaction. The function is missing until the platform's migrations have run.
+	recordInsert = `IF (current_setting('` + workerSetting +
 		`', true) IS DISTINCT FROM 'on' OR TG_OP = 'INSERT' AND pg_trigger_depth() > 1)
         AND to_regproc('` + insertedFunction + `') IS NOT NULL THEN
         PERFORM ` + insertedFunction + `(TG_ARGV[0]);

@@ -45,7 +45,7 @@ func TestStampChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
 	want("a storage worker's writes", true, false)
 
 	execute(t, target.cfg.DSN, "SET rkcy.writer = 'on'; DELETE FROM thing")
-	want("a delete by hand", true, false)
+	want("a delete by hand", true, true)
 	execute(t, target.cfg.DSN, "SET rkcy.writer = 'on'; "+insert)
 	want("an insert by hand", true, true)
 	execute(t, target.cfg.DSN, "SET rkcy.writer = 'on'; "+rename)

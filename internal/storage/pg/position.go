@@ -33,11 +33,10 @@ cut_number = EXCLUDED.cut_number, time = EXCLUDED.time, frontier = EXCLUDED.fron
 WHERE (p.platform, p.environment, p.log_id) IN ((EXCLUDED.platform, EXCLUDED.environment, EXCLUDED.log_id), ('', '', ''))
 AND p.cut_number = $8 AND p.diverged = ''`
 
-	// selectAppliedOffsets reads the applied offsets of the storage topics. It omits two other kinds of rows in
-	// the same table: the offsets of the transaction history, whose names begin with ":", and the rows with
-	// partition -1, which mark a unique index as backfilled (see markComplete).
+	// selectAppliedOffsets reads the applied offsets of the storage topics. It omits the offsets of the transaction
+	// history, whose names begin with ":".
 	selectAppliedOffsets = `SELECT concern, generation, partition, next_offset, last_number FROM ` +
-		appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`
+		appliedOffsetTable + ` WHERE concern NOT LIKE ':%'`
 	upsertAppliedOffsets = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
 SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[], $5::bigint[])
 ON CONFLICT (concern, generation, partition) DO UPDATE
@@ -82,6 +81,7 @@ func queueReadPosition(work *pgx.Batch, p *sink.Position) {
 		return err
 	})
 	work.Queue(selectAppliedOffsets).Query(func(rows pgx.Rows) error { return collectApplied(rows, p.Applied) })
+	queueReadMarks(work, p)
 }
 
 // collectApplied adds the result of selectAppliedOffsets to a map.

@@ -34,13 +34,8 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = E
  cut_number = EXCLUDED.cut_number, diverged = EXCLUDED.diverged
 WHERE p.log_id = $6 AND p.cut_number = $7`
 	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
-	// distrustIndexes makes resetIndexes discard all indexes if the position, which says whether each was active, is lost.
-	distrustIndexes = `UPDATE ` + appliedOffsetTable + ` SET next_offset = 1
-WHERE partition = -1 AND NOT EXISTS (SELECT FROM ` + positionTable + `)`
 
-	// resetAppliedOffsets deletes the offsets of the old log. It keeps the rows with partition -1, which mark a
-	// unique index as backfilled; see markComplete.
-	resetAppliedOffsets = `DELETE FROM ` + appliedOffsetTable + ` WHERE partition >= 0`
+	resetAppliedOffsets = `DELETE FROM ` + appliedOffsetTable
 	// resetKeys moves the rows with hashed idempotency keys to generation 0, which no log uses. Their partition
 	// numbers are no longer valid, because the new log reuses generation numbers but may have other partition
 	// counts. Every partition scans the rows of generations other than its own (see scanKeys), so each key is
@@ -117,12 +112,7 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 // to.CutNumber and to.Diverged, and otherwise it returns sink.ErrStale. If to.Diverged is not empty, no
 // process can use the database until Rebind is called.
 func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
-	err := t.transact(ctx, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, distrustIndexes); err != nil {
-			return err
-		}
-		return setPosition(ctx, tx, from, to)
-	})
+	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
 	if err != nil {
 		return fmt.Errorf("postgres: detach the database from its log: %w", Describe(err))
 	}
@@ -146,12 +136,7 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, d
 
 // CanRebind returns an error if the database would reject the changes of Rebind. It changes nothing.
 func (t *Target) CanRebind(ctx context.Context, discardPending bool) error {
-	err := t.rehearse(ctx, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, distrustIndexes); err != nil { // as Detach will
-			return err
-		}
-		return t.forgetLog(ctx, tx, discardPending)
-	})
+	err := t.rehearse(ctx, func(tx pgx.Tx) error { return t.forgetLog(ctx, tx, discardPending) })
 	if err != nil {
 		return fmt.Errorf("postgres: the database cannot be bound to a new log: %w", Describe(err))
 	}
@@ -169,10 +154,8 @@ func (t *Target) rehearse(ctx context.Context, fn func(pgx.Tx) error) error {
 
 // forgetLog resets everything that refers to the records of the old log.
 func (t *Target) forgetLog(ctx context.Context, tx pgx.Tx, discardPending bool) error {
-	if err := resetIndexes(ctx, tx, t.cfg.Mappings); err != nil {
-		return err
-	}
 	work := &pgx.Batch{}
+	queueResetMarks(work, t.cfg.Mappings)
 	work.Queue(resetAppliedOffsets)
 	work.Queue(resetKeys)
 	work.Queue(resetRejected)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -68,6 +67,15 @@ JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
 	return instances, bytes, nil
 }
 
+// Migrated reports whether a migration has written to the table.
+func (s *Snapshot) Migrated(ctx context.Context) (migrated bool, _ error) {
+	const query = `SELECT EXISTS (SELECT FROM ` + insertionTable + ` WHERE concern = $1 AND migrated)`
+	if err := s.tx.QueryRow(ctx, query, s.table.mapping.Concern).Scan(&migrated); err != nil {
+		return false, loadError(s.table.mapping.Concern, err)
+	}
+	return migrated, nil
+}
+
 // Keys calls fn with the keys of all rows and rejected changes, in batches. An instance that has both
 // is passed twice.
 func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error {
@@ -85,44 +93,6 @@ func (s *Snapshot) keysWhere(ctx context.Context, conditions []string, fn func(k
 		return loadError(s.table.mapping.Concern, err)
 	}
 	return err
-}
-
-// IndexPosition is the position of an instance's entry in an index.
-type IndexPosition struct {
-	// Value is the unique value, or the key of the root of a list.
-	Value string
-	// Order is the sort key in a secondary index.
-	Order string
-}
-
-// Positions returns the positions of the entries that an index table has for the instance with the given key. It reads
-// the whole table.
-func (s *Snapshot) Positions(ctx context.Context, key string) (found []IndexPosition, err error) {
-	index := s.table.mapping
-	query, argument := "SELECT value, NULL::bytea FROM "+nameOf(index)+" WHERE owner = $1", any(key)
-	if !index.Index.Unique() {
-		query, argument = "SELECT value, entries FROM "+nameOf(index)+" WHERE position($1::bytea IN entries) > 0", []byte(key)
-	}
-	rows, err := s.tx.Query(ctx, query, argument)
-	if err == nil {
-		var value string
-		var entries []byte
-		_, err = pgx.ForEachRow(rows, []any{&value, &entries}, func() error {
-			if index.Index.Unique() {
-				found = append(found, IndexPosition{Value: value})
-			}
-			for e := range indextree.Entries(entries) {
-				if string(e.Key) == key {
-					found = append(found, IndexPosition{indextree.RootOf(value), string(e.Order)})
-				}
-			}
-			return nil
-		})
-	}
-	if err != nil {
-		return nil, loadError(index.Concern, err)
-	}
-	return found, nil
 }
 
 // Load is like Target.Load, but returns the errors of unreadable rows by key.

@@ -4,18 +4,17 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 const (
@@ -24,10 +23,21 @@ const (
 		`, set_config('idle_in_transaction_session_timeout', '0', true), set_config('statement_timeout', '0', true)`
 	// selectDuplicate finds two rows with the same unique value.
 	selectDuplicate = `SELECT min(key), max(key) FROM pg_temp.rkcy_entry WHERE NOT stale GROUP BY value HAVING count(*) > 1 LIMIT 1`
-	// selectDifferences selects the entries that only the rows have, or only the index, given a condition on the latter.
-	// Stale entries come first, because they may occupy a unique value.
-	selectDifferences = `SELECT count(*) OVER (), value, sort_key, key, bool_or(stale) FROM pg_temp.rkcy_entry
-GROUP BY value, sort_key, key HAVING count(*) = 1 AND (bool_or(stale) OR %t) ORDER BY 5 DESC, 2, 3, 4`
+	// A comparison collects the entries of both sides in a temporary table. stale is true for those of the index.
+	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C", ` +
+		`stale boolean) ON COMMIT DROP`
+	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT *, $4::boolean FROM unnest($1::text[], $2::bytea[], $3::text[])`
+	// differences selects the entries that only the rows have, or only the index.
+	differences = `SELECT NOT bool_or(stale) AS missing, value, sort_key, key FROM pg_temp.rkcy_entry
+GROUP BY value, sort_key, key HAVING count(*) = 1`
+	saveDifferences   = `INSERT INTO ` + entryTable + ` SELECT $1, * FROM (` + differences + `) AS d ORDER BY 2, 3, 4, 5`
+	selectDifferences = `SELECT count(*) OVER (), key FROM (` + differences + `) AS d ORDER BY key LIMIT $1`
+	// takeDifferences returns stale entries first, because they may occupy a unique value.
+	takeDifferences = `WITH taken AS (DELETE FROM ` + entryTable + ` WHERE ctid = ANY(ARRAY(
+    SELECT ctid FROM ` + entryTable + ` WHERE name = $1 ORDER BY missing, value LIMIT $2)) RETURNING *)
+SELECT value, key, sort_key FROM taken ORDER BY missing, value, sort_key, key`
+	// maxExamples is the number of keys that a comparison names.
+	maxExamples = 20
 	// selectAbsent returns those of the given columns that a table lacks.
 	selectAbsent = `SELECT coalesce(array_agg(c), '{}') FROM unnest($2::text[]) AS c
 WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = c AND NOT attisdropped)`
@@ -35,56 +45,112 @@ WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass($1) AND 
 
 // Difference is an entry that an index lacks, or should not have.
 type Difference struct {
-	// Value and Order are as in IndexPosition, and Key is the key of the indexed instance.
+	// Value and Order are as for PositionIn, and Key is the key of the indexed instance.
 	Value, Key string
 	Order      []byte
-	// Stale is true if the index has the entry.
-	Stale bool
 }
 
-// CompareIndex compares an index with the indexed rows in one snapshot, which is at or past the given position. It
-// passes the differences to fn in batches, with their total number. If the index cannot hold the rows, fn gets only the
-// stale entries, and the error names a row.
-func CompareIndex(ctx context.Context, t *Target, name string, at sink.Position, fn func(total int64, some []Difference) error) error {
-	tbl, err := t.releases.own.tableOf(name)
+// Comparison compares an index with the indexed rows, in one snapshot.
+type Comparison struct {
+	Index string
+	// From is the earliest position that the snapshot may have.
+	From sink.Position
+	// Save keeps the differences in the database, for TakeDifferences.
+	Save bool
+	// Progress, if set, is called with the number of rows that have been read.
+	Progress func(rows int64)
+
+	// Run sets the remaining fields.
+
+	// CutNumber is the position of the snapshot, and Rows its number of indexed rows.
+	CutNumber uint64
+	Rows      int64
+	// Differences is the number of missing and stale entries. Keys names the rows of the first ones, unless Save is set.
+	Differences int64
+	Keys        []string
+	// Violation describes a row that the index cannot hold, or is nil.
+	Violation error
+}
+
+// Run makes the comparison.
+func (c *Comparison) Run(ctx context.Context, t *Target) error {
+	tbl, err := t.releases.own.tableOf(c.Index)
 	if err != nil {
 		return err
 	}
 	index := tbl.mapping
 	err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
+		var at sink.Position
 		work := &pgx.Batch{}
 		work.Queue(longRead)
 		work.Queue(createEntries)
-		tbl.queueComplete(work)
+		queueReadPosition(work, &at)
+		tbl.queueVisible(work)
 		newTable(index.Index.Of).queueVisible(work)
 		if err := tx.SendBatch(ctx, work).Close(); err != nil {
 			return err
 		}
-		if err := cmp.Or(checkRows(ctx, tx, index.Index.Of, at), checkRows(ctx, tx, index, at)); err != nil {
+		if !at.Indexes[c.Index].Filled() {
+			return errIncomplete(c.Index)
+		}
+		if err := cmp.Or(checkRows(ctx, tx, index.Index.Of, c.From), checkRows(ctx, tx, index, c.From)); err != nil {
 			return err
 		}
-		violation, err := collectEntries(ctx, tx, index)
-		if err != nil {
+		c.CutNumber = at.CutNumber
+		if err := c.collectEntries(ctx, tx, index); err != nil {
 			return err
 		}
-		var total int64
-		scan := func(row pgx.CollectableRow) (d Difference, _ error) {
-			err := row.Scan(&total, &d.Value, &d.Order, &d.Key, &d.Stale)
-			return d, err
+		if c.Save {
+			tag, err := tx.Exec(ctx, saveDifferences, c.Index)
+			c.Differences = tag.RowsAffected()
+			return err
 		}
-		err = inBatches(ctx, tx, fmt.Sprintf(selectDifferences, violation == nil), scan,
-			func(some []Difference) error { return fn(total, some) })
-		return cmp.Or(err, violation)
+		var key string
+		rows, _ := tx.Query(ctx, selectDifferences, maxExamples) // ForEachRow returns the error
+		_, err := pgx.ForEachRow(rows, []any{&c.Differences, &key}, func() error {
+			c.Keys = slices.Compact(append(c.Keys, key))
+			return nil
+		})
+		return err
 	})
 	if err != nil {
-		return loadError(name, err)
+		return loadError(c.Index, err)
 	}
 	return nil
 }
 
-// collectEntries adds the entries that an index has, and those that it should have, to the temporary table. violation
-// describes a row that the index cannot hold.
-func collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) (violation, err error) {
+// IsIncomparable reports whether an error of Comparison.Run or Orphans is due to a state that "status" or the comparison
+// with the log reports: the index has not been backfilled, the database is behind, or rows are rejected or unreadable.
+func IsIncomparable(err error) bool {
+	return errors.Is(err, sink.ErrStale) || errors.Is(err, errHasRejected) || errors.Is(err, errUndecodable) ||
+		txn.AsError(err).Details[errdetail.Backfill] != ""
+}
+
+// CountDifferences returns the number of differences that TakeDifferences has yet to return.
+func CountDifferences(ctx context.Context, t *Target, index string) (n int64, _ error) {
+	if err := t.pool.QueryRow(ctx, `SELECT count(*) FROM `+entryTable+` WHERE name = $1`, index).Scan(&n); err != nil {
+		return 0, loadError(index, err)
+	}
+	return n, nil
+}
+
+// TakeDifferences removes and returns some of the differences that a Comparison has saved. If the caller then fails to
+// correct them, the next comparison finds them again.
+func TakeDifferences(ctx context.Context, t *Target, index string) (some []Difference, _ error) {
+	work := &pgx.Batch{} // a batch is one transaction
+	work.Queue(useIndexes)
+	work.Queue(takeDifferences, index, valuesAtOnce).Query(func(rows pgx.Rows) (err error) {
+		some, err = pgx.CollectRows(rows, pgx.RowToStructByPos[Difference])
+		return err
+	})
+	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
+		return nil, loadError(index, err)
+	}
+	return some, nil
+}
+
+// collectEntries adds the entries that an index has, and those that it should have, to the temporary table.
+func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
 	insert := func(rows indexedRows, stale bool) error {
 		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys, stale)
 		return err
@@ -92,18 +158,22 @@ func collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) (viol
 	if err := scanInstances(ctx, tx, index.Index.Of, nil, func(keys []string, instances []proto.Message) error {
 		var rows indexedRows
 		for i, key := range keys {
-			violation = cmp.Or(violation, rows.add(index, key, instances[i]))
+			c.Violation = cmp.Or(c.Violation, rows.add(index, key, instances[i]))
+		}
+		c.Rows += int64(len(keys))
+		if c.Progress != nil {
+			c.Progress(c.Rows)
 		}
 		return insert(rows, false)
 	}); err != nil {
-		return nil, err
+		return err
 	}
 	if !index.Index.Unique() {
 		type page struct {
 			Key     string
 			Content []byte
 		}
-		return violation, inBatches(ctx, tx, "SELECT value, entries FROM "+nameOf(index), pgx.RowToStructByPos[page],
+		return inBatches(ctx, tx, "SELECT value, entries FROM "+nameOf(index), pgx.RowToStructByPos[page],
 			func(pages []page) error {
 				var rows indexedRows
 				for _, p := range pages {
@@ -117,12 +187,12 @@ func collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) (viol
 	}
 	var one, other string
 	if err := tx.QueryRow(ctx, selectDuplicate).Scan(&one, &other); err == nil {
-		violation = ErrDuplicate(index, one, other)
+		c.Violation = ErrDuplicate(index, one, other)
 	} else if !errors.Is(err, pgx.ErrNoRows) {
-		return nil, err
+		return err
 	}
-	_, err = tx.Exec(ctx, "INSERT INTO pg_temp.rkcy_entry SELECT value, '', owner, true FROM "+nameOf(index))
-	return violation, err
+	_, err := tx.Exec(ctx, "INSERT INTO pg_temp.rkcy_entry SELECT value, '', owner, true FROM "+nameOf(index))
+	return err
 }
 
 // ErrDuplicate returns the error for two rows that have the same value in a unique field.
@@ -157,34 +227,37 @@ func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []str
 	return nil
 }
 
-// resetIndexes prepares the index tables for a new log, which starts with active indexes. If the old log has ever had an
-// index that was not active, all must be backfilled again. So must one that this program lacks, because the new log will
-// not maintain it. A backfill trusts the entries that it finds, so a table that awaits one is emptied.
-func resetIndexes(ctx context.Context, tx pgx.Tx, mappings []storage.Mapping) error {
-	var raw []byte
-	var added bool
-	const query = `SELECT (SELECT frontier FROM ` + positionTable + `), EXISTS (SELECT FROM ` + appliedOffsetTable +
-		` WHERE partition = -1 AND next_offset = 1)`
-	if err := tx.QueryRow(ctx, query).Scan(&raw, &added); err != nil {
-		return err
-	}
-	f, err := frontier.Decode(raw)
+// Orphans counts the rows of a Concern that refer to a parent without a row, in one snapshot, and returns the keys of the
+// first ones. parentsOf returns the keys of a row's parents.
+func Orphans(
+	ctx context.Context, t *Target, concern, parent string, parentsOf func(proto.Message) []string,
+) (count int64, examples []string, _ error) {
+	err := ReadSnapshot(ctx, t, parent, func(parents *Snapshot) error {
+		child := t.releases.own.tables[concern].mapping
+		if err := checkRows(ctx, parents.tx, child, parents.Position); err != nil {
+			return err
+		}
+		return scanInstances(ctx, parents.tx, child, nil, func(keys []string, instances []proto.Message) error {
+			var wanted []string
+			for _, m := range instances {
+				wanted = append(wanted, parentsOf(m)...)
+			}
+			slices.Sort(wanted)
+			found, unreadable, err := parents.Load(ctx, slices.Compact(wanted))
+			for i, m := range instances {
+				if !slices.ContainsFunc(parentsOf(m), func(key string) bool { return found[key] == nil && unreadable[key] == nil }) {
+					continue
+				}
+				count++
+				if count <= maxExamples {
+					examples = append(examples, keys[i])
+				}
+			}
+			return err
+		})
+	})
 	if err != nil {
-		return err
+		return 0, nil, loadError(concern, err)
 	}
-	kept := []string{} // a nil slice would be NULL
-	for _, m := range mappings {
-		if m.Index != nil && !added && f.IndexRevision() == 0 {
-			kept = append(kept, m.Concern)
-		}
-	}
-	work := &pgx.Batch{}
-	work.Queue(passGuard)
-	work.Queue(`DELETE FROM `+appliedOffsetTable+` WHERE partition = -1 AND concern <> ALL ($1::text[])`, kept)
-	for _, m := range mappings {
-		if m.Index != nil {
-			work.Queue("DELETE FROM "+nameOf(m)+" WHERE NOT EXISTS ("+selectLayout+")", m.Concern)
-		}
-	}
-	return tx.SendBatch(ctx, work).Close()
+	return count, examples, nil
 }

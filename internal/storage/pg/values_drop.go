@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -41,7 +43,11 @@ func (t *Target) DropIndex(ctx context.Context, index string, dryRun bool) (foun
 		if _, err := tx.Exec(ctx, limit+"DROP TABLE "+tables[0]); err != nil {
 			return err
 		}
-		if _, err := tx.Exec(ctx, "DELETE FROM "+rejectedTable+" WHERE concern = $1", index); err != nil || dryRun {
+		work := &pgx.Batch{}
+		work.Queue("DELETE FROM "+rejectedTable+" WHERE concern = $1", index)
+		work.Queue(deleteMark, index)
+		work.Queue(deleteEntries, index)
+		if err := tx.SendBatch(ctx, work).Close(); err != nil || dryRun {
 			return err
 		}
 		return tx.Commit(ctx)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/jackc/pgx/v5"
 
@@ -14,17 +15,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// The backfill of a secondary index collects its entries in a temporary table, so that PostgreSQL sorts and groups
-// them, and memory does not limit the size of the indexed table.
+// The backfill of a secondary index collects its entries in entryTable, so that PostgreSQL sorts and groups them, and
+// memory does not limit the size of the indexed table.
 const (
-	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C", ` +
-		`stale boolean) ON COMMIT DROP`
-	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT *, $4::boolean FROM unnest($1::text[], $2::bytea[], $3::text[])`
+	stageEntries = `INSERT INTO ` + entryTable + ` SELECT $1, true, * FROM unnest($2::text[], $3::bytea[], $4::text[])`
+	// selectLastList returns the list that has the entry of rank $2, or else the last list.
+	selectLastList = `SELECT max(value) FROM (SELECT value FROM ` + entryTable + ` WHERE name = $1 AND missing ORDER BY value LIMIT $2) AS e`
+	stagedUpTo     = ` FROM ` + entryTable + ` WHERE name = $1 AND missing AND value <= $2`
 	// declareEntries selects the fields of listedRow, given the index's table.
-	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n, t.entries, e.sort_key, e.key FROM (
-SELECT *, count(*) OVER (PARTITION BY value) AS n, row_number() OVER (PARTITION BY value ORDER BY sort_key, key) AS i
-    FROM pg_temp.rkcy_entry
-) AS e LEFT JOIN %s AS t ON e.i = 1 AND t.value COLLATE "C" = e.value ORDER BY e.value, e.i`
+	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n,
+    CASE WHEN e.i = 1 AND $3 THEN (SELECT entries FROM %s AS t WHERE t.value = e.value) END, e.sort_key, e.key FROM (
+SELECT *, count(*) OVER (PARTITION BY value) AS n, row_number() OVER (PARTITION BY value ORDER BY sort_key, key) AS i` + stagedUpTo + `
+) AS e ORDER BY e.value, e.i`
 )
 
 // listedRow is an entry of a list.
@@ -49,24 +51,34 @@ type listFiller struct {
 	unvisited int
 }
 
-// buildLists backfills the table of a secondary index, and verifies the pages that the log has already written.
-func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
+// buildLists turns about fillStep staged entries into whole lists, and returns their number. If all is true, it takes all
+// entries, and also verifies the pages that the table has already.
+func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping, all bool) (listed int64, err error) {
 	f := &listFiller{tx: tx, table: quote(index.Table)}
-	if _, err := tx.Exec(ctx, createEntries); err != nil {
-		return err
+	limit := int64(fillStep)
+	work := &pgx.Batch{}
+	work.Queue("SET LOCAL statement_timeout = 0") // a single list can have millions of entries
+	if all {
+		limit = math.MaxInt64
+		work.Queue("SELECT count(*) FROM " + f.table).QueryRow(func(row pgx.Row) error { return row.Scan(&f.unvisited) })
 	}
-	if err := scanRows(ctx, tx, index, func(rows indexedRows) error {
-		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys, false)
-		return err
-	}); err != nil {
-		return err
+	var last *string
+	work.Queue(selectLastList, index.Concern, limit).QueryRow(func(row pgx.Row) error { return row.Scan(&last) })
+	if err := tx.SendBatch(ctx, work).Close(); err != nil {
+		return 0, err
 	}
-	if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+f.table).Scan(&f.unvisited); err != nil {
-		return err
+	if _, err := tx.Exec(ctx, fmt.Sprintf(declareEntries, f.table), index.Concern, last, all); err != nil {
+		return 0, err
 	}
-	if _, err := tx.Exec(ctx, fmt.Sprintf(declareEntries, f.table)); err != nil {
-		return err
+	if err := f.fillAll(ctx, index); err != nil {
+		return 0, err
 	}
+	tag, err := tx.Exec(ctx, "DELETE"+stagedUpTo, index.Concern, last)
+	return tag.RowsAffected(), err
+}
+
+// fillAll completes the lists of the cursor's entries.
+func (f *listFiller) fillAll(ctx context.Context, index storage.Mapping) error {
 	mismatch := func(what string) error {
 		return txn.Errorf(errcode.FailedPrecondition,
 			"%s of index %s does not match the rows of table %s; restore the database from a backup, or drop the index",
@@ -91,7 +103,7 @@ func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
 	if f.unvisited != 0 {
 		return mismatch("a page")
 	}
-	if _, err := tx.Exec(ctx, "CLOSE rkcy_entries"); err != nil {
+	if _, err := f.tx.Exec(ctx, "CLOSE rkcy_entries"); err != nil {
 		return err
 	}
 	return f.flush(ctx)

@@ -1,7 +1,6 @@
 package pg
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// A backfill refuses a list that contradicts the rows. Positions finds whole keys only.
+// A backfill refuses a list that contradicts the rows.
 func TestBackfillOfListsMatchesRows(t *testing.T) {
 	k := storagetest.NewKind()
 	mappings := uniqueUsers(k)
@@ -28,23 +27,18 @@ func TestBackfillOfListsMatchesRows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	execute(t, cfg.DSN, `DELETE FROM `+appliedOffsetTable+
-		` WHERE partition = -1; INSERT INTO first_name VALUES ('zoe', '\x00000200010161', 1, now())`)
-	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err == nil || !strings.Contains(err.Error(), `the list "zoe"`) {
+	execute(t, cfg.DSN, `INSERT INTO first_name VALUES ('zoe', '\x00000200010161', 1, now())`)
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err == nil || !strings.Contains(err.Error(), `the list "zoe"`) {
 		t.Errorf("a backfill over an incomplete list: %v", err)
 	}
 	checkIncomplete(t, target)
 	execute(t, cfg.DSN, "DELETE FROM first_name")
-	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err != nil {
 		t.Fatal(err)
 	}
-	var got []IndexPosition
-	err := ReadSnapshot(t.Context(), target, storagetest.Names, func(s *Snapshot) (err error) {
-		got, err = s.Positions(t.Context(), "a")
-		return err
-	})
-	if want := []IndexPosition{{"zoe", "\x00\x01"}}; err != nil || !slices.Equal(got, want) {
-		t.Errorf("the positions are %q, %v; want %q", got, err, want)
+	c := Comparison{Index: storagetest.Names}
+	if err := c.Run(t.Context(), target); err != nil || c.Rows != 3 || c.Differences != 0 {
+		t.Errorf("the comparison is %+v (%v)", c, err)
 	}
 	if page, err := target.List(t.Context(), ListRequest{Concern: storagetest.Names}); err != nil {
 		t.Errorf("a list of the index Concern: %v, %v", page, err)

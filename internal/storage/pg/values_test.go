@@ -1,8 +1,10 @@
 package pg
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 
@@ -75,8 +77,8 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 	put := func(key, user string) sink.Batch {
 		return batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))
 	}
-	must(target.CompleteValues(t.Context(), positionOf(t, target)))
-	execute(t, cfg.DSN, "DELETE FROM "+appliedOffsetTable)
+	must(target.CompleteValues(t.Context(), positionOf(t, target), false))
+	execute(t, cfg.DSN, "DELETE FROM "+indexTable)
 	checkIncomplete(t, target)
 
 	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "bob", Owner: "b"})
@@ -87,7 +89,7 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 		Log: at.Log, CutNumber: at.CutNumber + 1,
 		Applied: map[sink.Partition]sink.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}},
 	}
-	if err := target.CompleteValues(t.Context(), to); !errors.Is(err, sink.ErrStale) {
+	if err := target.CompleteValues(t.Context(), to, false); !errors.Is(err, sink.ErrStale) {
 		t.Errorf("a backfill of a database that is behind: %v", err)
 	}
 	must(target.Apply(t.Context(), sink.Update{From: at.CutNumber, To: to, Batches: []sink.Batch{put("b", "bob"), reserve}}))
@@ -95,21 +97,21 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 
 	execute(t, cfg.DSN, "ALTER TABLE first ADD CONSTRAINT closed CHECK (false) NOT VALID")
 	must(storagetest.Write(t.Context(), target, put("a", "zoe")))
-	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err == nil || !strings.Contains(err.Error(), "rejected rows") {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err == nil || !strings.Contains(err.Error(), "rejected rows") {
 		t.Errorf("a backfill of a table with a rejected row: %v", err)
 	}
 	execute(t, cfg.DSN, "ALTER TABLE first DROP CONSTRAINT closed")
 	_, err = target.RetryRejected(t.Context())
 	must(err)
-	must(target.CompleteValues(t.Context(), positionOf(t, target)))
+	must(target.CompleteValues(t.Context(), positionOf(t, target), false))
 	if a, b := owner(t, target, "zoe"), owner(t, target, "bob"); a != "a" || b != "b" {
 		t.Errorf("the owners are %q and %q", a, b)
 	}
 }
 
-// Only the position proves that an index was always maintained.
-func TestRebindWithoutPositionDiscardsIndexes(t *testing.T) {
-	k, ctx := storagetest.NewKind(), t.Context()
+// An update advances the marks as IndexPhases.Advance predicts, and a new log keeps only the complete ones in use.
+func TestMarksFollowTheLog(t *testing.T) {
+	k, ctx, names := storagetest.NewKind(), t.Context(), []string{storagetest.Names}
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
 	target := readyAt(t, cfg)
 	must := func(err error) {
@@ -118,22 +120,118 @@ func TestRebindWithoutPositionDiscardsIndexes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	advance := func(p sink.IndexPhases, complete bool) {
+		t.Helper()
+		at := positionOf(t, target)
+		must(target.Apply(ctx, sink.Update{From: at.CutNumber, To: at, Indexes: &p}))
+		got := positionOf(t, target).Indexes
+		if want := p.Advance(at.Indexes); !maps.Equal(got, want) || got[storagetest.Names].Complete() != complete {
+			t.Fatalf("after %+v, the marks are %+v; want %+v, complete: %t", p, got, want, complete)
+		}
+	}
 	rebind := func() {
 		t.Helper()
 		at := positionOf(t, target)
 		must(target.CanRebind(ctx, false))
-		must(target.Detach(ctx, at, at))
 		must(target.Rebind(ctx, at, at.Log, false))
 	}
 	must(storagetest.Write(ctx, target, batch(storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))))
-	must(target.CompleteValues(ctx, positionOf(t, target)))
+	must(target.CompleteValues(ctx, positionOf(t, target), false))
+	advance(sink.IndexPhases{Complete: names}, true)
+	advance(sink.IndexPhases{Revision: 2, Reported: 2, Complete: names}, true)  // another index was added
+	advance(sink.IndexPhases{Revision: 4, Reported: 2}, true)                   // it is closed later in the log
+	advance(sink.IndexPhases{Revision: 2, Reported: 3, Complete: names}, false) // the writer's view is old
+	must(BeginBuild(ctx, target, storagetest.Names, 5))
+	advance(sink.IndexPhases{Revision: 2, Reported: 2, Complete: names}, false)
+	advance(sink.IndexPhases{Revision: 6, Reported: 6, Complete: names}, true)
 	rebind()
 	if got := owner(t, target, "zoe"); got != "a" {
-		t.Errorf("with a position, the owner is %q, want a", got)
+		t.Errorf("after a recovery, the owner is %q, want a", got)
 	}
-	execute(t, cfg.DSN, "TRUNCATE "+positionTable)
+
+	advance(sink.IndexPhases{Deleted: names}, false)
 	rebind()
 	checkIncomplete(t, target)
+	must(BeginBuild(ctx, target, storagetest.Names, 1))
+	if got := owner(t, target, "zoe"); got != "a" {
+		t.Errorf("the incomplete index has lost its entry; the owner is %q", got)
+	}
+}
+
+// Every write that passes the guard without being a storage worker's makes the table's indexes stale.
+func TestWritesOutsideTheLogMarkIndexes(t *testing.T) {
+	k, ctx := storagetest.NewKind(), t.Context()
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
+	target := readyAt(t, cfg)
+	wantStale := func(cause string, want bool) {
+		t.Helper()
+		if got := positionOf(t, target).Indexes[storagetest.Names].Stale; got != want {
+			t.Errorf("after %s, the index is stale: %t", cause, got)
+		}
+		if err := BeginBuild(ctx, target, storagetest.Names, 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := target.CompleteValues(ctx, positionOf(t, target), false); err != nil {
+		t.Fatal(err)
+	}
+	installGuards(t, target)
+	wantStale("a time without a guard", true)
+	if err := storagetest.Write(ctx, target, batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
+		t.Fatal(err)
+	}
+	wantStale("a storage worker's write", false)
+	for _, sql := range []string{
+		"INSERT INTO first SELECT * FROM first ON CONFLICT DO NOTHING", "UPDATE first SET rkcy_version = 2", "DELETE FROM first",
+		"TRUNCATE first CASCADE", "DELETE FROM first_name",
+	} {
+		execute(t, cfg.DSN, passGuard+"; "+sql)
+		wantStale(sql, true)
+	}
+}
+
+// A backfill of a large table is not part of a start. It commits in steps, and continues where it was interrupted.
+func TestLargeTableIsBackfilledInSteps(t *testing.T) {
+	const rows, lists = smallTable + 1, "first_by_user"
+	k, ctx := storagetest.NewKind(), t.Context()
+	first := k.Mapping(storagetest.First, "first")
+	read, interrupt := 0, func() {}
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{first, sink.ListMapping(lists,
+		&storage.IndexSource{Of: first, Layout: "test", Value: func(m proto.Message) string {
+			read++
+			if read == 2*fillStep+1 {
+				interrupt()
+			}
+			return m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().ByName("user")).String()
+		}})}}
+	target := readyAt(t, cfg)
+	things := make([]*rkcyv1.Change, rows)
+	for i := range things {
+		things[i] = storagetest.Put(k.Thing(fmt.Sprint(i), map[string]any{"user": fmt.Sprint("user", i%700)}), 1)
+	}
+	if err := storagetest.WriteAll(ctx, target, batch(storagetest.First, things...)); err != nil {
+		t.Fatal(err)
+	}
+	at := positionOf(t, target)
+	if err := target.CompleteValues(ctx, at, true); err != nil || read > 0 {
+		t.Fatalf("a start has indexed %d rows (%v)", read, err)
+	}
+	interrupted, cancel := context.WithCancel(ctx)
+	defer cancel()
+	interrupt = cancel
+	if err := target.CompleteValues(interrupted, at, false); err == nil {
+		t.Fatal("the backfill was not interrupted")
+	}
+	if mark := positionOf(t, target).Indexes[lists]; mark.State != sink.IndexFilling || mark.Done != 2*fillStep {
+		t.Errorf("after the interruption, the mark is %+v", mark)
+	}
+	if err := target.CompleteValues(ctx, at, false); err != nil || read != rows+fillStep {
+		t.Errorf("the backfill has read %d rows (%v); want each once, and one step again", read, err)
+	}
+	c := Comparison{Index: lists, From: at}
+	if err := c.Run(ctx, target); err != nil || c.Rows != rows || c.Differences != 0 {
+		t.Errorf("the comparison is %+v (%v)", c, err)
+	}
 }
 
 // Values of preexisting rows are reserved, even if the table of values is partly filled. A released
@@ -151,7 +249,7 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	execute(t, cfg.DSN, `INSERT INTO first_name (value, owner, rkcy_version, rkcy_time) VALUES ('user7', '7', 1, now())`)
-	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err != nil {
 		t.Fatal(err)
 	}
 	for value, want := range map[string]string{"user0": "0", "user7": "7", "user2004": "2004", "User0": "", "user2005": ""} {
@@ -163,7 +261,7 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := open(t, cfg)
-	if err := again.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
+	if err := again.CompleteValues(t.Context(), positionOf(t, target), false); err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(t, again, "user0"); got != "" {
@@ -184,7 +282,7 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 	}
 	check := func(want string) {
 		t.Helper()
-		err := target.CompleteValues(t.Context(), positionOf(t, target))
+		err := target.CompleteValues(t.Context(), positionOf(t, target), false)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
@@ -201,7 +299,7 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 	put("b", strings.Repeat("x", 5000))
 	check(`a row of table first has an invalid value in the unique field user: "b"`)
 	put("b", "bob")
-	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err != nil {
 		t.Fatal(err)
 	}
 	if a, b := owner(t, target, "zoe"), owner(t, target, "bob"); a != "a" || b != "b" {
@@ -228,10 +326,10 @@ func TestReadersWaitForValues(t *testing.T) {
 	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before: %v", err)
 	}
-	if err := reader.CompleteValues(t.Context(), positionOf(t, reader)); txn.CodeOf(err) != errcode.Unauthenticated {
+	if err := reader.CompleteValues(t.Context(), positionOf(t, reader), false); txn.CodeOf(err) != errcode.Unauthenticated {
 		t.Errorf("a backfill by the reader: %v", err)
 	}
-	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(t, reader, "zoe"); got != "a" {

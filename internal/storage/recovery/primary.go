@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -73,8 +74,8 @@ func (p *Plan) primaryPosition(ctx context.Context) (sink.Position, error) {
 }
 
 // planReplay sets p.From, the position from which the new log starts, and p.Replay if the old log is to
-// be replayed. published is the configuration of the old log.
-func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion) (err error) {
+// be replayed. state is that of the old log.
+func (p *Plan) planReplay(ctx context.Context, state *registry.State) (err error) {
 	p.From = p.Start
 	switch until := p.cfg.Until; {
 	case !p.cfg.Replay:
@@ -95,7 +96,7 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 	last := time.Now()
 	p.step = "reading the log"
 	p.Replay, err = writer.PlanReplay(ctx, writer.ReplayConfig{
-		Stream: p.cfg.Log, Published: published, From: p.Start, Until: p.cfg.Until,
+		Stream: p.cfg.Log, State: state, From: p.Start, Until: p.cfg.Until,
 		Progress: func(at sink.Position) {
 			if time.Since(last) > progressInterval {
 				last = time.Now()
@@ -210,4 +211,14 @@ func (p *Plan) preparePrimary(ctx context.Context) error {
 		return fmt.Errorf("replay: %w", err)
 	}
 	return nil
+}
+
+// IncompleteIndexes names the indexes that the platform builds after the recovery, before it uses them.
+func (p *Plan) IncompleteIndexes() (names []string) {
+	for _, c := range p.config.GetConcerns() {
+		if c.GetIndexOf() != "" && !p.From.Indexes[c.GetName()].Complete() {
+			names = append(names, c.GetName())
+		}
+	}
+	return names
 }

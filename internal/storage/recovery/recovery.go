@@ -141,7 +141,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err := p.Removal.CheckReplacement(ctx, p.config); err != nil {
 		return nil, err
 	}
-	if err := p.planReplay(ctx, state.Current); err != nil {
+	if err := p.planReplay(ctx, state); err != nil {
 		return nil, err
 	}
 	if err := p.chooseTargets(ctx); err != nil {

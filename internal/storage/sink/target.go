@@ -66,6 +66,8 @@ type Position struct {
 	Diverged string
 	// Applied holds the applied offsets. A partition that has never been written is absent.
 	Applied map[Partition]AppliedOffset
+	// Indexes holds the marks of the indexes, by name. An update ignores it.
+	Indexes map[string]IndexMark
 }
 
 // RecoverRemedy tells an operator how to continue when a database is ahead of its log.
@@ -110,6 +112,8 @@ type Update struct {
 	To Position
 	// Batches holds the changes. The batches of a Concern are ordered by generation.
 	Batches []Batch
+	// Indexes, if not nil, advances the marks of the indexes.
+	Indexes *IndexPhases
 }
 
 // Batch holds changes from one partition.

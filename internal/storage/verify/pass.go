@@ -83,7 +83,11 @@ func (p *pass) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		p.cut.complete = p.cut.complete && !p.cfg.Published.GetRecovered() && !p.table.hasUnloggedRows()
+		migrated, err := s.Migrated(ctx)
+		if err != nil {
+			return err
+		}
+		p.cut.complete = p.cut.complete && !p.cfg.Published.GetRecovered() && !p.table.hasUnloggedRows() && !migrated
 		return p.readRows(ctx, s)
 	}); err != nil {
 		return err

@@ -7,16 +7,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -38,19 +37,13 @@ type Repair struct {
 	// Differences lists the differences in the primary target and the cache or, if there are none, in
 	// the first other target that has any.
 	Differences []Difference
-	// Writes is true if the repair needs a transaction, and false if the instance has the same state
-	// everywhere.
-	Writes bool
 	// State is the state to write. It has version 0 if the instance is to be deleted.
 	State *rkcyv1.Instance
-	// Unlogged is true if the log does not have the instance's last change, so its state before the row was edited
-	// is unknown. If the edit changed an indexed field or a reference, the repair cannot find the old list.
-	Unlogged bool
 
 	verifier           *Verifier
 	table              table
 	concern, key, from string
-	// before is the state that indexes and change handlers have last seen.
+	// before is the last state in the log or, if that is unknown, the one that the processor serves.
 	before *rkcyv1.Instance
 	// version is the version that the processor currently serves. The repair's transaction requires it
 	// as a precondition.
@@ -79,9 +72,7 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 			}
 		}
 	}
-	if len(r.Differences) == 0 && o.known {
-		return r, nil
-	}
+	// Write even if nothing differs. A standby may have loaded the row while it was wrong, and only a change reaches it.
 	switch {
 	case o.later != nil:
 		return nil, r.errChanged()
@@ -98,63 +89,11 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 	absent := &rkcyv1.Instance{}
 	served := cmp.Or(o.cached, o.row, absent)
 	source := map[string]*rkcyv1.Instance{FromLog: o.logged, FromDatabase: o.row, FromCache: o.cached}[from]
-	r.Writes, r.State, r.version, r.before = true, proto.CloneOf(cmp.Or(source, absent)), served.GetVersion(), served
+	r.State, r.version, r.before = proto.CloneOf(cmp.Or(source, absent)), served.GetVersion(), served
 	if o.known {
 		r.before = cmp.Or(o.logged, absent)
-		return r, nil
-	}
-	r.Unlogged = true
-	for _, index := range v.cfg.Mappings {
-		if index.Index == nil || index.Index.Retired || index.Index.Of.Concern != concern {
-			continue
-		}
-		if err := r.checkIndex(ctx, index); err != nil {
-			return nil, err
-		}
 	}
 	return r, nil
-}
-
-// checkIndex returns an error unless the position of the instance in an index matches r.State, the
-// state to be written. It is needed if the log lacks the instance's last change: without the previous state, the
-// repair cannot update the index.
-func (r *Repair) checkIndex(ctx context.Context, index storage.Mapping) error {
-	var positions []pg.IndexPosition
-	if err := pg.ReadSnapshot(ctx, r.verifier.cfg.Targets[r.verifier.cfg.Primary], index.Concern, func(s *pg.Snapshot) (err error) {
-		positions, err = s.Positions(ctx, r.key)
-		return err
-	}); err != nil {
-		return err
-	}
-	agrees := func(i *rkcyv1.Instance) bool {
-		if i.GetVersion() == 0 {
-			return len(positions) == 0
-		}
-		m := r.table.New()
-		if proto.Unmarshal(i.GetValue(), m) != nil {
-			return false
-		}
-		want := pg.IndexPosition{Value: index.Index.Value(m)}
-		if !index.Index.Unique() {
-			want.Value = indextree.RootKey(want.Value)
-		}
-		if want.Value != "" && index.Index.Order != nil {
-			want.Order = string(index.Index.Order(m))
-		}
-		return want.Value == "" && len(positions) == 0 || slices.Equal(positions, []pg.IndexPosition{want})
-	}
-	if !agrees(r.State) {
-		return txn.Errorf(errcode.FailedPrecondition,
-			"the %s of %s %q in the %s differs from the value that it owns in table %s, and the log does not have its last change; "+
-				"undo the edit with SQL, repair the instance from the database, and then make the change with a transaction",
-			cmp.Or(index.Index.Field, "indexed value"), r.concern, r.key, r.from, index.Table)
-	}
-	// If r.before disagrees with the index, it was taken from an edited row and is not the state that the index
-	// has seen. Use r.State instead, so that the repair leaves the index unchanged.
-	if !agrees(r.before) {
-		r.before = r.State
-	}
-	return nil
 }
 
 // inspect observes the instance in one target, and sets r.Differences.
@@ -198,11 +137,8 @@ func (r *Repair) Apply(ctx context.Context, reason string) (id txn.ID, auditID s
 	if err := v.record(ctx, op); err != nil {
 		return id, "", err
 	}
-	op.Outcome = "nothing differs"
-	if r.Writes {
-		id, err = r.write(ctx)
-		op.Outcome = fmt.Sprintf("written by transaction %v", id)
-	}
+	id, err = r.write(ctx)
+	op.Outcome = fmt.Sprintf("written by transaction %v", id)
 	if err == nil {
 		op.Repaired = &rkcyv1.InstanceName{Concern: r.concern, Key: r.key}
 	} else {
@@ -232,6 +168,11 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 		step.Precondition = &txn.Precondition{Versions: []uint64{r.version}}
 	}
 	result, err := r.verifier.cfg.Client.Run(ctx, step)
+	// After an edit, the table's indexes cannot be loaded until their rebuild has begun.
+	for end := time.Now().Add(stallTimeout); needsIndex(err) && time.Now().Before(end); {
+		_ = supervise.Sleep(ctx, 250*time.Millisecond) // Run fails if ctx has ended
+		result, err = r.verifier.cfg.Client.Run(ctx, step)
+	}
 	if err != nil && txn.AsError(err).Details[errdetail.Precondition] != "" {
 		err = r.errChanged()
 	}
@@ -239,6 +180,10 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 		return txn.ID{}, err
 	}
 	return result.ID, r.awaitTargets(ctx, result.ID)
+}
+
+func needsIndex(err error) bool {
+	return err != nil && txn.AsError(err).Details[errdetail.Backfill] != ""
 }
 
 // awaitTargets waits until every storage target has applied a transaction, and checks its row.

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -34,6 +35,8 @@ type Config struct {
 	Published *rkcyv1.PlatformConfig
 	// Mappings lists the mappings of all Concerns.
 	Mappings []storage.Mapping
+	// References lists the references of each Concern, by its name. It may be nil.
+	References map[string][]concern.Reference
 	// Targets holds the storage targets, by name.
 	Targets map[string]*pg.Target
 	// Primary is the name of the primary target.
@@ -133,19 +136,20 @@ type Request struct {
 	Acknowledge string
 	// Found receives each difference.
 	Found func(Difference)
+	// Checked receives the result for each index and reference of the Concerns.
+	Checked func(Constraint)
 	// Progress receives the completed fraction of the work. It is called frequently, so it must be
 	// cheap.
 	Progress func(done float64)
 }
 
 // Verify compares each Concern in each target with the log, and in the primary target also with the
-// caches. It records differences in the platform topic, where they replace the results of earlier runs.
+// caches. It compares their indexes and references with the rows. It records differences in the platform topic, where they
+// replace the results of earlier runs.
 //
 // After an error, it continues with the next target. The summaries cover only the completed comparisons.
 func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, err error) {
-	limited, cancel := context.WithTimeout(ctx, stallTimeout)
-	defer cancel()
-	state, err := registry.Read(limited, v.cfg.Log, v.log.names)
+	state, err := v.readState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -156,12 +160,7 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 			if tableOf(v.cfg.Mappings, concern).InsertOnly { // its rows cannot be matched with their changes
 				continue
 			}
-			var earlier *rkcyv1.Mismatch
-			if at := slices.IndexFunc(state.Mismatches, func(m *rkcyv1.Mismatch) bool {
-				return m.GetConcern() == concern && m.GetTarget() == target
-			}); at >= 0 {
-				earlier = state.Mismatches[at]
-			}
+			earlier := earlierResult(state, &rkcyv1.Mismatch{Concern: concern, Target: target})
 			t := &tally{summary: Summary{Concern: concern, Target: target}, earlier: earlier.GetKeys(), found: r.Found}
 			err := v.verifyTable(ctx, t, func(done float64) {
 				r.Progress((float64(i*len(r.Concerns)+j) + done) / float64(len(r.Targets)*len(r.Concerns)))
@@ -184,17 +183,29 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 			}
 			summaries = append(summaries, t.summary)
 		}
+		found, err := v.verifyConstraints(ctx, r, target)
+		mismatches, errs = append(mismatches, found...), append(errs, err)
 	}
 	if len(mismatches) > 0 {
 		var counts []string
 		for _, m := range mismatches {
-			counts = append(counts, fmt.Sprintf("%d of %s in %s", m.GetCount(), m.GetConcern(), m.GetTarget()))
+			counts = append(counts, fmt.Sprintf("%d of %s in %s", m.GetCount(), cmp.Or(m.GetIndex(), m.GetConcern()), m.GetTarget()))
 		}
 		op := v.operation("verify", strings.Join(r.Concerns, ", "), r.Acknowledge)
 		op.Mismatches, op.Outcome = mismatches, "instances that differ: "+strings.Join(counts, ", ")
 		errs = append(errs, v.record(ctx, op))
 	}
 	return summaries, errors.Join(errs...)
+}
+
+// earlierResult returns the recorded differences of the same comparison as m, or nil.
+func earlierResult(state *registry.State, m *rkcyv1.Mismatch) *rkcyv1.Mismatch {
+	for _, old := range state.Mismatches {
+		if registry.SameSubject(old, m) {
+			return old
+		}
+	}
+	return nil
 }
 
 // tally accumulates the results for one Concern in one target.

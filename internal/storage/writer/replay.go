@@ -44,8 +44,8 @@ var (
 // ReplayConfig describes a replay.
 type ReplayConfig struct {
 	Stream kafka.Config
-	// Published is the current version of the platform's configuration.
-	Published *rkcyv1.PlatformVersion
+	// State is the state of the platform topic.
+	State *registry.State
 	// From is the position of the database.
 	From sink.Position
 	// Until is the time after which reports are ignored, by the clocks of the processors. If it is
@@ -188,7 +188,10 @@ type replayer struct {
 }
 
 func newReplayer(ctx context.Context, cfg ReplayConfig, target sink.Target) (*replayer, error) {
-	w, err := New(Config{Stream: cfg.Stream, Published: cfg.Published.GetConfig, Target: target, TargetName: "replay"})
+	w, err := New(Config{
+		Stream: cfg.Stream, Published: cfg.State.Current.GetConfig, State: func() *registry.State { return cfg.State },
+		Target: target, TargetName: "replay",
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -206,7 +209,7 @@ func newReplayer(ctx context.Context, cfg ReplayConfig, target sink.Target) (*re
 	}
 	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()
-	r.recreated, err = registry.RecreatedTopics(ctx, w.admin, cfg.Published)
+	r.recreated, err = registry.RecreatedTopics(ctx, w.admin, cfg.State.Current)
 	if err != nil {
 		r.close()
 		return nil, err
@@ -235,7 +238,7 @@ func (r *replayer) check(ctx context.Context) error {
 		return txn.Errorf(errcode.FailedPrecondition,
 			"topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.cutTopic.Topic)
 	}
-	config := proto.CloneOf(r.cfg.Published.GetConfig())
+	config := proto.CloneOf(r.cfg.State.Current.GetConfig())
 	config.Concerns = slices.DeleteFunc(config.Concerns, func(c *rkcyv1.ConcernConfig) bool {
 		_, exists := topics[r.w.names.StorageTopic(c.GetName())]
 		return !exists
@@ -375,7 +378,7 @@ func tearError(tear *frontier.Tear) error {
 // to the database's applied offsets.
 func (r *replayer) recreatedPartitions() map[sink.Partition]error {
 	all := map[sink.Partition]error{}
-	for _, c := range r.cfg.Published.GetConfig().GetConcerns() {
+	for _, c := range r.cfg.State.Current.GetConfig().GetConcerns() {
 		if topic := r.w.names.StorageTopic(c.GetName()); slices.Contains(r.recreated, topic) {
 			for i := range c.GetPartitions() {
 				all[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf(
@@ -391,9 +394,14 @@ func (r *replayer) apply(ctx context.Context, s *session) error {
 	if err := r.w.apply(ctx, s.update); err != nil {
 		return err
 	}
+	marks := r.at.Indexes
+	if phases := s.update.Indexes; phases != nil {
+		marks = phases.Advance(marks)
+	}
 	err := s.applied()
 	s.backlog.drop(s.position.Applied)
 	r.at = s.position
+	r.at.Indexes = marks
 	if r.cfg.Progress != nil {
 		r.cfg.Progress(r.at)
 	}

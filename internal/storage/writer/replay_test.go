@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
@@ -38,7 +39,9 @@ func (r *rig) closeAt(at time.Time) {
 func (r *rig) planReplay(target sink.Target, until time.Time) (*writer.Replay, error) {
 	r.Helper()
 	version := &rkcyv1.PlatformVersion{Config: r.published, TopicIds: r.topicIDs}
-	return writer.PlanReplay(r.Context(), writer.ReplayConfig{Stream: r.cfg, Published: version, From: r.position(target), Until: until})
+	return writer.PlanReplay(r.Context(), writer.ReplayConfig{
+		Stream: r.cfg, State: &registry.State{Current: version}, From: r.position(target), Until: until,
+	})
 }
 
 // replay plans and applies a replay, and requires that it leads to the given cut number.

@@ -2,6 +2,7 @@ package writer
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -20,13 +21,13 @@ type IndexedTarget interface {
 	// CompleteValues backfills the index tables that are not complete from the rows. The target must
 	// have caught up with the log at the given position. The call may take a long time. Its error has
 	// errcode.Unavailable if the database is unreachable, is no longer at or past the position, or has
-	// rejected some of the rows. It backfills none of the given indexes that was added later, or is not active.
-	CompleteValues(ctx context.Context, at sink.Position, indexes ...*rkcyv1.IndexState) error
+	// rejected some of the rows. It backfills none of the given indexes that was added later, or is not active. If
+	// onlySmall is true, it skips those of large tables too, and so takes little time.
+	CompleteValues(ctx context.Context, at sink.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error
 }
 
-// CompleteValues backfills the index tables if the target has consumed the whole cut topic, as
-// at the first start of a platform. Otherwise it does nothing, and the storage worker backfills them once it has
-// caught up.
+// CompleteValues backfills the indexes of small tables if the target has consumed the whole cut topic, as at the first
+// start of a platform. The storage worker backfills all others in the background, once it has caught up.
 //
 // Only a comparison with the end of the cut topic shows that the target is current. A database that has never
 // been written may still be behind the log, and the consumer group's offsets prove nothing, because they are
@@ -41,7 +42,7 @@ func CompleteValues(
 	if !current {
 		return nil
 	}
-	return target.CompleteValues(ctx, sink.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, indexes...)
+	return target.CompleteValues(ctx, sink.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, true, indexes...)
 }
 
 // isCurrent returns the position of a target, and reports whether it is at the end of the log.
@@ -104,7 +105,7 @@ func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 		if at := w.caughtUp.Load(); at == nil {
 			failure = backoff{}
 		} else if failure.due() {
-			switch err := target.CompleteValues(ctx, *at, w.cfg.Indexes()...); {
+			switch err := target.CompleteValues(ctx, *at, false, w.cfg.State().Indexes()...); {
 			case err == nil:
 				failure = backoff{}
 			case ctx.Err() != nil, txn.CodeOf(err) == errcode.Unavailable: // the status already has the cause
@@ -117,4 +118,34 @@ func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 		w.status.values = failure.reason
 		w.status.mu.Unlock()
 	}
+}
+
+// indexPhases returns what the log says about the indexes at a cut that the session has reached, or nil if the platform
+// has never had one.
+func (w *Writer) indexPhases(cutNumber uint64) *sink.IndexPhases {
+	state := w.cfg.State() // the phases and the revision must belong together
+	indexes, deleted := state.Indexes(), w.cfg.Published().GetDeletedIndexes()
+	if len(indexes)+len(deleted) == 0 {
+		return nil
+	}
+	p := &sink.IndexPhases{Revision: state.IndexRevision(), Reported: w.session.frontier.IndexRevision()}
+	for _, x := range indexes {
+		if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && x.GetCompleteFrom() <= cutNumber {
+			p.Complete = append(p.Complete, x.GetName())
+		}
+	}
+	for _, c := range deleted {
+		p.Deleted = append(p.Deleted, c.GetName())
+	}
+	return p
+}
+
+// advanceMarks updates the marks of a target that is at the given position, and has no changes to receive.
+func (w *Writer) advanceMarks(ctx context.Context, at sink.Position) error {
+	phases := w.indexPhases(at.CutNumber)
+	if phases == nil || maps.Equal(phases.Advance(at.Indexes), at.Indexes) {
+		return nil
+	}
+	at.Applied = nil
+	return w.cfg.Target.Apply(ctx, sink.Update{From: at.CutNumber, To: at, Indexes: phases})
 }

@@ -20,7 +20,7 @@ type indexed struct {
 	complete func(sink.Position) error
 }
 
-func (x indexed) CompleteValues(_ context.Context, at sink.Position, _ ...*rkcyv1.IndexState) error {
+func (x indexed) CompleteValues(_ context.Context, at sink.Position, _ bool, _ ...*rkcyv1.IndexState) error {
 	return x.complete(at)
 }
 

@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -29,8 +30,8 @@ type Config struct {
 	Stream kafka.Config
 	// Published returns the current configuration of the platform.
 	Published func() *rkcyv1.PlatformConfig
-	// Indexes returns the current states of the indexes. Default: all have always been active.
-	Indexes func() []*rkcyv1.IndexState
+	// State returns the latest state of the platform topic, for the phases of the indexes. Default: it has none.
+	State func() *registry.State
 	// Target is the database to write to. If it is an IndexedTarget, the writer also backfills it.
 	Target sink.Target
 	// TargetName is the name of the target in the platform file.
@@ -63,8 +64,8 @@ type Config struct {
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
-	if c.Indexes == nil {
-		c.Indexes = func() []*rkcyv1.IndexState { return nil }
+	if c.State == nil {
+		c.State = func() *registry.State { return &registry.State{} }
 	}
 	if c.BatchMax == 0 {
 		c.BatchMax = 20_000
@@ -358,6 +359,9 @@ func (w *Writer) recheck(ctx context.Context) error {
 		if at.Log != s.position.Log || at.CutNumber != s.position.CutNumber || at.Diverged != "" {
 			return sink.ErrStale
 		}
+		if err := w.advanceMarks(ctx, at); err != nil {
+			return targetError{err}
+		}
 		w.nextPosition = time.Now().Add(positionInterval)
 	}
 	if time.Now().Before(w.nextCheck) || !w.commitRetry.due() {
@@ -387,6 +391,7 @@ func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 			u.Batches[i].Changes = slices.DeleteFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" })
 		}
 	}
+	u.Indexes = w.indexPhases(u.To.CutNumber) // after the loop, so that it lists every index whose changes are left out
 	timeout := w.cfg.ApplyTimeout * time.Duration(max(countChanges(u)/w.cfg.BatchMax, countBytes(u)/w.cfg.BatchBytes, 1))
 	applyCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()

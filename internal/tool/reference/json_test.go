@@ -36,13 +36,14 @@ func jsonCommands() map[string]printed {
 	return map[string]printed{
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
 		"db status": {aList, "cli.tablesStatus"}, "platform acls": {aList, "kafka.ACL"},
-		"platform replace": {once, "cli.replaceResult"},
-		"log recover":      {once, "cli.recoverResult"},
-		"db backup":        {once, "cli.backupResult"},
-		"db restore":       {once, "cli.backupResult"},
-		"db verify":        {once, "cli.verifyResult"},
-		"instance repair":  {once, "cli.repairResult"},
-		"instance erase":   {once, "cli.eraseResult"},
+		"platform replace":     {once, "cli.replaceResult"},
+		"platform build-index": {once, "cli.buildIndexResult"},
+		"log recover":          {once, "cli.recoverResult"},
+		"db backup":            {once, "cli.backupResult"},
+		"db restore":           {once, "cli.backupResult"},
+		"db verify":            {once, "cli.verifyResult"},
+		"instance repair":      {once, "cli.repairResult"},
+		"instance erase":       {once, "cli.eraseResult"},
 	}
 }
 

@@ -28,7 +28,7 @@ func (memory) LockedTables(context.Context) ([]string, error) { return nil, nil 
 
 // CompleteValues implements node.Target. A real target backfills the index tables of unique fields from existing
 // rows. The in-memory target has no rows that another program wrote, so there is nothing to backfill.
-func (memory) CompleteValues(context.Context, sink.Position, ...*rkcyv1.IndexState) error {
+func (memory) CompleteValues(context.Context, sink.Position, bool, ...*rkcyv1.IndexState) error {
 	return nil
 }
 
@@ -188,11 +188,11 @@ func (o outage) CheckSchema(ctx context.Context) error {
 }
 
 // CompleteValues implements node.Target.
-func (o outage) CompleteValues(ctx context.Context, at sink.Position, indexes ...*rkcyv1.IndexState) error {
+func (o outage) CompleteValues(ctx context.Context, at sink.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.CompleteValues(ctx, at, indexes...)
+	return o.Target.CompleteValues(ctx, at, onlySmall, indexes...)
 }
 
 // StopStorage makes the database unreachable, for all nodes, until StartStorage

@@ -34,6 +34,8 @@ const (
 	IndexState_PHASE_ACTIVE   IndexState_Phase = 2
 	// Writes maintain the index until no transaction can be reading it.
 	IndexState_PHASE_CLOSING IndexState_Phase = 3
+	// Like PHASE_BUILDING, for an index that was active. Whatever would rely on its entries is refused.
+	IndexState_PHASE_REBUILDING IndexState_Phase = 4
 )
 
 // Enum value maps for IndexState_Phase.
@@ -43,12 +45,14 @@ var (
 		1: "PHASE_BUILDING",
 		2: "PHASE_ACTIVE",
 		3: "PHASE_CLOSING",
+		4: "PHASE_REBUILDING",
 	}
 	IndexState_Phase_value = map[string]int32{
-		"PHASE_DECLARED": 0,
-		"PHASE_BUILDING": 1,
-		"PHASE_ACTIVE":   2,
-		"PHASE_CLOSING":  3,
+		"PHASE_DECLARED":   0,
+		"PHASE_BUILDING":   1,
+		"PHASE_ACTIVE":     2,
+		"PHASE_CLOSING":    3,
+		"PHASE_REBUILDING": 4,
 	}
 )
 
@@ -971,11 +975,16 @@ type IndexState struct {
 	// The platform's index revision at which the phase began. That revision counts the changes of
 	// phase of all indexes. A record takes effect only if it names the revision that it replaces.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The number of entries that the build has corrected, and that it has to correct.
+	// The number of entries that the build has corrected, and that it has to correct. While it is
+	// comparing, total is 0, and done is the number of rows that it has read.
 	Done  int64 `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
 	Total int64 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	// Why the last attempt to build the index has failed.
 	Failure string `protobuf:"bytes,6,opt,name=failure,proto3" json:"failure,omitempty"`
+	// For an active index, a cut number from which on its entries agree with the rows.
+	CompleteFrom uint64 `protobuf:"varint,10,opt,name=complete_from,json=completeFrom,proto3" json:"complete_from,omitempty"`
+	// An operator's limits on the current or next build. A record that has them changes nothing else.
+	Pace *IndexState_Pace `protobuf:"bytes,11,opt,name=pace,proto3" json:"pace,omitempty"`
 	// The name of the indexed Concern.
 	Of            string `protobuf:"bytes,7,opt,name=of,proto3" json:"of,omitempty"`
 	Unique        bool   `protobuf:"varint,8,opt,name=unique,proto3" json:"unique,omitempty"`
@@ -1054,6 +1063,20 @@ func (x *IndexState) GetFailure() string {
 		return x.Failure
 	}
 	return ""
+}
+
+func (x *IndexState) GetCompleteFrom() uint64 {
+	if x != nil {
+		return x.CompleteFrom
+	}
+	return 0
+}
+
+func (x *IndexState) GetPace() *IndexState_Pace {
+	if x != nil {
+		return x.Pace
+	}
+	return nil
 }
 
 func (x *IndexState) GetOf() string {
@@ -1992,7 +2015,11 @@ type Mismatch struct {
 	// Number of instances that differ; 0 if none does.
 	Count int64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	// Keys of the first instances that differ. The list may be shorter than count.
-	Keys          []string `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	Keys []string `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	// If set, it is not the log that the rows differ from. They disagree with this index, or refer
+	// to missing instances of this parent Concern.
+	Index         string `protobuf:"bytes,5,opt,name=index,proto3" json:"index,omitempty"`
+	Parent        string `protobuf:"bytes,6,opt,name=parent,proto3" json:"parent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2053,6 +2080,20 @@ func (x *Mismatch) GetKeys() []string {
 		return x.Keys
 	}
 	return nil
+}
+
+func (x *Mismatch) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+func (x *Mismatch) GetParent() string {
+	if x != nil {
+		return x.Parent
+	}
+	return ""
 }
 
 // InstanceName identifies an instance.
@@ -2424,6 +2465,59 @@ func (x *PlatformSnapshot) GetTakeoversEnd() int64 {
 	return 0
 }
 
+type IndexState_Pace struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Paused bool                   `protobuf:"varint,1,opt,name=paused,proto3" json:"paused,omitempty"`
+	// The most entries to correct per second, or 0 for no limit.
+	Rate          uint32 `protobuf:"varint,2,opt,name=rate,proto3" json:"rate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexState_Pace) Reset() {
+	*x = IndexState_Pace{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexState_Pace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexState_Pace) ProtoMessage() {}
+
+func (x *IndexState_Pace) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexState_Pace.ProtoReflect.Descriptor instead.
+func (*IndexState_Pace) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6, 0}
+}
+
+func (x *IndexState_Pace) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *IndexState_Pace) GetRate() uint32 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
 var File_rkcy_v1_platform_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_platform_proto_rawDesc = "" +
@@ -2521,7 +2615,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x05index\x18\n" +
 	" \x01(\v2\x13.rkcy.v1.IndexStateH\x00R\x05index\x12\x1c\n" +
 	"\btakeover\x18\v \x01(\x03H\x00R\btakeoverB\x06\n" +
-	"\x04kind\"\xc5\x02\n" +
+	"\x04kind\"\xe2\x03\n" +
 	"\n" +
 	"IndexState\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
@@ -2529,15 +2623,22 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04done\x18\x04 \x01(\x03R\x04done\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\x03R\x05total\x12\x18\n" +
-	"\afailure\x18\x06 \x01(\tR\afailure\x12\x0e\n" +
+	"\afailure\x18\x06 \x01(\tR\afailure\x12#\n" +
+	"\rcomplete_from\x18\n" +
+	" \x01(\x04R\fcompleteFrom\x12,\n" +
+	"\x04pace\x18\v \x01(\v2\x18.rkcy.v1.IndexState.PaceR\x04pace\x12\x0e\n" +
 	"\x02of\x18\a \x01(\tR\x02of\x12\x16\n" +
 	"\x06unique\x18\b \x01(\bR\x06unique\x12\x14\n" +
-	"\x05added\x18\t \x01(\bR\x05added\"T\n" +
+	"\x05added\x18\t \x01(\bR\x05added\x1a2\n" +
+	"\x04Pace\x12\x16\n" +
+	"\x06paused\x18\x01 \x01(\bR\x06paused\x12\x12\n" +
+	"\x04rate\x18\x02 \x01(\rR\x04rate\"j\n" +
 	"\x05Phase\x12\x12\n" +
 	"\x0ePHASE_DECLARED\x10\x00\x12\x12\n" +
 	"\x0ePHASE_BUILDING\x10\x01\x12\x10\n" +
 	"\fPHASE_ACTIVE\x10\x02\x12\x11\n" +
-	"\rPHASE_CLOSING\x10\x03\"J\n" +
+	"\rPHASE_CLOSING\x10\x03\x12\x14\n" +
+	"\x10PHASE_REBUILDING\x10\x04\"J\n" +
 	"\n" +
 	"Obligation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
@@ -2624,12 +2725,14 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"mismatches\x18\t \x03(\v2\x11.rkcy.v1.MismatchR\n" +
 	"mismatches\x121\n" +
 	"\brepaired\x18\n" +
-	" \x01(\v2\x15.rkcy.v1.InstanceNameR\brepaired\"f\n" +
+	" \x01(\v2\x15.rkcy.v1.InstanceNameR\brepaired\"\x94\x01\n" +
 	"\bMismatch\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x03R\x05count\x12\x12\n" +
-	"\x04keys\x18\x04 \x03(\tR\x04keys\":\n" +
+	"\x04keys\x18\x04 \x03(\tR\x04keys\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\tR\x05index\x12\x16\n" +
+	"\x06parent\x18\x06 \x01(\tR\x06parent\":\n" +
 	"\fInstanceName\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"\x90\x01\n" +
@@ -2680,7 +2783,7 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_platform_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_rkcy_v1_platform_proto_goTypes = []any{
 	(IndexState_Phase)(0),       // 0: rkcy.v1.IndexState.Phase
 	(*PlatformVersion)(nil),     // 1: rkcy.v1.PlatformVersion
@@ -2705,20 +2808,21 @@ var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*Fence)(nil),               // 20: rkcy.v1.Fence
 	(*PlatformSnapshot)(nil),    // 21: rkcy.v1.PlatformSnapshot
 	nil,                         // 22: rkcy.v1.PlatformVersion.TopicIdsEntry
-	(*v1.Schedule)(nil),         // 23: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),           // 24: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),      // 25: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),       // 26: rkcy.platform.v1.EventTopic
-	(*Error)(nil),               // 27: rkcy.v1.Error
+	(*IndexState_Pace)(nil),     // 23: rkcy.v1.IndexState.Pace
+	(*v1.Schedule)(nil),         // 24: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 25: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 26: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 27: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 28: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	2,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
 	22, // 1: rkcy.v1.PlatformVersion.topic_ids:type_name -> rkcy.v1.PlatformVersion.TopicIdsEntry
 	3,  // 2: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	23, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	24, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	25, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	26, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	24, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	25, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	26, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	27, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	3,  // 7: rkcy.v1.PlatformConfig.deleted_indexes:type_name -> rkcy.v1.ConcernConfig
 	5,  // 8: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
 	4,  // 9: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
@@ -2733,30 +2837,31 @@ var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	8,  // 18: rkcy.v1.PlatformRecord.obligation:type_name -> rkcy.v1.Obligation
 	7,  // 19: rkcy.v1.PlatformRecord.index:type_name -> rkcy.v1.IndexState
 	0,  // 20: rkcy.v1.IndexState.phase:type_name -> rkcy.v1.IndexState.Phase
-	19, // 21: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
-	27, // 22: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	23, // 23: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
-	11, // 24: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
-	14, // 25: rkcy.v1.Member.problems:type_name -> rkcy.v1.Problem
-	19, // 26: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	17, // 27: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
-	18, // 28: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
-	1,  // 29: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	13, // 30: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	15, // 31: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	16, // 32: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	16, // 33: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	20, // 34: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	12, // 35: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	10, // 36: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
-	17, // 37: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
-	8,  // 38: rkcy.v1.PlatformSnapshot.obligations:type_name -> rkcy.v1.Obligation
-	7,  // 39: rkcy.v1.PlatformSnapshot.indexes:type_name -> rkcy.v1.IndexState
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	23, // 21: rkcy.v1.IndexState.pace:type_name -> rkcy.v1.IndexState.Pace
+	19, // 22: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
+	28, // 23: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	24, // 24: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	11, // 25: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
+	14, // 26: rkcy.v1.Member.problems:type_name -> rkcy.v1.Problem
+	19, // 27: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	17, // 28: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
+	18, // 29: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
+	1,  // 30: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	13, // 31: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	15, // 32: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	16, // 33: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	16, // 34: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	20, // 35: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	12, // 36: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	10, // 37: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
+	17, // 38: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
+	8,  // 39: rkcy.v1.PlatformSnapshot.obligations:type_name -> rkcy.v1.Obligation
+	7,  // 40: rkcy.v1.PlatformSnapshot.indexes:type_name -> rkcy.v1.IndexState
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -2784,7 +2889,7 @@ func file_rkcy_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

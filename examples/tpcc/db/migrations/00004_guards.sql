@@ -9,7 +9,7 @@ BEGIN
         RAISE EXCEPTION '% of table % is reserved for the Concern %', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege', HINT = 'Submit a transaction to the platform instead.';
     END IF;
-    IF TG_OP IN ('INSERT', 'UPDATE') AND current_setting('rkcy.storage_worker', true) IS DISTINCT FROM 'on' OR TG_OP = 'INSERT' AND pg_trigger_depth() > 1 THEN
+    IF current_setting('rkcy.storage_worker', true) IS DISTINCT FROM 'on' OR TG_OP = 'INSERT' AND pg_trigger_depth() > 1 THEN
         PERFORM rkcy_inserted(TG_ARGV[0]);
     END IF;
     RETURN NULL;

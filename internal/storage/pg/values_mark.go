@@ -1,0 +1,152 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// indexTable holds a sink.IndexMark for each index; see docs/design/indexes.md#the-completeness-mark.
+const (
+	indexTable = "rkcy_index"
+	entryTable = "rkcy_index_entry"
+
+	selectMarks   = `SELECT name, state, stale, revision, done, total FROM ` + indexTable
+	selectMark    = `SELECT layout, state, stale FROM ` + indexTable + ` WHERE name = $1`
+	deleteMark    = `DELETE FROM ` + indexTable + ` WHERE name = $1`
+	deleteEntries = `DELETE FROM ` + entryTable + ` WHERE name = $1`
+
+	// promoteMarks and demoteMarks implement sink.IndexPhases.Advance.
+	promoteMarks = `UPDATE ` + indexTable + ` SET state = 'complete', revision = $2
+WHERE name = ANY($1) AND state <> 'filling' AND revision <= $2 AND (state, revision) <> ('complete', $2)`
+	demoteMarks = `UPDATE ` + indexTable + ` SET state = 'incomplete' WHERE state = 'complete' AND (revision < $1 OR name = ANY($2))`
+	// noteChanged tells a backfill that the log has written entries. It also waits for the backfill's current step.
+	noteChanged = `UPDATE ` + indexTable + ` SET changed = true WHERE name = ANY($1) AND state = 'filling'`
+)
+
+// queueReadMarks adds the statement that reads p.Indexes.
+func queueReadMarks(work *pgx.Batch, p *sink.Position) {
+	work.Queue(selectMarks).Query(func(rows pgx.Rows) error {
+		var name string
+		var m sink.IndexMark
+		_, err := pgx.ForEachRow(rows, []any{&name, &m.State, &m.Stale, &m.Revision, &m.Done, &m.Total}, func() error {
+			if p.Indexes == nil {
+				p.Indexes = map[string]sink.IndexMark{}
+			}
+			p.Indexes[name] = m
+			return nil
+		})
+		return err
+	})
+}
+
+// queueMarks adds the statements that keep the marks true after an update. They must precede its rows.
+func (s *tableSet) queueMarks(work *pgx.Batch, u *sink.Update, changes []batchChange) {
+	var changed []string
+	for _, run := range byConcern(changes) {
+		if name := run[0].partition.Concern; s.tables[name].mapping.Index != nil {
+			changed = append(changed, name)
+		}
+	}
+	if len(changed) > 0 {
+		work.Queue(noteChanged, changed)
+	}
+	if p := u.Indexes; p != nil {
+		work.Queue(promoteMarks, p.Complete, p.Revision)
+		work.Queue(demoteMarks, p.Reported, p.Deleted)
+	}
+}
+
+// queueResetMarks prepares the indexes for a new log, which starts with active ones. Those that are not complete become
+// stale, so they are rebuilt before they are used. So does one that this program lacks, because the new log will not
+// maintain it.
+func queueResetMarks(work *pgx.Batch, mappings []storage.Mapping) {
+	indexes := slices.DeleteFunc(slices.Clone(mappings), func(m storage.Mapping) bool { return m.Index == nil })
+	names := []string{} // a nil slice would be NULL
+	work.Queue(passGuard + ", set_config('" + workerSetting + "', 'on', true)") // or the guards would mark every index
+	work.Queue(`DELETE FROM ` + entryTable)
+	work.Queue(`DELETE FROM ` + indexTable + ` WHERE state = 'filling'`)
+	for _, m := range indexes {
+		names = append(names, m.Concern)
+		// A backfill trusts the entries that it finds, and nothing says that the old log has always maintained these.
+		work.Queue("DELETE FROM "+nameOf(m)+" WHERE NOT EXISTS ("+selectMark+")", m.Concern)
+	}
+	work.Queue(`UPDATE `+indexTable+` SET revision = 0, stale = stale OR state <> 'complete' OR name <> ALL ($1::text[])`, names)
+}
+
+// MarkStale records that an index may differ from the rows, which makes the platform rebuild it.
+func MarkStale(ctx context.Context, t *Target, index string) error {
+	if _, err := t.pool.Exec(ctx, `UPDATE `+indexTable+` SET stale = true WHERE name = $1`, index); err != nil {
+		return statementError(fmt.Errorf("postgres: mark the index %s: %w", index, Describe(err)))
+	}
+	return nil
+}
+
+// BeginBuild lets processors load an index that is stale, and marks it as incomplete. The caller has made sure that none
+// of them relies on the index, from the given index revision on.
+func BeginBuild(ctx context.Context, t *Target, index string, revision uint64) error {
+	// A builder that was frozen must not clear the flag of a later revision.
+	const begin = `UPDATE ` + indexTable + ` SET state = 'incomplete', stale = false, revision = $2
+WHERE name = $1 AND state <> 'filling' AND revision <= $2`
+	if _, err := t.pool.Exec(ctx, begin, index, revision); err != nil {
+		return loadError(index, err)
+	}
+	return nil
+}
+
+// readMark reads the result of selectMark. It fails if the table was built for another layout.
+func readMark(row pgx.Row, index storage.Mapping) (m sink.IndexMark, _ error) {
+	var layout int64
+	switch err := row.Scan(&layout, &m.State, &m.Stale); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return m, nil
+	case err != nil:
+		return m, err
+	case layout != layoutHash(index):
+		return m, txn.Errorf(errcode.FailedPrecondition,
+			"table %s was built for another definition of its index, and an index cannot be changed; "+
+				"give the new definition another stored_name", index.Table)
+	}
+	return m, nil
+}
+
+// layoutHash returns a non-negative hash of an index's layout, or 0 if it has none.
+func layoutHash(index storage.Mapping) int64 {
+	if index.Index.Layout == "" {
+		return 0
+	}
+	return int64(xxhash.Sum64String(index.Index.Layout) >> 1) //nolint:gosec // the value has 63 bits
+}
+
+// queueComplete adds a statement that fails if reads could miss rows: because of row-level security, or because t is an
+// index that is stale or has not been backfilled. The phase of any other index tells the processors whether they may
+// rely on it. Like queueCheck, the statement must precede the reads. The result is not cached, because a restore can
+// undo it.
+func (t *table) queueComplete(work *pgx.Batch) {
+	t.queueVisible(work)
+	if t.mapping.Index == nil || t.mapping.Index.Retired {
+		return
+	}
+	work.Queue(selectMark, t.mapping.Concern).QueryRow(func(row pgx.Row) error {
+		if m, err := readMark(row, t.mapping); err != nil || m.Filled() && !m.Stale {
+			return err
+		}
+		return errIncomplete(t.mapping.Concern)
+	})
+}
+
+func errIncomplete(index string) error {
+	return txn.Errorf(errcode.Unavailable,
+		"the index %s is not complete yet; a storage worker builds it when the database has caught up with the log; "+
+			"if this persists, run \"status\"", index).With(errdetail.Backfill, index)
+}
