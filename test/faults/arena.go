@@ -4,16 +4,21 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/url"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protojson"
+
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -78,6 +83,49 @@ func (s site) status(ctx context.Context) error {
 	}
 	return err
 }
+
+// verifyDatabase requires that "db verify" finds no difference. Every scenario ends with it.
+func (a *arena) verifyDatabase() {
+	a.t.Helper()
+	s, file := a.site, filepath.Join(a.t.TempDir(), "platform.json")
+	s.Bootstrap, s.DSN = a.directKafka, a.directDSN
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(s.platform().File)
+	if err == nil {
+		err = os.WriteFile(file, text, 0o600)
+	}
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	awaitVerified(a.t, func() error {
+		var out strings.Builder
+		cmd := cli.New(application(s.Release))
+		cmd.SetArgs([]string{"db", "verify", "-f", file})
+		cmd.SetOut(&out)
+		cmd.SetErr(&out)
+		if err := cmd.ExecuteContext(a.t.Context()); err != nil {
+			return fmt.Errorf("%w: %s", err, &out)
+		}
+		return nil
+	})
+}
+
+// awaitVerified repeats a run of "db verify" until it has completed. A difference fails the test at once.
+func awaitVerified(t testing.TB, verify func() error) {
+	t.Helper()
+	if t.Failed() {
+		return
+	}
+	testkit.Eventually(t, "db verify completes", func() error {
+		err := verify()
+		if err != nil && foundDifference.MatchString(err.Error()) {
+			t.Error(err)
+			return nil
+		}
+		return err
+	})
+}
+
+var foundDifference = regexp.MustCompile(`found \d+ difference|differs from its rows|refer to a missing`)
 
 // twoActive makes two processors share the partitions, so that transactions take locks and send messages. By default, a
 // second processor is a standby.

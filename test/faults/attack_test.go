@@ -28,6 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 )
 
 const (
@@ -58,6 +59,7 @@ func attacks(t *testing.T) {
 					t.Run(fmt.Sprint(a.name, "-", users), func(t *testing.T) { b.withstand(t, a, users) })
 				}
 			}
+			awaitVerified(t, func() error { return oncall.Run(b.command("db", "verify")) })
 		})
 	}
 }
@@ -80,6 +82,7 @@ type besieged struct {
 	// write creates an instance of concern for the bystander, and returns its key. Its row goes to table.
 	write          func(context.Context, grpc.ClientConnInterface) (key string, err error)
 	concern, table string
+	command        func(args ...string) *exec.Cmd
 }
 
 // besiege starts an example.
@@ -102,7 +105,7 @@ func besiege(t *testing.T, example string, env ...string) *besieged {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 	}
-	b := &besieged{running: map[string]*process{}}
+	b := &besieged{running: map[string]*process{}, command: command}
 	b.tokens, err = devtoken.LoadOrCreate(keyFile)
 	noError(t, err)
 	for role, mib := range containerMiB {

@@ -74,6 +74,7 @@ func (w ward) isReady(edge *process) bool {
 
 func edgeLosesBrokers(t *testing.T) {
 	w := openWard(t)
+	defer w.finish()
 	own, throughOwn := w.throughKafka()
 	second := w.launch("second", edger, throughOwn, func(s *site) { s.NoCluster = true }).await()
 	direct := w.launch("direct", edger, throughOwn).await()
@@ -109,6 +110,7 @@ func edgeLosesBrokers(t *testing.T) {
 // The database keeps advancing, because requests still arrive through the tunnel, but no edge is better off than another.
 func allEdgesLoseBrokers(t *testing.T) {
 	w := openWard(t)
+	defer w.finish()
 	w.edge.stop() // it reaches the brokers by the same link as the worker
 	own, throughOwn := w.throughKafka()
 	w.edge = w.launch("edge", edger, throughOwn).await()
@@ -128,6 +130,7 @@ func allEdgesLoseBrokers(t *testing.T) {
 func processorLosesDatabase(t *testing.T) {
 	const handedOver = "handed over to a process"
 	w := openWard(t)
+	defer w.finish()
 	own, throughOwn := w.throughPostgres()
 	standby := w.launch("standby", both, throughOwn).await()
 	defer w.lookUp()()
@@ -193,4 +196,5 @@ func formerPrimaryReturns(t *testing.T) {
 	w.launch("storage", storer, func(s *site) { s.DSN = either }).await()
 	w.awaitStatus("<nil>")
 	w.oncall.AwaitQuiet()
+	w.verifyDatabase()
 }

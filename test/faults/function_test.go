@@ -422,4 +422,5 @@ func (b *bank) verify() {
 		t.Errorf("%d violations, including:\n%s", len(wrong), strings.Join(wrong[:min(len(wrong), 12)], "\n"))
 	}
 	testkit.Eventually(t, "the database matches the feed", func() error { return b.arena.compareRows(f, "") })
+	b.arena.verifyDatabase()
 }

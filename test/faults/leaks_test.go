@@ -229,6 +229,7 @@ func leaks(t *testing.T) {
 	}
 	settle(a)
 	a.checkMoves(ok.Load(), unknown.Load())
+	a.verifyDatabase()
 	t.Logf("MEASURED leaks: %v, %d ok, %d unknown", leaksFor, ok.Load(), unknown.Load())
 }
 

@@ -73,6 +73,7 @@ func outages(t *testing.T) {
 		running.Go(func() error {
 			t.Run(o.name, func(t *testing.T) {
 				w := openWard(t)
+				defer w.finish()
 				stop := w.lookUp()
 				defer stop()
 				end := o.begin(w)
@@ -123,6 +124,13 @@ func openWard(t *testing.T) ward {
 	w.edge.await()
 	w.awaitStatus("<nil>")
 	return w
+}
+
+// finish removes the rows that openWard has inserted, and verifies the rest.
+func (w ward) finish() {
+	w.t.Helper()
+	w.between("SET session_replication_role = replica", "DELETE FROM chaos_left WHERE id LIKE 'cold-%'")()
+	w.verifyDatabase()
 }
 
 // between runs a statement, and returns a function that runs another one in the same session.
@@ -190,6 +198,7 @@ func (w ward) awaitStatus(want string) {
 // failures. Neither status nor the alerts may blame the platform.
 func hostile(t *testing.T) {
 	w := openWard(t)
+	defer w.finish()
 	testkit.Eventually(t, "the instance is created", func() error {
 		_, err := call(t.Context(), w.edge.connect(), []step{{Concern: counter, Key: key(0), Command: txn.CommandCreate}})
 		if status.Code(err) == codes.AlreadyExists {

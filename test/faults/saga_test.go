@@ -65,6 +65,7 @@ func sagas(t *testing.T) {
 	m.repeatKeyed()
 	last := m.awaitAudit()
 	testkit.Eventually(t, "the database matches the feed", func() error { return m.arena.compareRows(m.feed(), "") })
+	m.arena.verifyDatabase()
 	if first.complete < 100 || first.fellBack < 5 || first.outlived < 5 {
 		t.Errorf("too few purchases have succeeded: %+v", first)
 	}

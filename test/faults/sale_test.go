@@ -66,6 +66,7 @@ func ticketSale(t *testing.T) {
 	s.burst("second stop", stopDuringBurst)
 	s.burst("kill", (*process).kill)
 	s.audit()
+	awaitVerified(t, func() error { return oncall.Run(s.command("db", "verify")) })
 }
 
 // stopDuringBurst stops a process as a deployment does. If the machine needs longer for the burst than an edge drains,

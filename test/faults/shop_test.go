@@ -78,6 +78,7 @@ func shop(t *testing.T) {
 	partners.SetFaults(partner.Faults{})
 	wg.Wait()
 	orders := c.awaitAudit()
+	c.verify()
 	if report := c.report(-1); report.GetRevenue() != c.sum() || report.GetOrders() != int64(orders) {
 		t.Errorf("the last report is %v; there are %d orders of %d", report, orders, c.sum())
 	}
@@ -120,6 +121,7 @@ func shopWebhook(t *testing.T) {
 		}
 	}
 	wg.Wait()
+	defer c.verify()
 	if orders := c.awaitAudit(); orders != customers {
 		t.Errorf("%d orders are paid, want %d", orders, customers)
 	}
@@ -155,6 +157,7 @@ func openShop(t *testing.T) *shopper {
 
 	c := &shopper{t: t, partners: partners, dsn: dsn, bought: map[string]int64{}}
 	addrs, httpAddrs := []string{freeAddr(t), freeAddr(t)}, []string{freeAddr(t), freeAddr(t)}
+	c.verify = func() { awaitVerified(t, func() error { return oncall.Run(command("db", "verify")) }) }
 	c.webhook = "http://" + httpAddrs[0] + "/v1/payments:notify"
 	watch, metricsAddrs := oncall.Start(t), []string{freeAddr(t), freeAddr(t)}
 	watch.SetStatus(func(context.Context) error { return oncall.Run(command("status")) })
@@ -184,6 +187,9 @@ func freeAddr(t testing.TB) string {
 
 // shopper places orders and records the acknowledged ones.
 type shopper struct {
+	// verify runs "db verify".
+	verify func()
+
 	t        testing.TB
 	shop     shopv1.ShopServiceClient
 	partners *partner.Fake

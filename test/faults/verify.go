@@ -228,6 +228,7 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 		return err
 	})
 	report, caughtUp := l.compare(a, f, edges)
+	a.verifyDatabase()
 	if report.OK < want {
 		t.Errorf("%d operations succeeded, want at least %d", report.OK, want)
 	}

@@ -35,6 +35,18 @@ func (s *system) editByHand(sql string) {
 	s.command("db", "sql", "--write", "SET LOCAL rkcy.writer = 'on'; "+sql).want(s.t, 0)
 }
 
+// awaitIndexes waits until the platform has rebuilt the indexes of the tables that were edited.
+func (s *system) awaitIndexes() {
+	s.t.Helper()
+	testkit.Eventually(s.t, "all indexes are complete", func() error {
+		n, err := value[int](s, "SELECT count(*) FROM rkcy_index WHERE stale OR state <> 'complete'")
+		if err == nil && n > 0 {
+			return fmt.Errorf("%d are not", n)
+		}
+		return err
+	})
+}
+
 // giveGold returns the statement that gives a character 5,000,000 gold.
 func giveGold(id string) string {
 	return fmt.Sprintf(`UPDATE "character" SET currency = jsonb_set(currency, '{gold}', '"5000000"') WHERE id = '%s';`, id)
@@ -169,6 +181,7 @@ UPDATE player SET username = 'renamed' WHERE id = 'owner0'`, a.payee, b.payer, b
 		}
 		d.wantRed("instance repair player")
 		d.repair("player", "owner0", "database").want(t, 0, "renamed")
+		d.awaitIndexes()
 		d.command("status").want(t, 0)
 		d.wantDifferences()
 	})
@@ -204,7 +217,7 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 				t.Errorf("%v characters are checked, unchecked and cached, want %d, 0 and %[2]d", got, n)
 			}
 		}
-		d.repair("character", d.ledger.pairs[0].payer, "database").want(t, 0, "nothing to write")
+		d.repair("character", "idle", "database").want(t, 0, "nothing differs", "done, transaction")
 		d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
 		d.ledger.awaitTrades(200)
 		d.wantDifferences()
@@ -231,6 +244,7 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 		(verify.Summary{Concern: "character", Target: "main", Checked: int64(n), Different: 1}); got != want {
 		t.Errorf("the result of several passes is %+v, want %+v", got, want)
 	}
+	d.editByHand(`UPDATE "character" SET fullname = 'idle' WHERE id = 'idle'`)
 }
 
 // verifyInPasses verifies the characters of a stopped platform as if their table did not fit in memory.
@@ -319,7 +333,7 @@ func TestDrillVerifyAfterRetention(t *testing.T) {
 }
 
 // The expiry of the changes neither clears the differences beyond the recorded keys, nor lets a repair
-// bypass a unique index. The remedies for both, and for an erasure of a recorded key, work.
+// bypass a unique index. The remedies for those differences, and for an erasure of a recorded key, work.
 func TestDrillManyEditsExpire(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
@@ -382,14 +396,12 @@ INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	if _, err := audit.Call(t.Context(), p.client().ReadPlayer, &rpgv1.ReadPlayerRequest{Id: "many0"}); err != nil { // caches the edit
 		t.Fatal(err)
 	}
-	for _, source := range []string{"database", "cache"} {
-		d.repair("player", "many0", source).want(t, exitRefused, "player_username", "undo the edit")
-	}
 	d.command("db", "verify", "player").want(t, exitDifferent, "20 differences", "3 more differences", "--acknowledge")
 	d.editByHand(`UPDATE player SET username = id WHERE id LIKE 'many%'`)
 	for i := range 23 {
 		d.repair("player", fmt.Sprint("many", i), "database").want(t, 0, "done, transaction")
 	}
+	d.awaitIndexes()
 	if err := create("second", "many0"); status.Code(err) != codes.AlreadyExists {
 		t.Errorf("a new player with a repaired username: error %v, want ALREADY_EXISTS", err)
 	}

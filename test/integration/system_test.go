@@ -45,6 +45,8 @@ type system struct {
 	remedyTime time.Duration
 	// oncall checks that status and the alerts notice each outage. It is nil unless the test is a drill.
 	oncall *oncall.Watch
+	// verified is set once the end of the drill has been checked; see verifyAtEnd.
+	verified bool
 }
 
 // allActive is the setting with which every process owns partitions. A second process is otherwise a standby.
@@ -202,7 +204,38 @@ func (s *system) launchProgram(path string, env []string, args ...string) *proce
 		}, env)
 		return oncall.Run(cmd)
 	})
+	s.t.Cleanup(func() { s.verifyAtEnd(p, path, env) })
 	return p
+}
+
+// verifyAtEnd requires that "db verify" finds no difference when a drill has ended. Cleanups run in reverse, so it uses the
+// program and the servers of the last process that was ready, before the test takes those away.
+func (s *system) verifyAtEnd(p *process, path string, env []string) {
+	at := p.announced()
+	serversGone := s.dataDir != "" && p.ended()
+	if s.verified || s.t.Failed() || at.Kafka == "" {
+		return
+	}
+	s.verified = true
+	if serversGone {
+		return
+	}
+	env = slices.Concat(os.Environ(), []string{
+		platformfile.EnvKafkaBootstrap + "=" + at.Kafka, platformfile.EnvPostgresDSN + "=" + at.Postgres,
+	}, env)
+	// Retry, because the command asks a killed processor for its cache until that one's session has expired.
+	for end := time.Now().Add(patience); ; time.Sleep(time.Second) {
+		cmd := exec.CommandContext(context.Background(), path, "db", "verify", "-f", s.file)
+		cmd.Env = env
+		err := oncall.Run(cmd)
+		if err == nil {
+			return
+		}
+		if cmd.ProcessState.ExitCode() == exitDifferent || time.Now().After(end) {
+			s.t.Errorf("db verify at the end of the drill: %v", err)
+			return
+		}
+	}
 }
 
 // start starts a process and waits until it serves.

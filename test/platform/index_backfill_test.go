@@ -131,7 +131,7 @@ func TestExistingRowsAreBackfilled(t *testing.T) {
 	w.must(err)
 	p.stop()
 
-	w.exec("DELETE FROM rkcy_applied_offset WHERE partition = -1; DELETE FROM rkcy_shipment_by_customer " +
+	w.exec("DELETE FROM rkcy_index; DELETE FROM rkcy_shipment_by_customer " +
 		"WHERE value NOT IN ('1/c2', '1/c3')")
 	p = w.start(app, node.AllRoles())
 	wantList(t, p, "c2", 2, 2002)
@@ -158,8 +158,7 @@ func TestBackfillCompletesChangedTree(t *testing.T) {
 	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
 	p.stop()
 
-	w.exec(`CREATE TABLE complete AS SELECT value, entries FROM rkcy_shipment_by_customer; DELETE FROM rkcy_applied_offset
-		WHERE partition = -1;
+	w.exec(`CREATE TABLE complete AS SELECT value, entries FROM rkcy_shipment_by_customer; DELETE FROM rkcy_index;
 DELETE FROM rkcy_shipment_by_customer WHERE (value, entries) IN (TABLE backfilled)`)
 	p = w.start(app, node.AllRoles())
 	slices.Sort(ids)

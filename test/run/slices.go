@@ -104,7 +104,8 @@ const (
 	// variantTests are the simulations with other workloads and faults than those of TestSimulation.
 	variantTests = "^TestSimulation."
 	// procedureTests, in test/platform, take a platform through a long procedure, or run a random workload on it.
-	procedureTests = "Repartition|Retired|Recovery|Redrive|^Test(Resolve|Maintenance|Source|Random|TargetOutage|Journals|DroppedIndex)"
+	procedureTests = "Repartition|Retired|Recovery|Redrive|^Test(Resolve|Maintenance|Source|Random|TargetOutage|Journals|DroppedIndex)" +
+		"|Rebuild|^Test(RepairReaches|BuildCanBe|VerifyCompares)"
 	// serverTests, in internal/storage/pg, start servers of their own, run pg_dump, or fill large tables.
 	serverTests = "Pooler|TLS|DatabaseUnavailable|LargeTable|^Test(Dump|LoadAfterRestart|LoadWithSlowConnect|BlackHole|" +
 		"ShortDeadline|StandbyIsSkipped|PasswordFromEnvironment|FilesAreReadAgain|ListNeedsIndex|ConformanceWithGuards)"
