@@ -35,11 +35,11 @@ func (s *system) editByHand(sql string) {
 	s.command("db", "sql", "--write", "SET LOCAL rkcy.writer = 'on'; "+sql).want(s.t, 0)
 }
 
-// awaitIndexes waits until the platform has rebuilt the indexes of the tables that were edited.
-func (s *system) awaitIndexes() {
+// awaitIndexes waits until the platform has rebuilt the indexes of Concerns whose tables were edited.
+func (s *system) awaitIndexes(concerns ...string) {
 	s.t.Helper()
 	testkit.Eventually(s.t, "all indexes are complete", func() error {
-		n, err := value[int](s, "SELECT count(*) FROM rkcy_index WHERE stale OR state <> 'complete'")
+		n, err := value[int](s, "SELECT count(*) FROM rkcy_index WHERE concern = ANY($1) AND (stale OR state <> 'complete')", concerns)
 		if err == nil && n > 0 {
 			return fmt.Errorf("%d are not", n)
 		}
@@ -172,8 +172,9 @@ UPDATE player SET username = 'renamed' WHERE id = 'owner0'`, a.payee, b.payer, b
 	if _, err := audit.Call(t.Context(), p.client().ReadCharacter, &rpgv1.ReadCharacterRequest{Id: a.payer}); err != nil {
 		t.Fatal(err)
 	}
+	d.awaitIndexes("player") // the rebuild loads the edited row
 	d.ledger.duringOthers(p, func() {
-		d.wantDifferences(append(rows, "cached "+a.payer)...)
+		d.wantDifferences(append(rows, "cached "+a.payer, "cached owner0")...)
 		d.repair("character", b.payee, "log").want(t, exitRefused, "delete it")
 		d.editByHand(fmt.Sprintf(`DELETE FROM "character" WHERE id = '%s'`, b.payee))
 		for _, id := range []string{a.payer, a.payee, b.payer, b.payee, "ghost"} {
@@ -181,7 +182,7 @@ UPDATE player SET username = 'renamed' WHERE id = 'owner0'`, a.payee, b.payer, b
 		}
 		d.wantRed("instance repair player")
 		d.repair("player", "owner0", "database").want(t, 0, "renamed")
-		d.awaitIndexes()
+		d.awaitIndexes("player", "character")
 		d.command("status").want(t, 0)
 		d.wantDifferences()
 	})
@@ -379,10 +380,11 @@ func TestDrillManyEditsExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	d.editByHand(`CREATE TABLE saved AS SELECT * FROM player WHERE id = 'owner0'; UPDATE saved SET id = 'ghost';
+	const unnoticed = "SET LOCAL session_replication_role = replica; " // or a rebuild of the indexes would load the row
+	d.editByHand(unnoticed + `CREATE TABLE saved AS SELECT * FROM player WHERE id = 'owner0'; UPDATE saved SET id = 'ghost';
 INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	d.wantDifferences("inserted ghost")
-	d.editByHand(`DELETE FROM player WHERE id = 'ghost'`)
+	d.editByHand(unnoticed + `DELETE FROM player WHERE id = 'ghost'`)
 	d.command("instance", "erase", "player", "ghost", "--dry-run").want(t, exitRefused, "recorded as different", "verify player")
 	d.command("db", "verify", "player").want(t, 0)
 	d.command("instance", "erase", "player", "ghost", "--dry-run").want(t, 0)
@@ -401,7 +403,7 @@ INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	for i := range 23 {
 		d.repair("player", fmt.Sprint("many", i), "database").want(t, 0, "done, transaction")
 	}
-	d.awaitIndexes()
+	d.awaitIndexes("player")
 	if err := create("second", "many0"); status.Code(err) != codes.AlreadyExists {
 		t.Errorf("a new player with a repaired username: error %v, want ALREADY_EXISTS", err)
 	}

@@ -171,6 +171,7 @@ func (t *Table) DropUnused(bytes int64) (freed int64) {
 // view, because another program may have changed the table.
 func (t *Table) DropPreloaded() {
 	t.DropUnused(math.MaxInt64)
+	t.view.SetPreloaded(false)
 	t.view.mu.Lock()
 	defer t.view.mu.Unlock()
 	t.view.version++

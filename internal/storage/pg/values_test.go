@@ -190,6 +190,37 @@ func TestWritesOutsideTheLogMarkIndexes(t *testing.T) {
 	}
 }
 
+// Only the rows of a migration may be unknown to the log, and not those that appear while a guard is disabled.
+func TestOnlyMigrationsExcuseRows(t *testing.T) {
+	k := storagetest.NewKind()
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
+	target := readyAt(t, cfg)
+	want := func(cause string, want bool) {
+		t.Helper()
+		if err := ReadSnapshot(t.Context(), target, storagetest.First, func(s *Snapshot) error {
+			got, err := s.Migrated(t.Context())
+			if got != want {
+				t.Errorf("after %s, the table counts as migrated: %t", cause, got)
+			}
+			return err
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	installGuards(t, target)
+	if err := storagetest.Write(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
+		t.Fatal(err)
+	}
+	execute(t, cfg.DSN, "ALTER TABLE first DISABLE TRIGGER USER")
+	installGuards(t, target)
+	want("a disabled guard", false)
+	execute(t, cfg.DSN, passGuard+"; UPDATE first SET rkcy_version = 2")
+	want("an edit", false)
+	execute(t, cfg.DSN, "DROP TRIGGER "+ownGuard+" ON first")
+	installGuards(t, target)
+	want("the first guard of a table with rows", true)
+}
+
 // A backfill of a large table is not part of a start. It commits in steps, and continues where it was interrupted.
 func TestLargeTableIsBackfilledInSteps(t *testing.T) {
 	const rows, lists = smallTable + 1, "first_by_user"

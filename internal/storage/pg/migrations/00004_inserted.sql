@@ -36,7 +36,8 @@ CREATE INDEX ON rkcy_index_entry (name, missing, value);
 -- Write guards call this function when they allow such a write. It runs with its owner's privileges, not the caller's.
 -- +goose StatementBegin
 CREATE FUNCTION rkcy_inserted(text) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT AS $$
-    INSERT INTO rkcy_insertion VALUES ($1, pg_current_xact_id(), current_setting('application_name') = 'rkcy migrate')
+    INSERT INTO rkcy_insertion VALUES ($1, pg_current_xact_id(),
+        current_setting('application_name') = 'rkcy migrate' AND pg_trigger_depth() > 0) -- installing a guard writes no row
     ON CONFLICT (concern) DO UPDATE SET xact = EXCLUDED.xact, migrated = rkcy_insertion.migrated OR EXCLUDED.migrated
     WHERE rkcy_insertion.xact <> EXCLUDED.xact;
     -- The lock keeps a rebuild from clearing an earlier flag before this write is visible to it.
