@@ -68,6 +68,7 @@ func growth(t *testing.T) {
 	stop()
 	s.awaitCalls(0)
 	s.audit()
+	s.verify()
 }
 
 // sellSteadily starts buyers who hold and pay for seats, one after another at each of 64 counters. The result stops them.

@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/test/oncall"
 	"github.com/rocketcycle/rocketcycle/test/sale"
 )
 
@@ -66,7 +67,7 @@ func ticketSale(t *testing.T) {
 	s.burst("second stop", stopDuringBurst)
 	s.burst("kill", (*process).kill)
 	s.audit()
-	awaitVerified(t, func() error { return oncall.Run(s.command("db", "verify")) })
+	s.verify()
 }
 
 // stopDuringBurst stops a process as a deployment does. If the machine needs longer for the burst than an edge drains,
@@ -287,4 +288,10 @@ func (s *stadium) audit() {
 	if paid != charged || missingTickets != 0 {
 		t.Errorf("paid: %+v; charged: %+v; missing tickets: %d", paid, charged, missingTickets)
 	}
+}
+
+// verify requires that "db verify" finds no difference.
+func (s *stadium) verify() {
+	s.t.Helper()
+	awaitVerified(s.t, func() error { return oncall.Run(s.command("db", "verify")) })
 }
