@@ -96,7 +96,8 @@ func (s *storageRole) observeIndexes(i *telemetry.Instruments) {
 				return
 			}
 			for _, x := range state.Indexes() {
-				sample(float64(value(indexing.ProgressOf(x, at.Indexes[x.GetName()]))), attribute.String(telemetry.LabelConcern, x.GetName()))
+				sample(float64(value(indexing.ProgressOf(x, at.Indexes[x.GetName()]))),
+					attribute.String(telemetry.LabelConcern, x.GetName()))
 			}
 		})
 	}

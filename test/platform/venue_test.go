@@ -239,7 +239,8 @@ func (v *venue) put(key string, it item) error {
 	if it.show != "" {
 		ticket.Owner = &it.show
 	}
-	if _, err := answerTo(v, indexed.TicketUpsert(ticket, txn.AllFields)); (err == nil) != (want == 0) || err != nil && txn.CodeOf(err) != want {
+	_, err := answerTo(v, indexed.TicketUpsert(ticket, txn.AllFields))
+	if (err == nil) != (want == 0) || err != nil && txn.CodeOf(err) != want {
 		return fmt.Errorf("writing %s as %+v has the result %v, want the code %v", key, it, err, want) //nolint:errorlint // err may be nil
 	}
 	if want == 0 {

@@ -28,7 +28,8 @@ func TestBackfillOfListsMatchesRows(t *testing.T) {
 		}
 	}
 	execute(t, cfg.DSN, `INSERT INTO first_name VALUES ('zoe', '\x00000200010161', 1, now())`)
-	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err == nil || !strings.Contains(err.Error(), `the list "zoe"`) {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err == nil ||
+		!strings.Contains(err.Error(), `the list "zoe"`) {
 		t.Errorf("a backfill over an incomplete list: %v", err)
 	}
 	checkIncomplete(t, target)

@@ -97,7 +97,8 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 
 	execute(t, cfg.DSN, "ALTER TABLE first ADD CONSTRAINT closed CHECK (false) NOT VALID")
 	must(storagetest.Write(t.Context(), target, put("a", "zoe")))
-	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err == nil || !strings.Contains(err.Error(), "rejected rows") {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target), false); err == nil ||
+		!strings.Contains(err.Error(), "rejected rows") {
 		t.Errorf("a backfill of a table with a rejected row: %v", err)
 	}
 	execute(t, cfg.DSN, "ALTER TABLE first DROP CONSTRAINT closed")
