@@ -72,7 +72,7 @@ func (s *tableSet) queueMarks(work *pgx.Batch, u *sink.Update, changes []batchCh
 // maintain it.
 func queueResetMarks(work *pgx.Batch, mappings []storage.Mapping) {
 	indexes := slices.DeleteFunc(slices.Clone(mappings), func(m storage.Mapping) bool { return m.Index == nil })
-	names := []string{} // a nil slice would be NULL
+	names := []string{}                                                         // a nil slice would be NULL
 	work.Queue(passGuard + ", set_config('" + workerSetting + "', 'on', true)") // or the guards would mark every index
 	work.Queue(`DELETE FROM ` + entryTable)
 	work.Queue(`DELETE FROM ` + indexTable + ` WHERE state = 'filling'`)
