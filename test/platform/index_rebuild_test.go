@@ -45,6 +45,41 @@ func TestRecoveryRebuildsIndexDeletedSinceBackup(t *testing.T) {
 	v.verify()
 }
 
+// A rebuild puts the effect of an edit on the entries into the log, but not the edit. A backup that undoes the edit therefore
+// gets entries that do not match its rows.
+func TestBackupFromBeforeEditRebuildsIndexes(t *testing.T) {
+	for _, procedure := range []string{"restore", "recover"} {
+		t.Run(procedure, func(t *testing.T) {
+			v, backup := newVenue(t, 1), filepath.Join(t.TempDir(), "backup")
+			v.must(v.put("bid", item{title: "bid", price: 100}))
+			v.awaitComplete()
+			v.close()
+			v.command(v.app(), "db", "backup", backup)
+			v.exec("UPDATE ticket SET score = 7")
+			v.open()
+			v.awaitComplete()
+			v.must(v.put("ask", item{title: "ask", price: 50}))
+			v.model["bid"] = item{title: "bid", price: 7}
+			until := v.recoveryPoint()
+			v.must(v.put("late", item{title: "late"}))
+			v.close()
+
+			v.replaceDatabase()
+			v.model["bid"] = item{title: "bid", price: 100}
+			if procedure == "restore" {
+				v.command(v.app(), "db", "restore", backup)
+			} else {
+				delete(v.model, "late")
+				v.wantOutput(v.app(), "log recover --yes --backup "+backup+" --until "+until, false, "index "+priceIndex(1))
+			}
+			v.open()
+			v.awaitRows()
+			v.must(v.check())
+			v.verify()
+		})
+	}
+}
+
 // The rows that a migration inserts are in the indexes before any request relies on those again.
 func TestMigrationThatInsertsRebuildsIndexes(t *testing.T) {
 	v := newVenue(t, 1)
@@ -98,8 +133,9 @@ func TestRebuildFailsUntilDuplicateIsChanged(t *testing.T) {
 	v.must(v.check())
 }
 
-// A standby has preloaded a row that was edited by hand, and then put back.
-func TestRepairReachesStandby(t *testing.T) {
+// preloadEdit starts a standby that has preloaded a row that was edited by hand.
+func preloadEdit(t *testing.T) (*venue, *process) {
+	t.Helper()
 	v := newVenue(t, 0)
 	v.must(v.put("brock", item{title: "brock", price: 10}))
 	v.awaitRows()
@@ -109,7 +145,29 @@ func TestRepairReachesStandby(t *testing.T) {
 		s, _ := standby.node.ProcessorStatus()
 		return s.Standby.Instances > 0 && s.Preloading == 0
 	})
-	v.exec("SET session_replication_role = replica; UPDATE ticket SET score = 10") // leaves the stamp alone
+	return v, standby
+}
+
+// The edit is undone without a repair, so only the stamp tells the standby. It then preloads the table again.
+func TestStandbyDropsRowsWhenStampChanges(t *testing.T) {
+	v, standby := preloadEdit(t)
+	before, _ := standby.node.ProcessorStatus()
+	// The new row has no entries, so nothing but preloading can add an instance to the standby.
+	v.exec("UPDATE ticket SET score = 10; " + insertSQL(catalog{"new": {}}))
+	testkit.Until(t, "the standby has preloaded the table again", func() bool {
+		s, _ := standby.node.ProcessorStatus()
+		return s.Standby.Instances > before.Standby.Instances && s.Preloading == 0
+	})
+	v.front.Swap(standby).stop()
+	if got, err := answerTo(v, indexed.TicketRead("brock")); err != nil || got.GetScore() != 10 {
+		t.Errorf("the new owner has %v (%v), want the score 10", got, err)
+	}
+}
+
+// The edit is undone without a change of the stamp, so only the repair tells the standby.
+func TestRepairReachesStandby(t *testing.T) {
+	v, standby := preloadEdit(t)
+	v.exec("SET session_replication_role = replica; UPDATE ticket SET score = 10")
 	v.wantOutput(v.app(), "instance repair ticket brock --from log --reason test", false, "done, transaction")
 	v.front.Swap(standby).stop()
 	v.must(v.check())

@@ -32,6 +32,7 @@ const (
 GROUP BY value, sort_key, key HAVING count(*) = 1`
 	saveDifferences   = `INSERT INTO ` + entryTable + ` SELECT $1, * FROM (` + differences + `) AS d ORDER BY 2, 3, 4, 5`
 	selectDifferences = `SELECT count(*) OVER (), key FROM (` + differences + `) AS d ORDER BY key LIMIT $1`
+	saveAgreement     = `UPDATE ` + indexTable + ` SET compared = $2 WHERE name = $1`
 	// takeDifferences returns stale entries first, because they may occupy a unique value.
 	takeDifferences = `WITH taken AS (DELETE FROM ` + entryTable + ` WHERE ctid = ANY(ARRAY(
     SELECT ctid FROM ` + entryTable + ` WHERE name = $1 ORDER BY missing, value LIMIT $2)) RETURNING *)
@@ -55,7 +56,7 @@ type Comparison struct {
 	Index string
 	// From is the earliest position that the snapshot may have.
 	From sink.Position
-	// Save keeps the differences in the database, for TakeDifferences.
+	// Save keeps the differences in the database, for TakeDifferences. If there are none, it sets IndexMark.Compared.
 	Save bool
 	// Progress, if set, is called with the number of rows that have been read.
 	Progress func(rows int64)
@@ -103,6 +104,9 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 		if c.Save {
 			tag, err := tx.Exec(ctx, saveDifferences, c.Index)
 			c.Differences = tag.RowsAffected()
+			if err == nil && c.Differences == 0 && c.Violation == nil {
+				_, err = tx.Exec(ctx, saveAgreement, c.Index, c.CutNumber)
+			}
 			return err
 		}
 		var key string

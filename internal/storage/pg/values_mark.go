@@ -21,14 +21,15 @@ const (
 	indexTable = "rkcy_index"
 	entryTable = "rkcy_index_entry"
 
-	selectMarks   = `SELECT name, state, stale, revision, done, total FROM ` + indexTable
+	selectMarks   = `SELECT name, state, stale, revision, compared, done, total FROM ` + indexTable
 	selectMark    = `SELECT layout, state, stale FROM ` + indexTable + ` WHERE name = $1`
 	deleteMark    = `DELETE FROM ` + indexTable + ` WHERE name = $1`
 	deleteEntries = `DELETE FROM ` + entryTable + ` WHERE name = $1`
 
 	// promoteMarks and demoteMarks implement sink.IndexPhases.Advance.
-	promoteMarks = `UPDATE ` + indexTable + ` SET state = 'complete', revision = $2
-WHERE name = ANY($1) AND state <> 'filling' AND revision <= $2 AND (state, revision) <> ('complete', $2)`
+	promoteMarks = `UPDATE ` + indexTable + ` SET state = 'complete', revision = $2, stale = stale OR compared < built.cut
+FROM unnest($1::text[], $3::bigint[]) AS built(index, cut)
+WHERE name = built.index AND state <> 'filling' AND revision <= $2 AND (state, revision) <> ('complete', $2)`
 	demoteMarks = `UPDATE ` + indexTable + ` SET state = 'incomplete' WHERE state = 'complete' AND (revision < $1 OR name = ANY($2))`
 	// noteChanged tells a backfill that the log has written entries. It also waits for the backfill's current step.
 	noteChanged = `UPDATE ` + indexTable + ` SET changed = true WHERE name = ANY($1) AND state = 'filling'`
@@ -39,7 +40,7 @@ func queueReadMarks(work *pgx.Batch, p *sink.Position) {
 	work.Queue(selectMarks).Query(func(rows pgx.Rows) error {
 		var name string
 		var m sink.IndexMark
-		_, err := pgx.ForEachRow(rows, []any{&name, &m.State, &m.Stale, &m.Revision, &m.Done, &m.Total}, func() error {
+		_, err := pgx.ForEachRow(rows, []any{&name, &m.State, &m.Stale, &m.Revision, &m.Compared, &m.Done, &m.Total}, func() error {
 			if p.Indexes == nil {
 				p.Indexes = map[string]sink.IndexMark{}
 			}
@@ -62,7 +63,13 @@ func (s *tableSet) queueMarks(work *pgx.Batch, u *sink.Update, changes []batchCh
 		work.Queue(noteChanged, changed)
 	}
 	if p := u.Indexes; p != nil {
-		work.Queue(promoteMarks, p.Complete, p.Revision)
+		var names []string
+		var cuts []uint64
+		for name, cut := range p.Complete {
+			names = append(names, name)
+			cuts = append(cuts, cut)
+		}
+		work.Queue(promoteMarks, names, p.Revision, cuts)
 		work.Queue(demoteMarks, p.Reported, p.Deleted)
 	}
 }
@@ -81,7 +88,8 @@ func queueResetMarks(work *pgx.Batch, mappings []storage.Mapping) {
 		// A backfill trusts the entries that it finds, and nothing says that the old log has always maintained these.
 		work.Queue("DELETE FROM "+nameOf(m)+" WHERE NOT EXISTS ("+selectMark+")", m.Concern)
 	}
-	work.Queue(`UPDATE `+indexTable+` SET revision = 0, stale = stale OR state <> 'complete' OR name <> ALL ($1::text[])`, names)
+	work.Queue(`UPDATE `+indexTable+` SET revision = 0, compared = 0,
+stale = stale OR state <> 'complete' OR name <> ALL ($1::text[])`, names)
 }
 
 // MarkStale records that an index may differ from the rows, which makes the platform rebuild it.

@@ -112,7 +112,7 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 
 // An update advances the marks as IndexPhases.Advance predicts, and a new log keeps only the complete ones in use.
 func TestMarksFollowTheLog(t *testing.T) {
-	k, ctx, names := storagetest.NewKind(), t.Context(), []string{storagetest.Names}
+	k, ctx, names := storagetest.NewKind(), t.Context(), map[string]uint64{storagetest.Names: 0}
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
 	target := readyAt(t, cfg)
 	must := func(err error) {
@@ -150,13 +150,21 @@ func TestMarksFollowTheLog(t *testing.T) {
 		t.Errorf("after a recovery, the owner is %q, want a", got)
 	}
 
-	advance(sink.IndexPhases{Deleted: names}, false)
+	advance(sink.IndexPhases{Deleted: []string{storagetest.Names}}, false)
 	rebind()
 	checkIncomplete(t, target)
 	must(BeginBuild(ctx, target, storagetest.Names, 1))
 	if got := owner(t, target, "zoe"); got != "a" {
 		t.Errorf("the incomplete index has lost its entry; the owner is %q", got)
 	}
+
+	// A build counts only in the database that it has compared.
+	must(storagetest.Write(ctx, target, batch(storagetest.First, storagetest.Put(k.Thing("b", nil), 1))))
+	built := map[string]uint64{storagetest.Names: positionOf(t, target).CutNumber}
+	advance(sink.IndexPhases{Revision: 2, Complete: built}, false)
+	must(BeginBuild(ctx, target, storagetest.Names, 3))
+	must((&Comparison{Index: storagetest.Names, From: positionOf(t, target), Save: true}).Run(ctx, target))
+	advance(sink.IndexPhases{Revision: 4, Complete: built}, true)
 }
 
 // Every write that passes the guard without being a storage worker's makes the table's indexes stale.

@@ -18,10 +18,12 @@ const (
 // IndexMark is what a database knows about one of its indexes. See docs/design/indexes.md#the-completeness-mark.
 type IndexMark struct {
 	State string `json:"state"`
-	// Stale is set if rows have changed outside the log, and no rebuild has begun since.
+	// Stale is set if rows may have changed outside the log, and no rebuild has begun since.
 	Stale bool `json:"stale,omitempty"`
 	// Revision is the index revision at which State was last known.
 	Revision uint64 `json:"revision"`
+	// Compared is the number of the last cut at which a build has found no difference in this database.
+	Compared uint64 `json:"compared,omitempty"`
 	// Done and Total are the progress of a backfill. Total is an estimate.
 	Done  int64 `json:"-"`
 	Total int64 `json:"-"`
@@ -39,8 +41,9 @@ type IndexPhases struct {
 	Revision uint64
 	// Reported is the highest index revision in the workers' reports.
 	Reported uint64
-	// Complete lists the indexes that are active at Revision, and whose builds ended before the position.
-	Complete []string
+	// Complete has the indexes that are active at Revision, and whose builds ended before the position. Each value is the
+	// number of the cut at which the build ended, or 0 if there was none.
+	Complete map[string]uint64
 	// Deleted lists the deleted indexes, whose changes the update leaves out.
 	Deleted []string
 }
@@ -49,9 +52,13 @@ type IndexPhases struct {
 func (p *IndexPhases) Advance(marks map[string]IndexMark) map[string]IndexMark {
 	marks = maps.Clone(marks)
 	for name, m := range marks {
+		built, complete := p.Complete[name]
 		// A higher revision in the mark belongs to a build of which the writer has yet to hear.
-		if m.Filled() && slices.Contains(p.Complete, name) && m.Revision <= p.Revision {
+		if m.Filled() && complete && m.Revision <= p.Revision {
 			m.State, m.Revision = IndexComplete, p.Revision
+			// The log has the entries of a build, but not the rows from which it derived them. If it read another database,
+			// those may have been edited.
+			m.Stale = m.Stale || m.Compared < built
 		}
 		// Workers stop maintaining an index only after they have reported the revision that closes it.
 		mayBeClosed := m.Revision < p.Reported

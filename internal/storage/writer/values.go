@@ -128,10 +128,10 @@ func (w *Writer) indexPhases(cutNumber uint64) *sink.IndexPhases {
 	if len(indexes)+len(deleted) == 0 {
 		return nil
 	}
-	p := &sink.IndexPhases{Revision: state.IndexRevision(), Reported: w.session.frontier.IndexRevision()}
+	p := &sink.IndexPhases{Revision: state.IndexRevision(), Reported: w.session.frontier.IndexRevision(), Complete: map[string]uint64{}}
 	for _, x := range indexes {
 		if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && x.GetCompleteFrom() <= cutNumber {
-			p.Complete = append(p.Complete, x.GetName())
+			p.Complete[x.GetName()] = x.GetCompleteFrom()
 		}
 	}
 	for _, c := range deleted {

@@ -16,6 +16,7 @@ CREATE TABLE rkcy_index (
     state    text    NOT NULL CHECK (state IN ('filling', 'incomplete', 'complete')),
     stale    boolean NOT NULL DEFAULT false, -- rows have changed outside the log, and no rebuild has begun since
     revision bigint  NOT NULL DEFAULT 0,     -- the index revision of the log at which the state was last known
+    compared bigint  NOT NULL DEFAULT 0,     -- the last cut at which a build has found no difference in this database
     -- The progress of a backfill:
     cursor   text,                           -- the key of the last row that it has read; NULL after the last one
     changed  boolean NOT NULL DEFAULT false, -- the log has written entries too
