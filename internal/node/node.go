@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
+	"github.com/rocketcycle/rocketcycle/internal/storage/indexing"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -128,6 +129,11 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	if n.guard.Target != nil {
 		if err := n.guard.Poll(ctx); err != nil {
+			return fmt.Errorf("start: %w", err)
+		}
+	}
+	if n.cfg.Roles.Processor {
+		if err := indexing.Invalidate(ctx, n.cfg.log(), router.Names(), state, n.guard.Position()); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("start: %w", err)
 		}
 	}

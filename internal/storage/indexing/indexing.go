@@ -147,13 +147,39 @@ func (d *driver) mayAct(s *registry.State, x *rkcyv1.IndexState) bool {
 	case rkcyv1.IndexState_PHASE_DECLARED:
 		return canBuild(s.Member(d.Member), x)
 	case rkcyv1.IndexState_PHASE_ACTIVE:
-		return registry.Lacks(s.Member(d.Member), x) || isStale(d.at, x)
+		return registry.Lacks(s.Member(d.Member), x) || needsRebuild(d.at, x)
 	default:
 		return true
 	}
 }
 
-// isStale reports whether an index must be rebuilt at a position, which may be nil. A backfill ends first.
+// Invalidate begins the rebuilds that the primary target needs at a position, which must be more recent than s. A processor
+// calls it before it takes over partitions, because a takeover gets entries from the log, whatever their mark says.
+func Invalidate(ctx context.Context, log kafka.Config, names topology.Names, s *registry.State, at *sink.Position) error {
+	for _, x := range s.Indexes() {
+		if x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE || !needsRebuild(at, x) {
+			continue
+		}
+		next := &rkcyv1.IndexState{Name: x.GetName(), Revision: x.GetRevision(), Phase: rkcyv1.IndexState_PHASE_REBUILDING}
+		if err := registry.SetIndex(ctx, log, names, next); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// needsRebuild reports whether an active index is stale at a position, or will be once a restored database has caught up
+// with its build.
+func needsRebuild(at *sink.Position, x *rkcyv1.IndexState) bool {
+	if at == nil {
+		return false
+	}
+	mark := at.Indexes[x.GetName()]
+	awaitsBackfill := !mark.Filled() && !x.GetAdded() // which needs the index to stay active
+	return isStale(at, x) || mark.Compared < x.GetCompleteFrom() && !awaitsBackfill
+}
+
+// isStale reports whether an index has a stale mark at a position, which may be nil. A backfill ends first.
 func isStale(at *sink.Position, x *rkcyv1.IndexState) bool {
 	return at != nil && at.Indexes[x.GetName()].Stale && at.Indexes[x.GetName()].Filled()
 }
@@ -206,7 +232,7 @@ func (d *driver) next(s *registry.State, x *rkcyv1.IndexState) action {
 	case registry.IsEnforced(x) && !x.GetUnique() && registry.Lacks(s.Member(d.Member), x) && d.Owns():
 		// A standby writes nothing, so it has no reason to take the index from its readers.
 		return closeIndex
-	case phase == rkcyv1.IndexState_PHASE_ACTIVE && isStale(d.at, x):
+	case phase == rkcyv1.IndexState_PHASE_ACTIVE && needsRebuild(d.at, x):
 		return invalidate
 	case isBuilding(x) && builds && isStale(d.at, x): // even if the build is paused, because writes need the entries
 		return reopen
@@ -278,7 +304,7 @@ func (d *driver) do(ctx context.Context, a action, x *rkcyv1.IndexState) (err er
 		next.Phase = rkcyv1.IndexState_PHASE_REBUILDING
 		var at sink.Position
 		at, err = d.Primary.Position(ctx)
-		if err == nil && !isStale(&at, x) { // the last known position was older than the last rebuild
+		if err == nil && !needsRebuild(&at, x) { // the last known position was older than the last rebuild
 			err = errRepeat
 		}
 	case reopen:
