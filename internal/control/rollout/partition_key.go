@@ -34,16 +34,21 @@ func checkKeyChange(have, want *rkcyv1.ConcernConfig) error {
 	return topology.CheckPartitionKey(have, want.GetPartitionKey())
 }
 
-// dividedWithoutKey returns the Concerns that an update divides for the first time, although they have no partition key.
-func dividedWithoutKey(current, wanted *rkcyv1.PlatformConfig) (names []string) {
+// forfeitedKeys returns a line for the plan if an update creates or divides Concerns that will have several partitions, but
+// no partition key. current may be nil.
+func forfeitedKeys(current, wanted *rkcyv1.PlatformConfig) []string {
+	var names []string
 	for _, name := range topology.WithoutPartitionKey(wanted) {
 		have, _ := topology.ConcernOf(current, name) // nil if the Concern is new
 		want, _ := topology.ConcernOf(wanted, name)
-		if topology.IsUndivided(have) && want.GetPartitions() > 1 {
+		if (have == nil || topology.IsUndivided(have)) && want.GetPartitions() > 1 {
 			names = append(names, name)
 		}
 	}
-	return names
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"with several partitions, these can no longer gain a partition key: " + strings.Join(names, ", ")}
 }
 
 // checkColocation returns an error if equal partition keys could select different partition numbers. The Concerns

@@ -155,7 +155,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		for _, c := range wanted.GetConcerns() {
 			changes = append(changes, addition(c))
 		}
-		changes = append(changes, flowChanges(nil, wanted)...)
+		changes = slices.Concat(changes, forfeitedKeys(nil, wanted), flowChanges(nil, wanted))
 		return append([]string{fmt.Sprintf("new platform %s in %s", wanted.GetName(), wanted.GetEnvironment())}, changes...), nil
 	}
 	keep := func(field string, have, want any) {
@@ -253,9 +253,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	}
 	changes = append(changes, callerChanges(current.GetCallers(), wanted.GetCallers())...)
 	changes = append(changes, RepartitionTexts(repartitionsOf(current, wanted))...)
-	if names := dividedWithoutKey(current, wanted); len(names) > 0 {
-		changes = append(changes, "these can then no longer gain a partition key: "+strings.Join(names, ", "))
-	}
+	changes = append(changes, forfeitedKeys(current, wanted)...)
 	for _, t := range wanted.GetEventTopics() {
 		switch i := slices.IndexFunc(current.GetEventTopics(), func(o *platformv1.EventTopic) bool { return o.GetName() == t.GetName() }); {
 		case i < 0:

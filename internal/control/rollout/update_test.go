@@ -39,7 +39,8 @@ func TestUpdate(t *testing.T) {
 	for _, want := range []string{
 		"create topic rkcy.rpg.dev.player.process.0001 (partitions 2, replicas 1, retention 7d)",
 		"create topic rkcy.rpg.dev.player.storage.0001 (partitions 2, replicas 1, retention 7d)",
-		"publish version 1: new platform rpg in dev; add Concern player with 2 partitions",
+		"publish version 1: new platform rpg in dev; add Concern player with 2 partitions; " +
+			"with several partitions, these can no longer gain a partition key: player",
 	} {
 		if !slices.Contains(shown, want) {
 			t.Errorf("not shown: %s\n%s", want, strings.Join(shown, "\n"))
