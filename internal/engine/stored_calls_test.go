@@ -418,7 +418,7 @@ func TestTimersCountTheirMemory(t *testing.T) {
 			call.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: make([]byte, 16), Coordinator: &rkcyv1.Participant{Topic: "process"}}
 			v := &rkcyv1.Visit{Txn: call, Attempt: 1, Target: protocol.Place("order", key)}
 			if steps > 0 {
-				v.Saga = &rkcyv1.Saga{}
+				v.Saga, call.Mode = &rkcyv1.Saga{}, rkcyv1.Mode_MODE_SAGA
 			}
 			for range steps {
 				v.Saga.Steps = append(v.Saga.Steps, &rkcyv1.Step{
