@@ -33,7 +33,8 @@ func (l *statusCollector) checkIndexes() {
 			warn("is being closed",
 				"wait for the open transactions to end; until then, a processor that lacks the index cannot write "+x.GetOf())
 		case phase == rkcyv1.IndexState_PHASE_ACTIVE && mark.State == sink.IndexFilling:
-			warn(fmt.Sprintf("is being backfilled (%d of about %d rows and entries)", mark.Done, max(mark.Total, mark.Done)), waitForBuilder)
+			warn(fmt.Sprintf("is being backfilled (%d of about %d rows and entries)", mark.Done, max(mark.Total, mark.Done)),
+				waitForBuilder)
 		case phase == rkcyv1.IndexState_PHASE_ACTIVE && mark.Stale:
 			warn("may differ from the rows of "+x.GetOf()+", and is about to be rebuilt", waitForBuilder)
 		case phase == rkcyv1.IndexState_PHASE_ACTIVE:

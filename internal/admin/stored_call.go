@@ -33,15 +33,15 @@ type callPosition struct {
 	order   protocol.CallOrder
 }
 
-// callToken is the format of a page token that holds a callPosition. Other tokens are plain numbers.
-const callToken = "%d.%d.%s"
+// callPageFormat is the format of a page token that holds a callPosition. Other tokens are plain numbers.
+const callPageFormat = "%d.%d.%s"
 
 func (p callPosition) token() string {
-	return fmt.Sprintf(callToken, p.order.DueMs, p.order.Position, p.concern)
+	return fmt.Sprintf(callPageFormat, p.order.DueMs, p.order.Position, p.concern)
 }
 
 func parseCallToken(token string) (p callPosition, ok bool) {
-	_, err := fmt.Sscanf(token, callToken, &p.order.DueMs, &p.order.Position, &p.concern)
+	_, err := fmt.Sscanf(token, callPageFormat, &p.order.DueMs, &p.order.Position, &p.concern)
 	return p, err == nil
 }
 

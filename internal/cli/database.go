@@ -81,7 +81,8 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 		return err
 	}
 	for _, index := range stale {
-		t.printf("warning: the rows of index %s may have changed, so the platform rebuilds it; requests that need it fail until then", index)
+		t.printf("warning: the rows of index %s may have changed, so the platform rebuilds it; "+
+			"requests that need it fail until then", index)
 	}
 	t.printf("up to date")
 	return nil

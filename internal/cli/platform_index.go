@@ -145,7 +145,7 @@ func awaitRebuilds(ctx context.Context, target *pg.Target, before map[string]sin
 			}
 		}
 		if !waiting || time.Now().After(end) || supervise.Sleep(ctx, 100*time.Millisecond) != nil {
-			return slices.Compact(slices.Sorted(slices.Values(stale))), nil
+			return slices.Compact(slices.Sorted(slices.Values(stale))), nil //nolint:nilerr // the wait is only a courtesy
 		}
 	}
 }

@@ -213,11 +213,12 @@ func (w *simScheduled) checkOrder(concern string, c *rkcyv1.Change) {
 		return s.GetConcern() == concern && s.GetKey() == pending.GetKey() && s.GetName() == pending.GetName()
 	})
 	isWaiting := at >= 0 && bytes.Equal(w.waiting[at].GetId(), c.GetTxnId())
-	if id, _ := protocol.IDFromBytes(c.GetTxnId()); w.called[id] == (simCallName{concern, pending.GetKey(), pending.GetName()}) && !isWaiting {
+	name := simCallName{concern, pending.GetKey(), pending.GetName()}
+	if id, _ := protocol.IDFromBytes(c.GetTxnId()); w.called[id] == name && !isWaiting {
 		w.sim.fail("the call %v has run after it had ended", id)
 	}
 	if t := pending.GetNext().GetVisit().GetTxn(); t != nil {
-		w.called[txn.ID(t.GetId())] = simCallName{concern, pending.GetKey(), pending.GetName()}
+		w.called[txn.ID(t.GetId())] = name
 	}
 	if at < 0 {
 		return

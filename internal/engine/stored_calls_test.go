@@ -128,7 +128,7 @@ func TestOperatorCancelsStoredCall(t *testing.T) {
 	x.cancel(call)
 	x.flush()
 	x.wantPending(1)
-	if code := x.outcomeOf(call).GetError().GetCode(); errcode.Code(code) != errcode.Cancelled {
+	if code := x.outcomeOf(call).GetError().GetCode(); code != errcode.Cancelled {
 		t.Errorf("the call has ended with code %v", code)
 	}
 	x.restAll()
@@ -415,7 +415,9 @@ func TestTimersCountTheirMemory(t *testing.T) {
 		return func(q *timers.Queue, call *rkcyv1.Transaction) {
 			key := call.GetScheduled().GetKey()
 			call.Scheduled, call.ReplyTo = nil, &rkcyv1.ReplyTo{Edge: 1}
-			call.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: make([]byte, 16), Coordinator: &rkcyv1.Participant{Topic: "process"}}
+			call.Idempotency = &rkcyv1.Idempotency{
+				Key: key, Fingerprint: make([]byte, 16), Coordinator: &rkcyv1.Participant{Topic: "process"},
+			}
 			v := &rkcyv1.Visit{Txn: call, Attempt: 1, Target: protocol.Place("order", key)}
 			if steps > 0 {
 				v.Saga, call.Mode = &rkcyv1.Saga{}, rkcyv1.Mode_MODE_SAGA

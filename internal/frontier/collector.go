@@ -291,7 +291,8 @@ func (c *Collector) Add(p sink.Partition, r *record.Record) (bool, error) {
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
 		return false, fmt.Errorf("storage record at %s[%d]@%d is %w: %w", r.Topic, r.Partition, r.Offset, ErrInvalidChange, err)
 	}
-	e.key, e.cutNumber, e.origin, e.interrupts = record.Subject(change), change.GetCutNumber(), change.GetOrigin(), record.Interrupts(change)
+	e.key, e.cutNumber = record.Subject(change), change.GetCutNumber()
+	e.origin, e.interrupts = change.GetOrigin(), record.Interrupts(change)
 	f.order, f.read, f.gap = order, sink.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
 	if e.number <= f.limit {
 		c.classify(e)

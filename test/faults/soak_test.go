@@ -73,7 +73,7 @@ func soak(t *testing.T) {
 	s.load().stop()
 	settle(s.arena)
 	s.verifyRounds(0)
-	s.arena.verifyDatabase()
+	s.verifyDatabase()
 	settle(s.arena)
 	testkit.Eventually(t, "the database matches the feed of all rounds", func() error { return s.compareRows(s.ledger.closed, "") })
 	if took := time.Since(s.began).Seconds(); *soakFor >= 10*time.Minute && !t.Failed() { // a short run has too few samples

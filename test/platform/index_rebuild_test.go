@@ -176,7 +176,8 @@ func TestRepairReachesStandby(t *testing.T) {
 // A recovery keeps the indexes that are complete, even one that a release has added, and the next start derives no entry.
 func TestRecoveryKeepsCompleteIndexes(t *testing.T) {
 	v := newVenue(t, 0)
-	v.exec(fmt.Sprintf(`INSERT INTO ticket SELECT i, i, 0, NULL, i %% 1000, false, '', '0', NULL, 1, now() FROM generate_series(1, %d) AS i`,
+	v.exec(fmt.Sprintf(`INSERT INTO ticket SELECT i, i, 0, NULL, i %% 1000, false, '', '0', NULL, 1, now()
+		FROM generate_series(1, %d) AS i`,
 		*recoveryRows))
 	v.must(v.deploy(1))
 	v.awaitComplete()

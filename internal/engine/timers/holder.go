@@ -70,7 +70,8 @@ func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *tx
 		return nil
 	}
 	return txn.Errorf(errcode.ResourceExhausted,
-		"the caller has %d MiB of scheduled calls in Concern %s, which is the limit of an end user; cancel some, or wait until they have run",
+		"the caller has %d MiB of scheduled calls in Concern %s, which is the limit of an end user; "+
+			"cancel some, or wait until they have run",
 		protocol.UserCallBytes>>20, t.GetScheduled().GetConcern())
 }
 
