@@ -211,7 +211,12 @@ func (f *opsFlags) verify(
 			p("unchecked: %s whose last change is not in the log, because it has expired or the row is older than the log",
 				plural(int(unchecked), "row"))
 		}
-		if found == 0 && failure == nil {
+		skipped := slices.ContainsFunc(result.Constraints, func(c verifiedConstraint) bool { return c.Skipped != "" })
+		switch {
+		case found > 0 || failure != nil:
+		case skipped:
+			p("no differences in what was compared; verify again once \"%s status\" shows all indexes as active", app.Name)
+		default:
 			p("no differences")
 		}
 	}); err != nil || found == 0 {
