@@ -181,6 +181,11 @@ func (o *shift) restore() error {
 	o.close()
 	o.replaceDatabase()
 	o.orMigrate("db", "restore", m.backup)
+	// The log has the changes of every release since the backup. Without their models, the storage worker stops, and asks
+	// for this. A release whose index has been deleted is refused, and is not needed.
+	for release := 1; release <= o.newest; release++ {
+		_, _ = o.output(o.program(release), "db", "migrate")
+	}
 	o.command(o.app(), "db", "migrate")
 	o.open()
 	return nil

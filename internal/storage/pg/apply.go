@@ -47,8 +47,9 @@ CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_conf
 	maxStatementBytes = 16 << 20
 )
 
-// recordRemedy tells an operator how to continue after a change that no recorded model describes.
-const recordRemedy = `run "db migrate" or the storage workers of the newer program`
+// recordRemedy tells an operator how to continue after a change that no recorded model describes. Its release is usually a
+// newer one, but after a restore it can be one that has run since the backup, and has been replaced.
+const recordRemedy = `run "db migrate" or the storage workers of the release that has it`
 
 // errRejected is wrapped by errors that a single row causes, such as a constraint violation.
 var errRejected = fmt.Errorf("%w: the database rejected a row", sink.ErrPermanent)
