@@ -181,14 +181,19 @@ func (o *shift) restore() error {
 	o.close()
 	o.replaceDatabase()
 	o.orMigrate("db", "restore", m.backup)
-	// The log has the changes of every release since the backup. Without their models, the storage worker stops, and asks
-	// for this. A release whose index has been deleted is refused, and is not needed.
-	for release := 1; release <= o.newest; release++ {
-		_, _ = o.output(o.program(release), "db", "migrate")
-	}
-	o.command(o.app(), "db", "migrate")
+	o.migrateEveryRelease()
 	o.open()
 	return nil
+}
+
+// migrateEveryRelease follows the remedy for a database that is older than the log, which has the changes of every release
+// since the backup. Without their models, both the storage worker and a replay stop, and ask for this.
+func (o *shift) migrateEveryRelease() {
+	o.t.Helper()
+	for release := 1; release <= o.newest; release++ {
+		_, _ = o.output(o.program(release), "db", "migrate") // refused, and not needed, if its index has been deleted
+	}
+	o.command(o.app(), "db", "migrate")
 }
 
 // orMigrate runs a command, and reports whether it has failed for want of migrations. It then runs them.
@@ -201,7 +206,7 @@ func (o *shift) orMigrate(args ...string) (migrated bool) {
 	if !strings.Contains(err.Error(), "db migrate") {
 		o.t.Fatal(err)
 	}
-	o.command(o.app(), "db", "migrate")
+	o.migrateEveryRelease()
 	return true
 }
 
