@@ -20,8 +20,9 @@ import (
 const (
 	stageEntries = `INSERT INTO ` + entryTable + ` SELECT $1, true, * FROM unnest($2::text[], $3::bytea[], $4::text[])`
 	// selectLastList returns the list that has the entry of rank $2, or else the last list.
-	selectLastList = `SELECT max(value) FROM (SELECT value FROM ` + entryTable + ` WHERE name = $1 AND missing ORDER BY value LIMIT $2) AS e`
-	stagedUpTo     = ` FROM ` + entryTable + ` WHERE name = $1 AND missing AND value <= $2`
+	selectLastList = `SELECT max(value) FROM (SELECT value FROM ` + entryTable +
+		` WHERE name = $1 AND missing ORDER BY value LIMIT $2) AS e`
+	stagedUpTo = ` FROM ` + entryTable + ` WHERE name = $1 AND missing AND value <= $2`
 	// declareEntries selects the fields of listedRow, given the index's table.
 	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n,
     CASE WHEN e.i = 1 AND $3 THEN (SELECT entries FROM %s AS t WHERE t.value = e.value) END, e.sort_key, e.key FROM (
