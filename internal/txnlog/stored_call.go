@@ -83,17 +83,31 @@ func (l *Layout) StoredWait(row protocol.StoredCall) (*Wait, error) {
 	return w, nil
 }
 
-// storedWaits returns the wait of the stored call with the given ID, if there is one.
+// storedWaits returns the wait of the stored call with the given ID, if there is one. A call whose row has yet to be
+// written is not stored: its holder stays in the state topic until then.
 func (r Reader) storedWaits(ctx context.Context, id txn.ID) ([]*Wait, error) {
+	// Any client can choose the ID, so the log is read only for one that has a row.
+	if w, err := r.loadStored(ctx, id); w == nil {
+		return nil, err
+	}
+	changes, err := r.CallChanges(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w, err := r.loadStored(ctx, id) // the database may have applied the end of the call meanwhile
+	if w == nil || changes.Supersedes(w) {
+		return nil, err
+	}
+	return []*Wait{w}, nil
+}
+
+// loadStored returns the wait for the row with the given ID, or nil if there is none.
+func (r Reader) loadStored(ctx context.Context, id txn.ID) (*Wait, error) {
 	// The database's error is left out, because it can reveal an address to any client.
 	unavailable := txn.Errorf(errcode.Unavailable,
 		"transaction %v may be a scheduled call that is only in the primary database, which cannot be read; try again when it can", id)
 	if r.Calls == nil {
 		return nil, unavailable
-	}
-	changes, err := r.CallChanges(ctx)
-	if err != nil {
-		return nil, err
 	}
 	rows, err := r.Calls.LoadCalls(ctx, protocol.CallQuery{ID: id})
 	if err != nil {
@@ -102,9 +116,5 @@ func (r Reader) storedWaits(ctx context.Context, id txn.ID) ([]*Wait, error) {
 	if len(rows) == 0 {
 		return nil, nil
 	}
-	w, err := r.Log.Layout().StoredWait(rows[0])
-	if err != nil || changes.Supersedes(w) {
-		return nil, err
-	}
-	return []*Wait{w}, nil
+	return r.Log.Layout().StoredWait(rows[0])
 }
