@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
@@ -71,11 +72,6 @@ type database struct {
 	// applied maps each process partition to the sequence number of the last change that the
 	// database has applied.
 	applied map[record.TopicPartition]uint64
-	// stamps is the last result of TableScanner.Stamps, and is never modified. The fill method does not clear it, because a
-	// new engine needs it too.
-	stamps map[string]string
-	// callTotals is the same for CallLoader.CallTotals.
-	callTotals map[string]protocol.CallTotals
 	// endedLoads and endedScans list the reads that have ended.
 	endedLoads []*engine.Load
 	endedScans []*engine.KeyScan
@@ -88,10 +84,11 @@ func newDatabase(m *member) *database {
 // fill moves the results of background work since the last call into the engine's input.
 func (d *database) fill(in *engine.Input) {
 	d.mu.Lock()
-	in.Applied, in.CallTotals = d.applied, d.callTotals
-	in.Loads, in.KeyScans, in.Stamps = d.endedLoads, d.endedScans, d.stamps
+	in.Applied, in.Loads, in.KeyScans = d.applied, d.endedLoads, d.endedScans
 	d.applied, d.endedLoads, d.endedScans = nil, nil, nil
 	d.mu.Unlock()
+	in.Stamps, _ = d.member.p.stamps.last()
+	in.CallTotals, _ = d.member.p.callTotals.last()
 	for _, scan := range in.KeyScans {
 		delete(d.scans, scan)
 	}
@@ -185,51 +182,44 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	return err == nil
 }
 
-// pollStamps keeps d.stamps up to date until ctx ends.
-func (d *database) pollStamps(ctx context.Context) {
-	if tables := d.member.cfg.Tables; tables != nil {
-		pollDatabase(ctx, d, "the write guards", tables.Stamps, &d.stamps)
+// polled is the last result of a read that a processor repeats for all its workers. While the database is unavailable, that
+// result remains valid. It is safe for concurrent use.
+type polled[T any] struct {
+	result atomic.Pointer[T]
+	// attempted, unless it is nil, is signaled after each read, even one that has failed.
+	attempted chan struct{}
+}
+
+// last returns the result, which the caller must not modify. ok is false until a read has succeeded.
+func (p *polled[T]) last() (result T, ok bool) {
+	if r := p.result.Load(); r != nil {
+		return *r, true
 	}
+	return result, false
 }
 
-// pollCallTotals keeps d.callTotals up to date until ctx ends.
-func (d *database) pollCallTotals(ctx context.Context) {
-	pollDatabase(ctx, d, "the totals of scheduled calls", d.member.cfg.Loader.CallTotals, &d.callTotals)
-}
-
-// scheduledCalls returns the last known number of scheduled calls in the database.
-func (d *database) scheduledCalls() (n int64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, totals := range d.callTotals {
-		n += totals.Calls
-	}
-	return n
-}
-
-// pollDatabase keeps storing the result of read in a field of d until ctx ends. While the database is unavailable, the last
-// result remains valid.
-func pollDatabase[T any](ctx context.Context, d *database, what string, read func(context.Context) (T, error), field *T) {
-	cfg := &d.member.cfg
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
-		readCtx, cancel := context.WithTimeout(ctx, cfg.LoadTimeout)
-		result, err := read(readCtx)
+// run repeats read until ctx ends.
+func (p *polled[T]) run(ctx context.Context, cfg *Config, what string, read func(context.Context) (T, error)) {
+	for ; ctx.Err() == nil; _ = supervise.Sleep(ctx, pollInterval) {
+		limited, cancel := context.WithTimeout(ctx, cfg.LoadTimeout)
+		result, err := read(limited)
 		cancel()
 		if err == nil {
-			d.mu.Lock()
-			*field = result
-			d.mu.Unlock()
+			p.result.Store(&result)
 		} else if ctx.Err() == nil {
 			cfg.Logger.Debug("cannot read "+what, "error", err)
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+		signal(p.attempted)
 	}
+}
+
+// scheduledCalls returns the last known number of scheduled calls in the database.
+func (p *Processor) scheduledCalls() (n int64) {
+	all, _ := p.callTotals.last()
+	for _, totals := range all {
+		n += totals.Calls
+	}
+	return n
 }
 
 // offer passes a loaded instance to the engine for caching. It never blocks: if the queue is full,

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -21,14 +20,14 @@ func (pl *preloader) supervise(ctx context.Context) {
 	var last map[string]string
 	// outdated holds the partitions whose rows have yet to be dropped. One that is being taken over stays until it is found.
 	outdated := map[record.TopicPartition]bool{}
-	for started := false; ctx.Err() == nil; _ = supervise.Sleep(ctx, pollInterval) {
-		limited, cancel := context.WithTimeout(ctx, pl.p.cfg.LoadTimeout)
-		stamps, err := pl.p.cfg.Tables.Stamps(limited)
-		cancel()
-		switch {
-		case err != nil: // database.pollStamps logs it
-			stamps = last
-		case !started: // no row may be older than the first stamps
+	for started := false; ; {
+		select {
+		case <-pl.p.stamps.attempted:
+		case <-ctx.Done():
+			return
+		}
+		stamps, known := pl.p.stamps.last()
+		if known && !started { // no row may be older than the first stamps
 			started, last = true, stamps
 			preloading.Go(func() { pl.run(ctx) })
 		}

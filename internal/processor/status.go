@@ -127,7 +127,7 @@ func (w *worker) publish() {
 	s.Stats = w.status.pastStats.Add(current.Stats)
 	s.Partitions, s.Restoring = len(w.member.ownedPartitions()), len(w.restorer.running)
 	s.CacheBytes, s.PinnedBytes, s.Instances = current.CacheBytes, current.PinnedBytes, current.Instances
-	s.Timers, s.ScheduledCalls = current.Timers, w.database.scheduledCalls()
+	s.Timers, s.ScheduledCalls = current.Timers, w.p.scheduledCalls()
 	if now := time.Now(); now.Sub(w.status.waitingTime) >= waitingInterval {
 		w.status.waiting, w.status.waitingTime = w.engine.Waiting(), now
 		w.observeConditions(now)

@@ -214,9 +214,11 @@ func (w *worker) run(ctx context.Context) (err error) {
 	}()
 	w.member.wg.Go(func() { w.member.keepLease(base) })
 	w.member.wg.Go(func() { w.reporter.run(base) })
-	w.member.wg.Go(func() { w.database.pollStamps(base) })
-	w.member.wg.Go(func() { w.database.pollCallTotals(base) })
 	if w.first {
+		if tables := w.cfg.Tables; tables != nil {
+			w.member.wg.Go(func() { w.p.stamps.run(base, &w.p.cfg, "the write guards", tables.Stamps) })
+		}
+		w.member.wg.Go(func() { w.p.callTotals.run(base, &w.p.cfg, "the totals of scheduled calls", w.cfg.Loader.CallTotals) })
 		w.member.wg.Go(func() { w.p.standby.run(base, w.member) })
 		w.member.wg.Go(func() { w.p.preloader.supervise(ctx) })
 	}
