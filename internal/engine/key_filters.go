@@ -61,13 +61,11 @@ func (k *keyFilters) update(stamps map[string]string) {
 
 // DropPreloaded calls cache.Table.DropPreloaded for the partition with the given view, and reports whether the engine has it.
 func (e *Engine) DropPreloaded(view *cache.View) (found bool) {
-	for _, p := range e.env.sorted {
-		if p.instances.View() == view {
-			e.guard(p.instances.DropPreloaded)
-			return true
-		}
+	p := e.env.partitionWith(view)
+	if p != nil {
+		e.guard(p.instances.DropPreloaded)
 	}
-	return false
+	return p != nil
 }
 
 // contradict handles a row that the filter of a Concern lacks.

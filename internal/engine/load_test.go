@@ -298,7 +298,7 @@ func TestPreloadedInstancesAreEvictedFirst(t *testing.T) {
 	for _, key := range []string{"p", "q", "r", "s"} {
 		offers = append(offers, Offer{View: s.View(s.tp), Key: key, Instance: row})
 	}
-	if full := s.Preload(offers); !full || s.Status().Instances != 4 {
+	if full := s.Preload(s.View(s.tp), offers); !full || s.Status().Instances != 4 {
 		t.Fatalf("full: %v, with %d instances; want a full cache with 4", full, s.Status().Instances)
 	}
 	s.step(s.request("Look", "q"), s.request("Look", "b"), s.request("Look", "c"))
@@ -309,7 +309,7 @@ func TestPreloadedInstancesAreEvictedFirst(t *testing.T) {
 			t.Errorf("%s is in memory: %v, want %v", key, got, want)
 		}
 	}
-	if !s.Preload(offers[3:]) { // the evictions have made the offer stale
+	if !s.Preload(s.View(s.tp), offers[3:]) { // the evictions have made the offer stale
 		t.Error("a stale row hides that the cache is full")
 	}
 }

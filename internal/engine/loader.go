@@ -256,15 +256,23 @@ func (l *loader) checkFilter(p *partition, key string, row *rkcyv1.Instance) {
 	}
 }
 
-// offer caches a row that was read without a fetch, unless it may be out of date. install is cache.Table.Load or
-// cache.Table.Preload.
-func (l *loader) offer(o Offer, install func(*cache.Table, string, *rkcyv1.Instance)) {
-	for _, p := range l.env.sorted {
-		if p.instances.View() == o.View && !p.instances.Has(o.Key) && o.View.StillMissing(o.Key, o.Version) {
-			l.checkFilter(p, o.Key, o.Instance)
-			install(p.instances, o.Key, o.Instance)
+// offer caches a row that was read without a fetch, unless it may be out of date. p is the result of partitionWith,
+// and install is cache.Table.Load or cache.Table.Preload.
+func (l *loader) offer(p *partition, o Offer, install func(*cache.Table, string, *rkcyv1.Instance)) {
+	if p != nil && !p.instances.Has(o.Key) && o.View.StillMissing(o.Key, o.Version) {
+		l.checkFilter(p, o.Key, o.Instance)
+		install(p.instances, o.Key, o.Instance)
+	}
+}
+
+// partitionWith returns the partition whose cache has the given view, or nil if the engine no longer has it.
+func (env *environment) partitionWith(view *cache.View) *partition {
+	for _, p := range env.sorted {
+		if p.instances.View() == view {
+			return p
 		}
 	}
+	return nil
 }
 
 // errNotLoaded returns the error for a visit whose instance could not be read. It omits the cause,

@@ -87,7 +87,7 @@ func (cl *simCluster) preload(e *Engine, concern string) {
 		if st.ownerChecksOff {
 			o.Version = o.View.Lookup(o.Key, false, nil).Version
 		}
-		e.loader.offer(o, (*cache.Table).Preload) // unlike Engine.Preload, even if the tiny cache is full
+		e.loader.offer(e.env.partitionWith(o.View), o, (*cache.Table).Preload) // unlike Engine.Preload, even if the tiny cache is full
 	}
 	st.preloaded += e.Status().Instances - before
 }

@@ -115,7 +115,7 @@ func (e *Engine) syncDatabase(in *Input) {
 		e.endLoad(load)
 	}
 	for _, o := range in.Offers {
-		e.loader.offer(o, (*cache.Table).Load)
+		e.loader.offer(e.env.partitionWith(o.View), o, (*cache.Table).Load)
 	}
 	for _, s := range in.KeyScans {
 		e.endKeyScan(s)

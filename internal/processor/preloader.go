@@ -246,7 +246,7 @@ func (pl *preloader) offer(tp record.TopicPartition, offers []engine.Offer) bool
 	view := pl.open[tp]
 	found, full := pl.p.standby.preload(tp, view, offers)
 	if at := pl.p.views.get(tp); !found && at != nil && at.view == view {
-		at.worker.call(func() { found, full = !view.Closed(), at.worker.engine.Preload(offers) })
+		at.worker.call(func() { found, full = !view.Closed(), at.worker.engine.Preload(view, offers) })
 	}
 	if found && full {
 		view.SetPreloaded(true)
