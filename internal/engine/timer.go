@@ -1,13 +1,14 @@
 package engine
 
 import (
+	"time"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	"time"
 )
 
 // maxTimerLoads is the number of due timers of a partition that may wait for loads. Later timers stay scheduled.

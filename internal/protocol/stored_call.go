@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"cmp"
 	"math"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
@@ -25,10 +26,13 @@ func OrderOf(call *rkcyv1.Transaction) CallOrder {
 // LastCallOrder returns an order that follows all calls.
 func LastCallOrder() CallOrder { return CallOrder{DueMs: math.MaxInt64} }
 
-// Before reports whether o precedes other.
-func (o CallOrder) Before(other CallOrder) bool {
-	return o.DueMs < other.DueMs || o.DueMs == other.DueMs && o.Position < other.Position
+// Compare returns -1, 0 or 1 if o precedes, equals or follows other.
+func (o CallOrder) Compare(other CallOrder) int {
+	return cmp.Or(cmp.Compare(o.DueMs, other.DueMs), cmp.Compare(o.Position, other.Position))
 }
+
+// Before reports whether o precedes other.
+func (o CallOrder) Before(other CallOrder) bool { return o.Compare(other) < 0 }
 
 // Next returns the first order after o.
 func (o CallOrder) Next() CallOrder { return CallOrder{o.DueMs, o.Position + 1} }

@@ -188,7 +188,7 @@ func (q *Queue) Evict(r Retention) bool {
 	s.filterEnd = q.FilterEnd() // before the cursor moves back
 	switch {
 	case !order.Before(s.filterEnd): // a later call of ExtendFilter adds it
-	case order.DueMs > r.FilterMs || s.filter.Len() >= maxFilterKeys:
+	case order.DueMs > r.FilterMs || q.FilterIsFull():
 		s.filterEnd = order
 	default:
 		s.filter.Add(t.Key)

@@ -40,8 +40,7 @@ func (c *Calls) All() (all []*rkcyv1.Transaction) {
 		all = append(all, call)
 	}
 	slices.SortFunc(all, func(a, b *rkcyv1.Transaction) int {
-		x, y := protocol.OrderOf(a), protocol.OrderOf(b)
-		return cmp.Or(cmp.Compare(x.DueMs, y.DueMs), cmp.Compare(x.Position, y.Position), bytes.Compare(a.GetId(), b.GetId()))
+		return cmp.Or(protocol.OrderOf(a).Compare(protocol.OrderOf(b)), bytes.Compare(a.GetId(), b.GetId()))
 	})
 	return all
 }
