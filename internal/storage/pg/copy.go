@@ -22,12 +22,14 @@ const (
 	selectObstacles = `SELECT bool_or(row_security_active(name)), EXISTS (SELECT FROM ` + rejectedTable + ` WHERE concern = $2)
 FROM unnest($1::text[]) AS name`
 
+	// noSeqScan is a select list that disables sequential scans for the rest of the transaction. A plan that still needs one
+	// then looks so expensive that PostgreSQL would compile it, so JIT is disabled too.
+	noSeqScan = `set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
 	// beginProbe disables sequential scans for the rest of the transaction. The planner prefers them
 	// for long lists of keys, and would repeat them for every chunk. It also forces a custom plan,
 	// because a plan that was cached while the table was empty may use the wrong index.
-	beginProbe = `SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true), ` +
-		`set_config('plan_cache_mode', 'force_custom_plan', true)`
-	endProbe = `SET LOCAL plan_cache_mode TO DEFAULT`
+	beginProbe = `SELECT ` + noSeqScan + `, set_config('plan_cache_mode', 'force_custom_plan', true)`
+	endProbe   = `SET LOCAL plan_cache_mode TO DEFAULT`
 )
 
 // probe finds the new instances that have no row yet. COPY can write those, at about half the cost of an

@@ -11,8 +11,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // LockRemedy is the remedy for a result of Target.LockedTables.
@@ -71,7 +69,7 @@ func CheckReads(ctx context.Context, t *Target) error {
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" { // insufficient_privilege
 			continue
 		}
-		if err != nil && txn.AsError(err).Details[errdetail.Backfill] == "" {
+		if err != nil && !NeedsIndex(err) {
 			return err
 		}
 	}

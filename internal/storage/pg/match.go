@@ -24,7 +24,7 @@ const (
 
 	// preferIndex makes the planner use an index if any can serve. Left to itself it trusts the statistics, which after
 	// a purge still count the deleted rows. The memory lets it keep the lowest keys of a page without a temporary file.
-	preferIndex = `SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true),
+	preferIndex = `SELECT ` + noSeqScan + `,
 set_config('max_parallel_workers_per_gather', '0', true), set_config('work_mem', '64MB', true)`
 )
 

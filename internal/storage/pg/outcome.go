@@ -31,7 +31,7 @@ WHERE written < now() - $1::interval AND (NOT history OR last < $2) LIMIT $3 FOR
 	// beginKeys disables sequential scans, because a plan that was cached while the table was small
 	// would keep scanning it as it grows. selectKeys phrases its condition on the "written" column
 	// so that the planner cannot choose that column's index.
-	beginKeys  = `SELECT now() - $1::interval, set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
+	beginKeys  = `SELECT now() - $1::interval, ` + noSeqScan
 	selectKeys = `SELECT records FROM ` + outcomeTable +
 		` WHERE key_terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
 	// The history keeps rows for much longer than the window, and a filter is sized for the keys of one window.

@@ -126,8 +126,12 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 // IsIncomparable reports whether an error of Comparison.Run or Orphans is due to a state that "status" or the comparison
 // with the log reports: the index has not been backfilled, the database is behind, or rows are rejected or unreadable.
 func IsIncomparable(err error) bool {
-	return errors.Is(err, sink.ErrStale) || errors.Is(err, errHasRejected) || errors.Is(err, errUndecodable) ||
-		txn.AsError(err).Details[errdetail.Backfill] != ""
+	return errors.Is(err, sink.ErrStale) || errors.Is(err, errHasRejected) || errors.Is(err, errUndecodable) || NeedsIndex(err)
+}
+
+// NeedsIndex reports whether err is due to an index that cannot be read until its backfill has ended, or its rebuild has begun.
+func NeedsIndex(err error) bool {
+	return err != nil && txn.AsError(err).Details[errdetail.Backfill] != ""
 }
 
 // CountDifferences returns the number of differences that TakeDifferences has yet to return.

@@ -32,8 +32,7 @@ VALUES ($1, $2, $3, $4, $5, '', EXISTS (SELECT FROM %s)) ON CONFLICT DO NOTHING`
 	lockFill     = `SELECT cursor, changed, done, total FROM ` + indexTable + ` WHERE name = $1 AND state = 'filling' FOR UPDATE`
 	saveFill     = `UPDATE ` + indexTable + ` SET cursor = $2, done = $3, total = $4, state = $5 WHERE name = $1`
 	// useIndexes keeps a step from reading a whole table. The planner has no statistics of one that was just filled.
-	useIndexes = `SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
-set_config('jit', 'off', true)`
+	useIndexes = `SELECT ` + noSeqScan + `, set_config('enable_bitmapscan', 'off', true)`
 
 	// notAllowed is the SQLSTATE for insufficient_privilege.
 	notAllowed = "42501"

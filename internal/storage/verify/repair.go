@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -169,7 +170,7 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 	}
 	result, err := r.verifier.cfg.Client.Run(ctx, step)
 	// After an edit, the table's indexes cannot be loaded until their rebuild has begun.
-	for end := time.Now().Add(stallTimeout); needsIndex(err) && time.Now().Before(end); {
+	for end := time.Now().Add(stallTimeout); pg.NeedsIndex(err) && time.Now().Before(end); {
 		_ = supervise.Sleep(ctx, 250*time.Millisecond) // Run fails if ctx has ended
 		result, err = r.verifier.cfg.Client.Run(ctx, step)
 	}
@@ -180,10 +181,6 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 		return txn.ID{}, err
 	}
 	return result.ID, r.awaitTargets(ctx, result.ID)
-}
-
-func needsIndex(err error) bool {
-	return err != nil && txn.AsError(err).Details[errdetail.Backfill] != ""
 }
 
 // awaitTargets waits until every storage target has applied a transaction, and checks its row.
