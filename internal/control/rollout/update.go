@@ -113,7 +113,7 @@ func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names
 			p.Concerns = slices.DeleteFunc(p.Concerns, func(c *rkcyv1.ConcernConfig) bool {
 				return topology.DeletedIndex(s.Current.GetConfig(), c.GetName()) != nil
 			})
-			return p, nil
+			return p, checkRollbackWorkers(s.Current.GetConfig(), p)
 		}
 	})
 	if u != nil {

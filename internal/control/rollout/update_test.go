@@ -183,6 +183,28 @@ func TestUpdateRefusesWorkersWithoutPartitionKeys(t *testing.T) {
 	}
 }
 
+func TestRollbackRefusesWorkersForNewConcernWithoutPartitionKey(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	const file, two = "name: rpg\nconcerns:\n  - {name: player, partitions: 2}\n", "active_processors: 2\nwithout_partition_key: [all]\n"
+	rollBack := func() error {
+		_, err := rollout.PrepareRollback(t.Context(), log, registrytest.Parse(t, file).Names(), 1)
+		return err
+	}
+	registrytest.Update(t, log, file+two)
+	registrytest.Update(t, log, file)
+	if err := rollBack(); err != nil {
+		t.Errorf("with the same Concerns: %v", err)
+	}
+	registrytest.Update(t, log, file+"  - {name: item}\n")
+	if err := rollBack(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "no partition key: item;") {
+		t.Errorf("with a new Concern: %v", err)
+	}
+	registrytest.Update(t, log, file+"  - {name: item}\n"+two)
+	if err := rollBack(); err != nil {
+		t.Errorf("after a file has accepted it: %v", err)
+	}
+}
+
 func TestUpdateKeepsPartitionKeys(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	file := func(player, guild string) string {
