@@ -85,7 +85,7 @@ func TestRelativeTimeIsThatOfTheRun(t *testing.T) {
 	}
 }
 
-// The planned time of "schedule run" comes from the clock of the operator's machine.
+// The planned time comes from the clock of an edge.
 func TestRunPlannedByFastClockDeletesNothingEarly(t *testing.T) {
 	b := newBank(t, 0, job.New("fell", fell).Where("planted < now-90d"))
 	b.Put(&nested.Tree{Id: "young", Planted: timestamppb.New(b.Now().Add(-89 * day))})

@@ -195,7 +195,7 @@ func (s *schedules) runJob(ctx context.Context, r *rkcyv1.ScheduleRun) error {
 	// A run can wait for days behind another run of the job, and must not start once its schedule has been paused or
 	// removed. If it has started, the job finishes without this edge.
 	for !s.runner.State().Withdrawn(r) {
-		ended, err := j.RunScheduled(ctx, s.runner.Transactions, time.UnixMilli(r.GetPlannedMs()))
+		ended, err := j.RunScheduled(ctx, s.runner.Transactions, jobTime(r))
 		if ended {
 			return nil
 		}
@@ -208,6 +208,17 @@ func (s *schedules) runJob(ctx context.Context, r *rkcyv1.ScheduleRun) error {
 		}
 	}
 	return nil
+}
+
+// jobTime returns the time that identifies a run to its job, which starts only runs with a later time than the last.
+func jobTime(r *rkcyv1.ScheduleRun) time.Time {
+	planned := time.UnixMilli(r.GetPlannedMs())
+	if r.GetId() == registry.RunID(planned) {
+		return planned
+	}
+	// The planned time of a manual run comes from the operator's machine. If that clock is ahead, the job would skip the
+	// following runs, and if it is behind, this one. The edge's time is also the same for every attempt.
+	return time.UnixMilli(r.GetBegunMs())
 }
 
 // run calls the method of a run or runs its job, and records the outcome. If ctx is done first, another edge repeats
