@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -279,7 +280,10 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 		"block of outcome records":    len(blockRecord(nil, "", 0, 1, 1, shared).Value),
 		"block of a large outcome":    len(blockRecord(nil, "", 0, 1, 1, block.Finish(0)).Value),
 		"sequence numbers of an edge": 2 * maxRanges * binary.MaxVarintLen64,
-		"aggregated record":           2 * record.MaxAggregateBytes,
+		"local visit": proto.Size(&rkcyv1.LocalVisit{
+			TxnId: make([]byte, len(txn.ID{})), Attempt: math.MaxUint32, Key: strings.Repeat("k", txnlimit.MaxKeyBytes),
+		}),
+		"aggregated record": 2 * record.MaxAggregateBytes,
 	} {
 		if size+headerBytes > messageBytes {
 			t.Errorf("%s: %d bytes do not fit in a message of %d", name, size, messageBytes)

@@ -267,7 +267,7 @@ func (cfg *Config) checkStored(row protocol.StoredCall, call *rkcyv1.Transaction
 		return fmt.Errorf("its row describes another call, %q of instance %q", s.GetName(), s.GetKey())
 	}
 	if len(row.Txn) > cfg.limits.record { // the limit has been lowered since, so the brokers could refuse its state record
-		return fmt.Errorf("it has %d bytes, which is too large for kafka.max_message_bytes", len(row.Txn))
+		return fmt.Errorf("it has %d bytes, which is too large for kafka.max_message_bytes; raise that again", len(row.Txn))
 	}
 	return protocol.CheckVisit(protocol.HolderOf(call))
 }

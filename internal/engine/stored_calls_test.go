@@ -327,6 +327,26 @@ func TestUnreadableCallIsReportedAndNotSkipped(t *testing.T) {
 	x.wantPaths(call, 1, "alpha/k0")
 }
 
+// An update that lowers the message limit reads only the log, which lacks the stored calls.
+func TestStoredCallAboveLoweredLimitWaitsWhileRequestsContinue(t *testing.T) {
+	x := newTable(t)
+	call := x.scheduleOn("k0", "call", x.now.Add(month))
+	x.flush()
+	stored := x.database.calls.All()[0]
+	stored.Request = strings.Repeat("x", defaultRecordBytes)
+	x.advance(month)
+	if cause := x.lateCalls(); !strings.Contains(cause, "kafka.max_message_bytes") {
+		t.Errorf("the cause of the late calls is %q", cause)
+	}
+	request := x.send(0, "alpha/k1 Append")
+	x.rest()
+	x.wantPaths(request, 1, "alpha/k1")
+
+	stored.Request = "" // as if the limit were raised
+	x.restAll()
+	x.wantPaths(call, 1, "alpha/k0")
+}
+
 // slowClock is a Watchdog whose time advances by a millisecond with each run of a function.
 type slowClock struct{ now time.Time }
 
