@@ -17,6 +17,8 @@ import (
 type GroupMember struct {
 	// ID is assigned by the broker and ClientID by the client. Host is the member's address.
 	ID, ClientID, Host string
+	// Process is the member's GroupConfig.Process.
+	Process string
 	// Partitions is the member's assignment.
 	Partitions []record.TopicPartition
 }
@@ -72,7 +74,8 @@ func (a *Admin) describeGroup(ctx context.Context, group string) (info GroupInfo
 func groupInfo(d kafka.ConsumerGroupDescription) GroupInfo {
 	info := GroupInfo{State: d.State.String()}
 	for _, m := range d.Members {
-		member := GroupMember{ID: m.ConsumerID, ClientID: m.ClientID, Host: m.Host}
+		member := GroupMember{ID: m.ConsumerID, Host: m.Host}
+		member.ClientID, member.Process, _ = strings.Cut(m.ClientID, processMark)
 		for _, tp := range m.Assignment.TopicPartitions {
 			member.Partitions = append(member.Partitions, record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition})
 		}

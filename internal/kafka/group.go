@@ -30,6 +30,9 @@ type Listener interface {
 	Revoked(tps []record.TopicPartition, lost bool)
 }
 
+// processMark separates the configured client ID from GroupConfig.Process in the client ID that the brokers see.
+const processMark = "#"
+
 // MaxPollInterval is how long a member may go without a poll. It then leaves its group at once, without waiting for
 // its session to expire. A longer session timeout extends the interval.
 const MaxPollInterval = 5 * time.Minute
@@ -49,9 +52,9 @@ type GroupConfig struct {
 	// The default is a sixth of SessionTimeout. An interval below a second is kept only while Poll is
 	// called more often than that.
 	HeartbeatInterval time.Duration
-	// InstanceID, if not empty, enables static membership (KIP-345): a member that restarts within
-	// SessionTimeout gets its partitions back immediately.
-	InstanceID string
+	// Process, if not empty, is the ID of the member's process. Descriptions of the group show it as
+	// GroupMember.Process. The client ID would not do, because a restarted container has that of its predecessor.
+	Process string
 	// Cooperative enables incremental rebalancing (KIP-429), in which a member continues to read
 	// the partitions that it keeps. Otherwise every rebalance revokes all partitions. All members
 	// of a group must use the same value.
@@ -163,8 +166,8 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	if g.Foreign {
 		settings["auto.offset.reset"], settings["enable.partition.eof"] = "error", true
 	}
-	if g.InstanceID != "" {
-		settings["group.instance.id"] = g.InstanceID
+	if g.Process != "" {
+		settings["client.id"] = cfg.ClientID + processMark + g.Process
 	}
 	settings = *cfg.consumer(settings)
 	c, err := newConsumer(cfg, &settings)

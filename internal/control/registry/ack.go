@@ -3,7 +3,6 @@ package registry
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -114,9 +113,7 @@ func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[s
 	}
 	alive := map[string]bool{}
 	for _, m := range groups[group].Members {
-		if _, id, ok := strings.Cut(m.ClientID, MemberMark); ok {
-			alive[id] = true
-		}
+		alive[m.Process] = true
 	}
 	return alive, nil
 }

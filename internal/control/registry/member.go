@@ -18,10 +18,6 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// MemberMark is the separator in the Kafka client ID of a member's consumer group session, which has the
-// form <configured client ID>#<member ID>. Alive uses it to find the member that a session belongs to.
-const MemberMark = "#"
-
 // Membership registers a process with its platform. Its consumer group session shows that the
 // process is alive, so no heartbeats are written to the log. Run must be called once; the other
 // methods are safe for concurrent use.
@@ -68,11 +64,9 @@ func (m *Membership) AnnounceAgain() { m.needsAnnouncement.Store(true) }
 
 // Run maintains the session until ctx is done, and then records that the member has left.
 func (m *Membership) Run(ctx context.Context) error {
-	log := m.log
-	log.ClientID += MemberMark + m.ID()
 	var group joiner
-	g, err := kafka.NewGroup(log, kafka.GroupConfig{
-		Group: m.names.MembersGroup(), Topics: []string{m.names.PlatformTopic()}, SessionTimeout: m.session,
+	g, err := kafka.NewGroup(m.log, kafka.GroupConfig{
+		Group: m.names.MembersGroup(), Topics: []string{m.names.PlatformTopic()}, Process: m.ID(), SessionTimeout: m.session,
 	}, &group)
 	if err != nil {
 		return fmt.Errorf("member: %w", err)

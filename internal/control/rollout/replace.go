@@ -81,8 +81,7 @@ func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names
 	running := map[string]bool{}
 	for _, info := range infos {
 		for _, m := range info.Members {
-			client, _, _ := strings.Cut(m.ClientID, registry.MemberMark)
-			running[client] = true
+			running[m.ClientID] = true
 		}
 	}
 	if len(running) > 0 {

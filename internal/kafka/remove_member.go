@@ -1,0 +1,107 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+)
+
+// RemoveMember removes a member from a consumer group, as if its session had expired. It succeeds if the member has
+// already gone. The id is a GroupMember.ID. The brokers never reuse one, so a late call cannot affect a member that has
+// joined again. The caller needs the permission to read the group.
+//
+// librdkafka cannot send LeaveGroup for another member, so this one request uses franz-go, which ignores Config.Extra.
+func RemoveMember(ctx context.Context, cfg Config, group, id string) error {
+	client, err := cfg.WithDefaults().franzClient(ctx)
+	if err != nil {
+		return fmt.Errorf("kafka: remove a member of group %s: %w", group, err)
+	}
+	defer client.Close()
+	request := kmsg.NewPtrLeaveGroupRequest()
+	request.Group = group
+	request.MemberID = id // for brokers that lack version 3 of the request
+	request.Members = []kmsg.LeaveGroupRequestMember{{MemberID: id}}
+	response, err := request.RequestWith(ctx, client)
+	if err == nil {
+		code := response.ErrorCode
+		for _, m := range response.Members {
+			code = cmp.Or(code, m.ErrorCode)
+		}
+		err = kerr.ErrorForCode(code)
+	}
+	if err != nil && !errors.Is(err, kerr.UnknownMemberID) {
+		return fmt.Errorf("kafka: remove a member of group %s: %w", group, err)
+	}
+	return nil
+}
+
+// franzClient returns a franz-go client with the equivalent of Security.settings.
+func (c Config) franzClient(ctx context.Context) (*kgo.Client, error) {
+	seeds := strings.FieldsFunc(c.Bootstrap, func(r rune) bool { return r == ',' || r == ' ' })
+	options := []kgo.Opt{kgo.SeedBrokers(seeds...), kgo.ClientID(c.ClientID), kgo.DisableClientMetrics()}
+	if c.Security.encrypts() {
+		config, err := c.Security.tlsConfig()
+		if err != nil {
+			return nil, err
+		}
+		options = append(options, kgo.DialTLSConfig(config))
+	}
+	if c.Security.usesSASL() {
+		mechanism, err := c.Security.saslMechanism(ctx)
+		if err != nil {
+			return nil, err
+		}
+		options = append(options, kgo.SASL(mechanism))
+	}
+	return kgo.NewClient(options...)
+}
+
+func (s Security) tlsConfig() (*tls.Config, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if s.CAFile != "" && s.CAFile != systemCA {
+		authorities, err := os.ReadFile(s.CAFile)
+		if err != nil {
+			return nil, err
+		}
+		config.RootCAs = x509.NewCertPool()
+		config.RootCAs.AppendCertsFromPEM(authorities) // without any, the handshake fails
+	}
+	if s.CertFile != "" {
+		certificate, err := tls.LoadX509KeyPair(s.CertFile, s.KeyFile)
+		if err != nil {
+			return nil, err
+		}
+		config.Certificates = []tls.Certificate{certificate}
+	}
+	return config, nil
+}
+
+func (s Security) saslMechanism(ctx context.Context) (sasl.Mechanism, error) {
+	if s.Mechanism == mechanismOAuth {
+		cache := cmp.Or(s.Tokens, &TokenCache{})
+		_ = cache.refresh(ctx, s.fetchToken) // the previous token may still be valid, and the brokers reject any other
+		return oauth.Auth{Token: cache.load().value, Extensions: s.Extensions}.AsMechanism(), nil
+	}
+	password, err := s.password()
+	switch s.Mechanism {
+	case "PLAIN":
+		return plain.Auth{User: s.Username, Pass: password}.AsMechanism(), err
+	case "SCRAM-SHA-256":
+		return scram.Auth{User: s.Username, Pass: password}.AsSha256Mechanism(), err
+	default:
+		return scram.Auth{User: s.Username, Pass: password}.AsSha512Mechanism(), err
+	}
+}
