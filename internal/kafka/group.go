@@ -33,9 +33,9 @@ type Listener interface {
 // processMark separates the configured client ID from GroupConfig.Process in the client ID that the brokers see.
 const processMark = "#"
 
-// MaxPollInterval is how long a member may go without a poll. It then leaves its group at once, without waiting for
+// maxPollInterval is how long a member may go without a poll. It then leaves its group at once, without waiting for
 // its session to expire. A longer session timeout extends the interval.
-const MaxPollInterval = 5 * time.Minute
+const maxPollInterval = 5 * time.Minute
 
 // GroupConfig configures a member of a consumer group.
 type GroupConfig struct {
@@ -158,7 +158,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 		"session.timeout.ms":            int(g.SessionTimeout.Milliseconds()),
 		"heartbeat.interval.ms":         int(cmp.Or(g.HeartbeatInterval, max(g.SessionTimeout/6, 100*time.Millisecond)).Milliseconds()),
 		"partition.assignment.strategy": strategy,
-		"max.poll.interval.ms":          int(max(MaxPollInterval, g.SessionTimeout).Milliseconds()),
+		"max.poll.interval.ms":          int(max(maxPollInterval, g.SessionTimeout).Milliseconds()),
 	}
 	if g.AwaitTransactions || g.Foreign {
 		settings["isolation.level"] = "read_committed"

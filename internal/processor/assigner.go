@@ -44,8 +44,6 @@ type assigner struct {
 	settled atomic.Bool
 	// conflict is the reason why the new slots cannot be used yet, or nil.
 	conflict atomic.Pointer[Stall]
-	// polled is when the latest poll of the group began, or nil before the first.
-	polled atomic.Pointer[time.Time]
 	// existing holds the latest list of the brokers' topics. It is used only if there are retired topics.
 	existing atomic.Pointer[map[string]int]
 
@@ -75,7 +73,8 @@ func (a *assigner) open() (err error) {
 	}
 	a.topics, a.slots = a.subscription(), map[record.TopicPartition]bool{}
 	a.group, err = kafka.NewGroup(cfg.Stream, kafka.GroupConfig{
-		Group: cfg.Group, Topics: a.topics, SessionTimeout: cfg.SessionTimeout, HeartbeatInterval: heartbeatInterval, Cooperative: true,
+		Group: cfg.Group, Topics: a.topics, Process: cfg.Process, Cooperative: true,
+		SessionTimeout: cfg.SessionTimeout, HeartbeatInterval: heartbeatInterval,
 	}, a)
 	if err != nil {
 		a.admin.Close()
@@ -120,7 +119,6 @@ func (a *assigner) run(ctx context.Context) error {
 			}
 			a.topics = topics
 		}
-		a.polled.Store(new(time.Now()))
 		if _, err := a.group.Poll(ctx, 1, a.pollWait()); err != nil {
 			return err
 		}
@@ -184,9 +182,6 @@ func (a *assigner) Assigned(slots []record.TopicPartition) {
 	}
 	a.joined = true
 	a.settle()
-	for _, w := range a.workers {
-		w.member.requestLease() // renewals fail during a part of the rebalance
-	}
 }
 
 // Revoked implements kafka.Listener.

@@ -193,17 +193,3 @@ func TestNewProcessorIsReadyOnlyWithItsShare(t *testing.T) {
 		t.Errorf("it is ready with the partitions %v", owned)
 	}
 }
-
-// While one worker hangs, the group is not polled, but the other workers can still renew their leases. A standby
-// takes over as soon as the client library has left the group.
-func TestLeaseEndsBeforeUnpolledMemberLeaves(t *testing.T) {
-	p := &Processor{cfg: Config{SessionTimeout: 10 * time.Second}}
-	polled := time.Now()
-	p.assigner.polled.Store(&polled)
-	if got := p.leaseEnd(polled.Add(time.Second)).Sub(polled); got != 10*time.Second {
-		t.Errorf("a lease renewed 1s after a poll ends after %v, want 10s", got)
-	}
-	if got := p.leaseEnd(polled.Add(kafka.MaxPollInterval - time.Second)).Sub(polled); got >= kafka.MaxPollInterval {
-		t.Errorf("the lease ends %v after the last poll, but the member leaves after %v", got, kafka.MaxPollInterval)
-	}
-}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
@@ -105,7 +106,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	}
 	found := make([]Found, len(r.Keys))
 	var misses []miss
-	counted := false
+	counted, deadline := false, time.Now().Add(leaseWait)
 	for i, key := range r.Keys {
 		if err := txnlimit.CheckKey(key); err != nil {
 			found[i].Err = txn.Errorf(errcode.InvalidArgument, "%w", err)
@@ -130,10 +131,10 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 			found[i].Err = err
 		case lookup.Value != nil:
 			p.readHits.Add(1)
-			found[i] = at.result(r.Concern, key, lookup.Value)
+			found[i] = at.result(ctx, deadline, r.Concern, key, lookup.Value)
 		case lookup.Absent:
 			p.readHits.Add(1)
-			found[i] = at.result(r.Concern, key, &rkcyv1.Instance{})
+			found[i] = at.result(ctx, deadline, r.Concern, key, &rkcyv1.Instance{})
 		default:
 			misses = append(misses, miss{index: i, key: key, source: at, version: lookup.Version})
 		}
@@ -190,12 +191,25 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 // result returns value if the worker is known to have owned the partition when value was read, and
 // a NotOwner error otherwise. A valid lease alone does not prove this, because the worker may have
 // lost the partition and obtained the lease under a later assignment. In that case the view was closed
-// before that assignment began, so checking the lease first and then the view is sufficient.
-func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
-	if !s.worker.member.lease.valid() || s.view.Closed() {
+// before that assignment began, so checking the lease first and then the view is sufficient. The deadline
+// limits the wait for a renewal of the lease.
+func (s *servedView) result(ctx context.Context, deadline time.Time, concern, key string, value *rkcyv1.Instance) Found {
+	for read := time.Now(); ; {
+		covered, attempted := s.worker.member.lease.covers(read)
+		if s.view.Closed() {
+			return Found{Err: errNotOwner(concern, key)}
+		}
+		if covered {
+			return Found{Instance: value}
+		}
+		select {
+		case <-attempted:
+			continue
+		case <-ctx.Done():
+		case <-time.After(time.Until(deadline)):
+		}
 		return Found{Err: errNotOwner(concern, key)}
 	}
-	return Found{Instance: value}
 }
 
 // loadError logs a failed database read under an error ID, and returns a redacted error with that
@@ -253,12 +267,13 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	for i, m := range misses {
 		keys[i] = m.key
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
+	loading, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
 	defer cancel()
 	slices.Sort(keys)
 	loaded := p.telemetry.miss(trace.SpanContextFromContext(ctx))
-	rows := p.load(ctx, concern, slices.Compact(keys), nil)
+	rows := p.load(loading, concern, slices.Compact(keys), nil)
 	loaded(concern, rows.Err != nil || len(rows.KeyErrs) > 0)
+	deadline := time.Now().Add(leaseWait)
 	for _, m := range misses {
 		p.readMisses.Add(1)
 		if err := rows.ErrOf(m.key); err != nil {
@@ -270,7 +285,7 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 		if value == nil {
 			value = &rkcyv1.Instance{}
 		}
-		found[m.index] = m.source.result(concern, m.key, value)
+		found[m.index] = m.source.result(ctx, deadline, concern, m.key, value)
 		if found[m.index].Err == nil && value.GetVersion() > 0 {
 			m.source.worker.database.offer(engine.Offer{View: m.source.view, Key: m.key, Instance: value, Version: m.version})
 		}
@@ -286,7 +301,6 @@ func errNotOwner(concern, key string) *txn.Error {
 func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})
-		w.member.requestLease()
 		signal(w.p.preloader.wake)
 	}
 }

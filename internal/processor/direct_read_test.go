@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -162,10 +163,10 @@ func TestDirectReadErrors(t *testing.T) {
 // and once its assignment has ended.
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
-	w := &worker{member: &member{}}
+	w := &worker{member: &member{lease: newLease()}}
 	s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: w}
 	rejected := func() bool {
-		f := s.result("list", "k", value)
+		f := s.result(t.Context(), time.Now(), "list", "k", value)
 		return f.Instance == nil && txn.AsError(f.Err).Details[errdetail.NotOwner] == "true"
 	}
 	if !rejected() {
@@ -191,6 +192,33 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	if !rejected() {
 		t.Error("read of a closed view succeeded under the lease of a later assignment")
 	}
+}
+
+// A read that finds the lease expired asks for a renewal. One that was sent after the read is enough, however late its
+// response arrives.
+func TestDirectReadWaitsForRenewal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLease()
+		s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: &worker{member: &member{lease: l}}}
+		if l.inUse() {
+			t.Error("the lease is in use before any read")
+		}
+		go func() {
+			<-l.wanted
+			l.renew(0, time.Time{})
+			<-l.wanted
+			sent := time.Now()
+			time.Sleep(defaultLease + time.Millisecond)
+			l.renew(0, sent.Add(defaultLease))
+		}()
+		if f := s.result(t.Context(), time.Now().Add(leaseWait), "list", "k", &rkcyv1.Instance{}); f.Err != nil || !l.inUse() {
+			t.Errorf("error %v, in use %v", f.Err, l.inUse())
+		}
+		time.Sleep(leaseIdleAfter)
+		if l.inUse() {
+			t.Error("the lease stays in use without reads")
+		}
+	})
 }
 
 // After a repartitioning, a worker may also own partitions of retired process topics.

@@ -5,22 +5,43 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// lease is the period during which a worker is certain that no other member owns its partitions,
-// and may therefore serve direct reads. The worker renews it with a request that the group
-// coordinator accepts only from current members. The lease lasts for slightly less than the session
-// timeout, counted from when that request was sent. The coordinator's session timer starts no
-// earlier, so the session cannot expire during the lease. It is safe for concurrent use.
+const (
+	// defaultLease is the length of a lease. Every takeover from a crashed owner waits for that long.
+	defaultLease = 500 * time.Millisecond
+	// leaseIdleAfter is the time after the last direct read for which a worker keeps its lease in force.
+	leaseIdleAfter = 10 * time.Second
+	// leaseWait is the time for which a read waits for renewals before it gives up, and goes through the log.
+	leaseWait = time.Second
+	// leaseRetry is the shortest pause after a failed renewal, however many reads ask for the next.
+	leaseRetry = 50 * time.Millisecond
+	// loadReportInterval is the longest time between two commits of keepLease, which also publish the worker's load.
+	loadReportInterval = time.Second
+)
+
+// lease is the period during which a worker is certain that no other worker has changed its partitions, and may
+// therefore serve direct reads. The worker renews it with a request that the group coordinator accepts only from
+// current members, and counts it from when that request was sent. The group can remove the member at any time, but the
+// next owner then outwaits the lease; see awaitFormerLease. It is safe for concurrent use.
 type lease struct {
+	// wanted wakes keepLease for an immediate renewal.
+	wanted chan struct{}
+
 	mu sync.Mutex
 	// assignment is the number of the current partition assignment; lease.end increments it. A renewal carries the
 	// number that was current when it was requested, and is ignored if the number has changed since.
 	assignment uint64
 	until      time.Time // expiry, with a monotonic clock reading
+	used       time.Time // the argument of the last call of covers
+	// attempted is closed and replaced by each call of renew.
+	attempted chan struct{}
 }
+
+func newLease() *lease { return &lease{wanted: make(chan struct{}, 1), attempted: make(chan struct{})} }
 
 func (l *lease) currentAssignment() uint64 {
 	l.mu.Lock()
@@ -28,13 +49,15 @@ func (l *lease) currentAssignment() uint64 {
 	return l.assignment
 }
 
-// renew extends the lease to the given time, unless the given assignment has ended.
+// renew extends the lease to the given time, unless the given assignment has ended. A failed attempt passes the zero time.
 func (l *lease) renew(assignment uint64, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.assignment == assignment && until.After(l.until) {
 		l.until = until
 	}
+	close(l.attempted)
+	l.attempted = make(chan struct{})
 }
 
 // end invalidates the lease and all renewals in progress.
@@ -45,20 +68,25 @@ func (l *lease) end() {
 	l.until = time.Time{}
 }
 
-// valid reports whether the lease is in force. Call it after reading a value, so that a true result
-// shows that the lease had not expired at the time of the read.
-func (l *lease) valid() bool {
+// covers reports whether the lease extends beyond the time at which a value was read, which shows that the value was
+// current. If not, it requests a renewal, and returns a channel that is closed after the next attempt. A renewal may
+// take longer than a lease lasts: it still proves that the worker was a member after the read.
+func (l *lease) covers(read time.Time) (ok bool, attempted <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Now().Before(l.until)
+	l.used = read
+	if read.Before(l.until) {
+		return true, nil
+	}
+	signal(l.wanted)
+	return false, l.attempted
 }
 
-// requestLease makes keepLease renew the lease at once.
-func (m *member) requestLease() {
-	select {
-	case m.renewNow <- struct{}{}:
-	default:
-	}
+// inUse reports whether reads have recently needed the lease.
+func (l *lease) inUse() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Since(l.used) < leaseIdleAfter
 }
 
 // leasePartition returns the state partition on which confirmMembership commits an offset. It
@@ -73,37 +101,38 @@ func (p *Processor) leasePartition(owned []record.TopicPartition) (record.TopicP
 	return record.TopicPartition{}, false
 }
 
-// leaseEnd returns the end of a lease whose renewal was sent at the given time. The membership can end in two ways that
-// the workers do not notice: the session expires, or the client library leaves the group because the assigner no longer
-// polls. The lease ends a tenth of each period earlier, to allow for clock drift.
-func (p *Processor) leaseEnd(sent time.Time) time.Time {
-	end := sent.Add(p.cfg.SessionTimeout - p.cfg.SessionTimeout/10)
-	if polled := p.assigner.polled.Load(); polled != nil {
-		if leaves := polled.Add(kafka.MaxPollInterval - kafka.MaxPollInterval/10); leaves.Before(end) {
-			return leaves
-		}
-	}
-	return end
-}
-
-// keepLease renews the worker's lease until ctx ends.
+// keepLease renews the worker's lease until ctx ends. It keeps the lease from expiring only while that is in use,
+// because hosted brokers charge for requests.
 func (m *member) keepLease(ctx context.Context) {
-	tick := time.NewTicker(max(m.cfg.SessionTimeout/6, 50*time.Millisecond))
-	defer tick.Stop()
-	for {
+	for ctx.Err() == nil {
+		assignment, sent := m.lease.currentAssignment(), time.Now()
+		var until time.Time
 		if _, owned := m.p.leasePartition(m.ownedPartitions()); owned {
-			assignment, sent := m.lease.currentAssignment(), time.Now()
 			if err := m.confirmMembership(); err == nil {
-				m.lease.renew(assignment, m.p.leaseEnd(sent))
-			} else if ctx.Err() == nil {
+				until = sent.Add(m.cfg.Lease)
+			} else if supervise.Sleep(ctx, leaseRetry) == nil {
 				m.cfg.Logger.Debug("cannot renew the lease for direct reads", "error", err)
 			}
 		}
+		m.lease.renew(assignment, until)
+		interval := loadReportInterval
+		if m.lease.inUse() {
+			interval = min(interval, m.cfg.Lease/2)
+		}
 		select {
 		case <-ctx.Done():
-			return
-		case <-tick.C:
-		case <-m.renewNow:
+		case <-time.After(time.Until(sent.Add(interval))):
+		case <-m.lease.wanted:
 		}
 	}
+}
+
+// awaitFormerLease waits until no earlier owner of a partition can still have a lease, given the time at which the
+// group assigned the partition to the caller. The earlier owner had been removed from the group by then, so it had sent
+// its last successful renewal. The wait is a tenth longer than a lease, to allow for clocks that run at different rates.
+func awaitFormerLease(ctx context.Context, assigned time.Time, lease time.Duration) error {
+	if failpoint.Off(failpoint.LeaseWait) {
+		return nil
+	}
+	return supervise.Sleep(ctx, time.Until(assigned.Add(lease+lease/10)))
 }

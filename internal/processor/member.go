@@ -45,9 +45,7 @@ type member struct {
 	wake chan struct{}
 
 	// lease permits direct reads.
-	lease lease
-	// renewNow wakes keepLease for an immediate renewal.
-	renewNow chan struct{}
+	lease *lease
 	// load is the latest report of the worker's load, or nil.
 	load atomic.Pointer[adminv1.WorkerLoad]
 }

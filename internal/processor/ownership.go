@@ -83,12 +83,12 @@ func (w *worker) releaseJournal() {
 func (w *worker) onAssigned(tps []record.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
 	w.member.add(tps)
+	w.restorer.assigned = time.Now()
 	for _, tp := range tps {
 		w.restore(tp)
 	}
 	w.publish() // so that Processor.Ready sees the restores
 	w.status.joined.Store(true)
-	w.member.requestLease()
 }
 
 // onRevoked releases revoked partitions. It first tries to commit the input that the engine has
@@ -114,7 +114,6 @@ func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	case slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
 		w.changeJournal() // the next owner may choose the same partition of the journal topic
 	}
-	w.member.requestLease() // resume direct reads on the remaining partitions
 }
 
 // changeJournal moves the worker to the journal of a partition that it still owns. Each of its

@@ -77,6 +77,8 @@ type Config struct {
 	Stream kafka.Config
 	// Group is the consumer group that shares the process partitions.
 	Group string
+	// Process identifies the processor's member in descriptions of the group; see kafka.GroupConfig.Process.
+	Process string
 	// SlotTopic returns the topic whose partitions the group assigns as slots; see topology.SlotCount.
 	// The result may change at any time. If it is "", the group assigns each process partition
 	// separately, which lets processors serve different Concerns. Default: "".
@@ -140,6 +142,9 @@ type Config struct {
 	// SessionTimeout is the time without a heartbeat after which other processors take over the
 	// partitions. Default 6 s.
 	SessionTimeout time.Duration
+	// Lease is the length of the lease for direct reads. Only tests may set it, because all processors and Recover must
+	// agree on it. Default 500 ms.
+	Lease time.Duration
 	// StateRecords is the number of state records in a partition above which a
 	// snapshot replaces them. Default 20,000.
 	StateRecords int
@@ -230,6 +235,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.SessionTimeout == 0 {
 		c.SessionTimeout = defaults.SessionTimeout
+	}
+	if c.Lease == 0 {
+		c.Lease = defaultLease
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -19,6 +20,7 @@ func Recover(
 	partitions []record.TopicPartition,
 	announcement int64,
 ) (map[record.TopicPartition]engine.Settled, error) {
+	assigned := time.Now() // or earlier
 	states, storages := make([]record.TopicPartition, len(partitions)), make([]record.TopicPartition, len(partitions))
 	for i, tp := range partitions {
 		states[i] = record.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition}
@@ -66,6 +68,12 @@ func Recover(
 			Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read,
 		}, groupPosition(c)
 		bids[i].First.Announcement = max(c.Announcement, announcement)
+	}
+	// The new checkpoints name no writer, so the next processor will not wait for the lease of one that was removed.
+	if len(tails) > 0 {
+		if err := awaitFormerLease(ctx, assigned, defaultLease); err != nil {
+			return nil, err
+		}
 	}
 	// A successful offset commit proves that the caller was still a group member after it read the checkpoints,
 	// so the takeover below cannot displace a later owner.

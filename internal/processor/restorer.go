@@ -30,6 +30,8 @@ type restorer struct {
 	// running maps each partition that is being restored or awaits adoption to the function that
 	// cancels its restore. It belongs to the worker goroutine.
 	running map[record.TopicPartition]context.CancelFunc
+	// assigned is when the worker last received partitions. It belongs to the worker goroutine.
+	assigned time.Time
 	// results carries restored partitions to the worker goroutine.
 	results chan restoredPartition
 	// tails is shared by the restore goroutines.
@@ -60,6 +62,7 @@ func (rs *restorer) cancel(tp record.TopicPartition) {
 func (rs *restorer) start(tp record.TopicPartition) {
 	ctx, cancel := context.WithCancel(rs.member.base)
 	rs.running[tp] = cancel
+	assigned := rs.assigned
 	rs.member.wg.Add(1)
 	go func() {
 		defer rs.member.wg.Done()
@@ -71,8 +74,13 @@ func (rs *restorer) start(tp record.TopicPartition) {
 			switch {
 			case err == nil:
 				rs.awaitClosedIndexes(ctx, began)
+				// An owner that has released the partition has given up its lease. Any other may still serve direct reads.
+				if c.Writer != 0 && awaitFormerLease(ctx, assigned, rs.member.cfg.Lease) != nil {
+					return
+				}
 				select {
 				case rs.results <- restoredPartition{ctx, tp, r, c}:
+					signal(rs.member.wake)
 				case <-ctx.Done():
 				}
 				return

@@ -200,6 +200,36 @@ func numberedKeys(prefix string, n int) (keys []string) {
 	return keys
 }
 
+// An owner that the group has removed may not know it, and serves direct reads until its lease expires. Its successor
+// must commit nothing before then. The former owner comes back as a standby.
+func TestSuccessorOutwaitsLeaseOfRemovedOwner(t *testing.T) {
+	t.Parallel()
+	r := newStandbyRig(t, 1)
+	longLease := func(cfg *Config) { cfg.Lease = 4 * time.Second } // longer than a takeover, even on a busy machine
+	owner, _ := r.join("owner", longLease)
+	successor, _ := r.join("successor", longLease)
+	r.must(txn.CommandCreate, "k")
+	read := Read{Concern: "list", Keys: []string{"k"}, Session: true}
+	if _, _, err := readAny(t.Context(), []*Processor{owner}, read); err != nil {
+		t.Fatal(err)
+	}
+	id := owner.assigner.group.MemberID()
+	r.links.Hold("owner")
+	for range 2 { // a second standby may do the same
+		if err := kafka.RemoveMember(t.Context(), r.cfg, owner.cfg.Group, id); err != nil {
+			t.Fatal(err)
+		}
+	}
+	testkit.Until(t, "the successor has the partition", func() bool { return len(successor.Owned()) > 0 })
+	r.processors.Delete(owner)
+	r.must("Append", "k")
+	if found, err := owner.Read(t.Context(), read); err != nil || found[0].Err == nil {
+		t.Errorf("the former owner returned %v, error %v, after its successor had acknowledged a write", found, err)
+	}
+	r.links.Release("owner")
+	testkit.Until(t, "the former owner is a standby", func() bool { return owner.Standby() && owner.assigner.group.MemberID() != "" })
+}
+
 // The standby serves the latest state without the database, including changes that it has not seen as a standby.
 func TestStandbyTakesOverWithoutDatabase(t *testing.T) {
 	t.Parallel()

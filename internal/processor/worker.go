@@ -101,7 +101,7 @@ type intake struct {
 }
 
 func newWorker(p *Processor) *worker {
-	m := &member{p: p, cfg: p.cfg, wake: make(chan struct{}, 1), renewNow: make(chan struct{}, 1)}
+	m := &member{p: p, cfg: p.cfg, wake: make(chan struct{}, 1), lease: newLease()}
 	w := &worker{
 		p: p, cfg: p.cfg, member: m,
 		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},

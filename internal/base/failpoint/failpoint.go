@@ -63,6 +63,8 @@ const (
 	JournalOrder Switch = "journal-order"
 	// JournalSeal seals the previous owner's journal during a takeover.
 	JournalSeal Switch = "journal-seal"
+	// LeaseWait delays a takeover until the previous owner's lease for direct reads has expired.
+	LeaseWait Switch = "lease-wait"
 	// MessageSequence drops duplicate and out-of-order messages.
 	MessageSequence Switch = "message-sequence"
 	// AckCheck treats a delivery report without an offset from a broker as an unknown outcome.
