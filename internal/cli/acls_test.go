@@ -207,6 +207,37 @@ func (g *guardedKafka) denied(since int) (lines []string, now int) {
 	return lines, len(raw)
 }
 
+// removeProcessor removes the only processor from its group, as a standby would, and waits until it has joined again.
+func (s servers) removeProcessor(t *testing.T) {
+	t.Helper()
+	cfg, err := platformfile.Load(s.file, platformfile.FromEnvironment(os.Environ())...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log, group := node.Stream(cfg, "standby", nil), cfg.Names().ProcessGroup()
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	memberOtherThan := func(id string) (found string) {
+		testkit.Eventually(t, "a processor joins the group", func() error {
+			groups, err := admin.DescribeGroups(t.Context(), []string{group})
+			if g := groups[group]; g.Stable() && g.Members[0].ID != id {
+				found = g.Members[0].ID
+				return nil
+			}
+			return fmt.Errorf("%v: %w", groups, err)
+		})
+		return found
+	}
+	id := memberOtherThan("")
+	if err := kafka.RemoveMember(t.Context(), log, group, id); err != nil {
+		t.Fatal(err)
+	}
+	memberOtherThan(id)
+}
+
 // With the ACLs from "platform acls", every role works without a single denial. Without them, the
 // error names the remedy.
 func TestACLs(t *testing.T) {
@@ -312,6 +343,8 @@ func TestACLs(t *testing.T) {
 	g.shows(t, "", "status")
 	g.want(t, 0, nil, "dead-letters", "list")
 	g.want(t, 0, nil, "platform", "audit")
+	g.as("process")
+	g.removeProcessor(t)
 	refused, log := g.denied(log)
 	for _, line := range refused {
 		t.Errorf("refused: %s", line)

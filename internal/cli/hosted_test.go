@@ -184,6 +184,7 @@ func TestHostedKafka(t *testing.T) {
 		"platform", "update", "--set", "concerns.player.retention.dead_letter=1d")
 	h.want(t, 0, []string{"version 4"}, "platform", "update")
 	<-firstTokenExpired
+	h.removeProcessor(t)
 	_, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p2", Username: "bert"}})
 	h.check(err)
 	db, err := pgx.Connect(t.Context(), h.postgres)

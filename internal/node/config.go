@@ -60,6 +60,8 @@ type Config struct {
 	// SessionTimeout is how long a group member may be silent before others take over. The default
 	// is 6 s.
 	SessionTimeout time.Duration
+	// Lease is processor.Config.Lease, which only tests set.
+	Lease time.Duration
 	// StateRecords is the number of records above which the owner of a state partition writes a
 	// snapshot and deletes the older records. The default is 20,000.
 	StateRecords int

@@ -47,8 +47,8 @@ func New(cfg Config) (*Node, error) {
 	n := &Node{process: p, ready: make(chan struct{})}
 	api := &adminAPI{process: p, deferred: admin.Deferred{ErrStarting: submit.ErrStarting}}
 	n.processors = processorRole{
-		cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers, budgets: budget.NewLedger(),
-		ownIndexes: cfg.Application.indexNames(),
+		id: n.id, cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers,
+		budgets: budget.NewLedger(), ownIndexes: cfg.Application.indexNames(),
 	}
 	if cfg.Roles.Edge || cfg.Roles.Portal {
 		n.security, err = edgeconfig.OpenSecurity(cfg.Platform.File, cfg.DevTokens, cfg.Now, cfg.Logger)
@@ -199,6 +199,8 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	watching, stopWatching := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWatching()
 	last.supervise(watching, "platform watch", n.member.Watch)
+	// So does the tunnel, or other processors would take this one for crashed while it releases its partitions.
+	last.Go(func() { n.peers.Serve(watching) })
 
 	c := &components{logger: n.cfg.Logger, failed: &n.failedTasks}
 	defer c.wait(n.member.Evicted(), 2*n.cfg.SessionTimeout)
@@ -215,7 +217,6 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	c.supervise(core, "lag detector", n.member.WatchLag)
 	c.supervise(core, "topic watch", n.member.WatchTopics)
 	c.Go(func() { n.peers.Gossip(front, n.localState()) })
-	c.Go(func() { n.peers.Serve(core) })
 	if n.guard.Target != nil {
 		c.supervise(core, "timeline watch", n.watchTimeline)
 		c.Go(func() {

@@ -37,6 +37,7 @@ import (
 // failure. It also holds the state that carries over to the next processor, such as pauses and
 // config Concerns.
 type processorRole struct {
+	id       string // of the node
 	cfg      *Config
 	targets  targetSet
 	versions *generation.Tracker
@@ -163,6 +164,7 @@ func (r *processorRole) start(ctx context.Context, p *process, names topology.Na
 	}
 	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return r.versions.WatchRepartitions(ctx, r.cfg.log(), names) })
 	c.supervise(ctx, "processor watch", m.WatchProcessors)
+	c.supervise(ctx, "failure detector", p.removeCrashedProcessors)
 	c.supervise(ctx, "processor", func(ctx context.Context) error {
 		// Once m.Announced is closed, the node has read every pause that was published before it joined, so the
 		// processor does not start a partition that an operator has already paused.
@@ -232,6 +234,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Budgets:        r.budgets,
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
+		Process:        r.id,
 		SlotTopic:      m.SlotTopic,
 		Defined:        m.Defined,
 		Journal:        router.Journal,
@@ -252,6 +255,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		BatchMax:       int(limits.GetBatchMax()),
 		HandlerTimeout: quantity.Duration(limits.GetHandlerTimeout()),
 		SessionTimeout: r.cfg.SessionTimeout,
+		Lease:          r.cfg.Lease,
 		StateRecords:   r.cfg.StateRecords,
 		Now:            r.cfg.Now,
 		ConfigSet:      r.configs.Load,

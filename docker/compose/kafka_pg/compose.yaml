@@ -148,7 +148,7 @@ services:
     healthcheck:
       disable: true
 
-  # One processor is active, and the other is a standby.
+  # One processor is active, and the other is a standby. They have no tunnel, so a failover waits for the session timeout.
   rpg-process:
     <<: *role
     deploy:

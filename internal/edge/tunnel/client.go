@@ -133,6 +133,16 @@ func (c *Client) connect(id string) (*peer, error) {
 		}
 		return p, nil
 	}
+	conn, err := c.dial(id)
+	if err != nil {
+		return nil, err
+	}
+	c.peers[id] = &peer{conn: conn}
+	return c.peers[id], nil
+}
+
+// dial returns a new connection to a node, which connects on first use.
+func (c *Client) dial(id string) (*grpc.ClientConn, error) {
 	addr, ok := c.find(id)
 	switch {
 	case !ok:
@@ -153,8 +163,7 @@ func (c *Client) connect(id string) (*peer, error) {
 	if err != nil {
 		return nil, errUnavailable(id, err)
 	}
-	c.peers[id] = &peer{conn: conn}
-	return c.peers[id], nil
+	return conn, nil
 }
 
 // outcome updates a node's backoff from the result of a call, and converts err to a txn.Error.

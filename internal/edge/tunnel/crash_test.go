@@ -1,0 +1,52 @@
+package tunnel
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+)
+
+func TestAwaitCrashNeedsLostConnectionAndFailedRedial(t *testing.T) {
+	d := &directory{}
+	client := dial(t, Config{}, d)
+	addr, stop := serve(t, Config{}, fake{})
+	stop()
+	d.Store("node", addr)
+	ctx, cancel := context.WithCancel(t.Context())
+	crashed := make(chan error)
+	go func() {
+		for err := error(nil); err == nil; {
+			err = client.AwaitCrash(ctx, "node")
+			crashed <- err
+		}
+	}()
+	quiet := func(why string) {
+		t.Helper()
+		select {
+		case err := <-crashed:
+			t.Fatalf("AwaitCrash returned %v for a node that %s", err, why)
+		case <-time.After(2 * redialTimeout):
+		}
+	}
+	quiet("was never reached")
+	for reported := false; !reported; { // the client may not have connected yet when the server stops
+		addr, stop = serve(t, Config{}, fake{})
+		d.Store("node", addr)
+		quiet("is running")
+		stop()
+		select {
+		case err := <-crashed:
+			if err != nil {
+				t.Fatal(err)
+			}
+			reported = true
+		case <-time.After(5 * redialTimeout):
+		}
+	}
+	quiet("has been reported already")
+	cancel()
+	if err := <-crashed; !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v after the context has ended", err)
+	}
+}

@@ -1,0 +1,93 @@
+package node
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+// This file lets a standby take over from a crashed processor without waiting for the session timeout. A wrong suspicion
+// costs a takeover, but is safe. See docs/design/takeover.md#detecting-a-crash.
+
+// removalHoldoff is the time for which a process ignores further signs that another one has crashed. If there are any,
+// that process was alive, and a faulty network must not keep moving partitions.
+const removalHoldoff = 10 * time.Minute
+
+// removeCrashedProcessors removes processors from their consumer group when their tunnel closes, until ctx is done.
+func (p *process) removeCrashedProcessors(ctx context.Context) error {
+	admin, err := kafka.SharedAdmin(p.cfg.log())
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	var recent holdoff
+	p.peers.WatchCrashes(ctx, registry.RoleProcess, func(id string) {
+		if !recent.begin(id, time.Now()) {
+			return
+		}
+		if err := p.removeProcessor(ctx, admin, id); err != nil && ctx.Err() == nil {
+			p.cfg.Logger.WarnContext(ctx, "cannot remove a processor whose tunnel has closed; its session must expire instead",
+				"node", id, "error", err)
+		}
+	})
+	<-ctx.Done()
+	return nil
+}
+
+func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.SessionTimeout) // by then, the brokers have removed a crashed member
+	defer cancel()
+	group := p.cfg.Platform.Names().ProcessGroup()
+	groups, err := admin.DescribeGroups(ctx, []string{group})
+	if err != nil {
+		return err
+	}
+	member, ok := removable(groups[group].Members, p.id, id)
+	if !ok {
+		return nil
+	}
+	if err := kafka.RemoveMember(ctx, p.cfg.log(), group, member.ID); err != nil {
+		return err
+	}
+	p.cfg.Logger.WarnContext(ctx, "removed a processor whose tunnel has closed from the group", "node", id, "client", member.ClientID)
+	return nil
+}
+
+// removable returns the group member of the process crashed, and whether the process self should remove it. If only
+// the link between the two has failed, each suspects the other, and at most one of them should lose partitions.
+func removable(members []kafka.GroupMember, self, crashed string) (kafka.GroupMember, bool) {
+	own := slices.IndexFunc(members, func(m kafka.GroupMember) bool { return m.Process == self })
+	other := slices.IndexFunc(members, func(m kafka.GroupMember) bool { return m.Process == crashed })
+	if own < 0 || other < 0 { // one of them has been removed already
+		return kafka.GroupMember{}, false
+	}
+	// An owner has nothing to gain from removing a standby. During a rebalance nobody appears to be an owner, which is
+	// as it should be: the rebalance would wait for the crashed member.
+	return members[other], len(members[own].Partitions) == 0 || len(members[other].Partitions) > 0
+}
+
+// holdoff remembers the processes that were suspected within removalHoldoff. It is safe for concurrent use.
+type holdoff struct {
+	mu    sync.Mutex
+	since map[string]time.Time
+}
+
+// begin starts the holdoff for a process. It returns false if one is running.
+func (h *holdoff) begin(id string, now time.Time) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	maps.DeleteFunc(h.since, func(_ string, since time.Time) bool { return now.Sub(since) >= removalHoldoff })
+	if _, running := h.since[id]; running {
+		return false
+	}
+	if h.since == nil {
+		h.since = map[string]time.Time{}
+	}
+	h.since[id] = now
+	return true
+}

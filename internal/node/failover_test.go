@@ -1,0 +1,42 @@
+package node
+
+import (
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+func TestWhoMayRemoveWhom(t *testing.T) {
+	slot := []record.TopicPartition{{Topic: "slots"}}
+	members := []kafka.GroupMember{
+		{ID: "1", Process: "owner", Partitions: slot}, {ID: "2", Process: "other owner", Partitions: slot},
+		{ID: "3", Process: "standby"}, {ID: "4", Process: "other standby"},
+	}
+	for _, c := range []struct {
+		self, crashed string
+		want          bool
+	}{
+		{"standby", "owner", true}, {"other owner", "owner", true}, {"standby", "other standby", true},
+		{"owner", "standby", false}, {"removed", "owner", false}, {"standby", "removed", false},
+	} {
+		if m, ok := removable(members, c.self, c.crashed); ok != c.want || ok && m.Process != c.crashed {
+			t.Errorf("%s suspects %s: got %v, %v", c.self, c.crashed, m, ok)
+		}
+	}
+}
+
+func TestFlappingLinkCausesOneRemovalPerHoldoff(t *testing.T) {
+	var h holdoff
+	now := time.Now()
+	if !h.begin("a", now) || !h.begin("b", now) {
+		t.Error("a first suspicion was ignored")
+	}
+	if h.begin("a", now.Add(removalHoldoff-time.Second)) {
+		t.Error("a process was suspected again during its holdoff")
+	}
+	if !h.begin("a", now.Add(removalHoldoff)) || len(h.since) != 1 {
+		t.Errorf("holdoffs have not ended: %v", h.since)
+	}
+}
