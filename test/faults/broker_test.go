@@ -90,5 +90,8 @@ func brokers(t *testing.T) {
 	must(errors.Join(k.ResumeBroker(1), k.StartBroker(t.Context(), 2)))
 	report("all brokers restored", began)
 	l.stop()
+	if n := a.removals(); n > 0 {
+		t.Errorf("%d healthy processors were removed from the group", n)
+	}
 	l.verify(a, 300, edge)
 }

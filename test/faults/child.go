@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"os/signal"
 	"runtime"
@@ -40,6 +41,8 @@ type site struct {
 	Name      string
 	Roles     node.Roles
 	Session   time.Duration
+	// Lease is the length of the lease for direct reads; 0 is the default.
+	Lease time.Duration
 	// SendTimeout bounds the delivery of a record to the brokers; 0 means 4 s.
 	SendTimeout time.Duration
 	// CacheBytes bounds the processor's cache; 0 is the default.
@@ -50,6 +53,8 @@ type site struct {
 	Routing string
 	// NoCluster turns gossip and the tunnel off.
 	NoCluster bool
+	// Tunnel, if set, is the address of the tunnel. The process then resets and refuses its connections on SIGWINCH.
+	Tunnel netip.AddrPort
 	// MaxInFlight limits the edge's concurrent requests; 0 is the default.
 	MaxInFlight int
 	// If Exact is true, the process runs the garbage collector before each report of its live heap
@@ -149,6 +154,11 @@ func child(s site) error {
 	if s.Trap != "" {
 		armOnSignal(s.Trap)
 	}
+	cluster := peers.Config{Off: s.NoCluster}
+	if s.Tunnel.IsValid() {
+		cluster.Tunnel.Listen = s.Tunnel.String()
+		shutPortOnSignal(int(s.Tunnel.Port()))
+	}
 	for _, off := range s.Off {
 		failpoint.Disable(off)
 	}
@@ -173,7 +183,7 @@ func child(s site) error {
 	n, err := node.New(node.Config{
 		Application: application(s.Release), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
 		Logger:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		DevTokens: tokens, MeterProvider: signals.Meter, Cluster: peers.Config{Off: s.NoCluster},
+		DevTokens: tokens, MeterProvider: signals.Meter, Cluster: cluster, Lease: s.Lease,
 		// A node may start during a broker outage, and no supervisor restarts it if it gives up.
 		StartTimeout: patience,
 	})
@@ -241,6 +251,23 @@ func armOnSignal(file string) {
 				panic(err)
 			}
 			t.arm()
+		}
+	}()
+}
+
+// shutPortOnSignal shuts down the process's listener on a TCP port, and the connections that it has accepted, on SIGWINCH.
+// To its peers, that looks the same as the death of the process.
+func shutPortOnSignal(port int) {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGWINCH)
+	go func() {
+		<-signals
+		for fd := range 4096 {
+			local, _ := syscall.Getsockname(fd)
+			kind, _ := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE)
+			if at, ok := local.(*syscall.SockaddrInet4); ok && at.Port == port && kind == syscall.SOCK_STREAM {
+				_ = syscall.Shutdown(fd, syscall.SHUT_RDWR)
+			}
 		}
 	}()
 }

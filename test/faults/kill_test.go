@@ -89,6 +89,9 @@ func standbys(t *testing.T) {
 		<-active.done
 		l.succeed(200)
 		t.Logf("%v: the slowest operation took %v", signal, l.slowestSince(began).Round(10*time.Millisecond))
+		if killed := signal == syscall.SIGKILL; a.hasRemoved(active) != killed {
+			t.Errorf("%v: a standby must remove a killed processor from the group, and no other", signal)
+		}
 	}
 	l.stop()
 	l.verify(a, 200*rounds, edge)

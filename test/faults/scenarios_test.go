@@ -11,6 +11,8 @@ func scenarios() []scenario {
 		{"implicit-ack", implicitAck},
 		{"kill", killRoles},
 		{"standbys", standbys},
+		{"tunnel-reset", tunnelReset},
+		{"starved", starved},
 		{"log-routing", logRouting},
 		{"failpoints", killAtPoints},
 		{"zombie", zombie},
