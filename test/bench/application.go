@@ -75,8 +75,6 @@ type nodeConfig struct {
 	Routing string `json:"routing,omitempty"`
 	// Preload is the setting of all Concerns; nil is the default.
 	Preload *bool `json:"preload,omitempty"`
-	// Session is the session timeout; 0 is the default.
-	Session time.Duration `json:"session_ns,omitempty"`
 
 	// Block is the time for which a withdrawal from a wallet blocks its worker.
 	Block time.Duration `json:"block_ns,omitempty"`

@@ -47,7 +47,7 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 		return err
 	}
 	about := node.Config{
-		Application: cfg.application(), Platform: cfg.platform(), Roles: cfg.Roles, SessionTimeout: cfg.Session,
+		Application: cfg.application(), Platform: cfg.platform(), Roles: cfg.Roles,
 		DevTokens: tokens, Logger: slog.New(watch),
 	}
 	about.Cluster.Tunnel.Listen = cfg.Tunnel

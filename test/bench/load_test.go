@@ -138,7 +138,9 @@ func TestInterruptionComparesRatesAroundGap(t *testing.T) {
 	for end := 4 * step; end <= 3*time.Second; end += 4 * step {
 		samples = append(samples, timed{at: at + gap + end, took: step})
 	}
-	if longest, share := interruption(samples, at); longest != gap || share != 0.25 {
-		t.Errorf("got %v and %v, want %v and 0.25", longest, share, gap)
+	// The slowest request was sent before the process had exited, so it does not count as the first write.
+	want := interruption{firstWrite: gap + 4*step, longest: gap, share: 0.25}
+	if got := evaluateInterruption(samples, at, at+step); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

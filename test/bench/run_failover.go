@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net/url"
+	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,107 +15,145 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-const (
-	// failoverSession is the session timeout in the failover workload. It must not be less than the broker's
-	// group.min.session.timeout.ms.
-	failoverSession = 2 * time.Second
-	// failoverCache holds a million accounts.
-	failoverCache = 1 << 30
-)
-
-// failover measures how long callers wait when the active processor is killed, and when it is stopped. Both it and its
-// standby have all accounts in memory.
+// failover measures how long callers wait when the active processor is stopped, when it is killed, and when its successor
+// is killed too, which starts the search for a handler that crashes. It uses three brokers and default settings. Both
+// processes have all roles, and all accounts in memory.
 func (r deployer) failover(ctx context.Context) (err error) {
-	n := r.o.Takeover
-	d, err := r.deploy(ctx, wlFailover, accounts(n), func(c *nodeConfig) {
-		c.Session, c.CacheBytes = failoverSession, failoverCache
-	})
-	if err != nil {
-		return err
-	}
-	defer d.close(ctx, &err)
-	var killed, recovered, stopped []float64
-	for round := range 2 * r.o.Rounds {
-		kill := round%2 == 0
-		if err := d.resize(2); err != nil {
-			return err
-		}
-		if err := d.preloaded(ctx, n); err != nil {
-			return err
-		}
-		if err := r.warmBroker(ctx, d, transfer(pair, n)); err != nil {
-			return err
-		}
-		gap, share, err := d.interrupt(ctx, transfer(pair, n), choose(kill, (*child).kill, (*child).stop))
+	if r.at.kind == brokerKafka {
+		r.runner = new(*r.runner)
+		r.at, err = startKafka(ctx, 3, filepath.Join(r.dir, wlFailover), r.logger)
 		if err != nil {
 			return err
 		}
-		if kill {
-			killed, recovered = append(killed, (gap-failoverSession).Seconds()), append(recovered, share)
-		} else {
-			stopped = append(stopped, gap.Seconds())
-		}
+		defer func() { err = errors.Join(err, r.at.stop()) }()
 	}
-	r.record(ratio{
-		Name: fmt.Sprintf("kill -9, %d instances: longest wait beyond the session timeout, in s", n), Target: 0.5,
-		Less: true, Absolute: true,
-	}, killed...)
-	r.record(ratio{Name: "kill -9: rate in the next second / before", Target: 0.5}, recovered...)
-	r.record(ratio{Name: "planned stop: longest wait in s", Target: 0.5, Less: true, Absolute: true}, stopped...)
+	var stops, firstKills, secondKills []interruption
+	for round := range r.o.Rounds {
+		got, err := r.interruptAll(ctx, fmt.Sprint(wlFailover, "-", round), (*child).stop, (*child).kill, (*child).kill)
+		if err != nil {
+			return err
+		}
+		stops, firstKills, secondKills = append(stops, got[0]), append(firstKills, got[1]), append(secondKills, got[2])
+	}
+	record := func(one ratio, of []interruption, figure func(interruption) float64) {
+		var values []float64
+		for _, i := range of {
+			values = append(values, figure(i))
+		}
+		r.record(one, values...)
+	}
+	firstWrite := func(i interruption) float64 { return i.firstWrite.Seconds() }
+	longest := func(i interruption) float64 { return i.longest.Seconds() }
+	share := func(i interruption) float64 { return i.share }
+	seconds := func(name string, target float64) ratio {
+		return ratio{Name: name, Target: target, Less: true, Absolute: true}
+	}
+	record(seconds("kill -9: first acknowledged write in s", 1.2), slices.Concat(firstKills, secondKills), firstWrite)
+	record(seconds("first kill: longest wait in s", 0), firstKills, longest)
+	record(ratio{Name: "first kill: rate in the next second / before", Target: 0.5}, firstKills, share)
+	record(seconds("second kill: first acknowledged write in s", 2.5), secondKills, firstWrite)
+	record(seconds("second kill: longest wait in s", 0), secondKills, longest)
+	record(ratio{Name: "second kill: rate in the next second / before", Target: 0.5}, secondKills, share)
+	record(seconds("planned stop: longest wait in s", 0.5), stops, longest)
 	return nil
 }
 
-// interrupt ends the active processor under load. It returns the duration of the slowest request, and the rate in the
-// second after that request relative to the rate before the interruption.
-func (d *deployment) interrupt(ctx context.Context, c call, end func(*child) error) (gap time.Duration, share float64, err error) {
+// interruptAll starts a platform, and ends its active processor with each of the given functions in turn.
+func (r deployer) interruptAll(ctx context.Context, environment string, ends ...func(*child) error) (all []interruption, err error) {
+	const n = publishedAccounts
+	d, err := r.deploy(ctx, environment, accounts(n), nil)
+	if err != nil {
+		return nil, err
+	}
+	defer d.close(ctx, &err)
+	for _, end := range ends {
+		if err := d.resize(2); err != nil {
+			return nil, err
+		}
+		if err := d.preloaded(ctx, n); err != nil {
+			return nil, err
+		}
+		if err := r.warmBroker(ctx, d, transfer(pair, n)); err != nil {
+			return nil, err
+		}
+		one, err := d.interrupt(ctx, transfer(pair, n), end)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, one)
+	}
+	return all, nil
+}
+
+// interruption describes what callers saw when the active processor ended.
+type interruption struct {
+	// firstWrite is the time from the signal to the first acknowledgement of a request that was sent after it.
+	firstWrite time.Duration
+	// longest is the duration of the slowest request.
+	longest time.Duration
+	// share is the rate in the second after that request, relative to the rate before the interruption.
+	share float64
+}
+
+// interrupt ends the active processor under load. It fails if any request does.
+func (d *deployment) interrupt(ctx context.Context, c call, end func(*child) error) (interruption, error) {
 	all, err := d.usages()
 	if err != nil {
-		return 0, 0, err
+		return interruption{}, err
 	}
 	active := slices.IndexFunc(all, func(u usage) bool { return u.Processor.Partitions > 0 })
 	if active < 0 {
-		return 0, 0, errors.New("no processor is active")
+		return interruption{}, errors.New("no processor is active")
 	}
-	var samples [hotInFlight][]timed
-	var at time.Duration
+	var samples [hotInFlight + 1][]timed
+	var signaled, ended time.Duration
 	began, op := time.Now(), d.operation(c)
+	timedOp := func(ctx context.Context, caller int, rnd *rand.Rand) error {
+		sent := time.Since(began)
+		err := op(ctx, caller, rnd)
+		at := time.Since(began)
+		samples[caller] = append(samples[caller], timed{at: at, took: at - sent})
+		return err
+	}
 	//nolint:gosec // the count is not negative
-	_, err = load(ctx, hotInFlight, uint64(d.acknowledged.Load()), 3*time.Second, 3*failoverSession, func(last bool) error {
+	_, err = load(ctx, hotInFlight, uint64(d.acknowledged.Load()), 3*time.Second, 4*time.Second, func(last bool) error {
 		if last {
 			return nil
 		}
-		at = time.Since(began)
-		return end(d.remove(active).child)
-	}, func(ctx context.Context, caller int, rnd *rand.Rand) error {
-		sent := time.Now()
-		err := op(ctx, caller, rnd)
-		samples[caller] = append(samples[caller], timed{at: time.Since(began), took: time.Since(sent)})
-		return err
-	})
+		signaled = time.Since(began)
+		if err := end(d.remove(active).child); err != nil {
+			return err
+		}
+		ended = time.Since(began)
+		return timedOp(ctx, hotInFlight, d.rnd(0)) // all other callers may be waiting for earlier requests
+	}, timedOp)
 	if err != nil {
-		return 0, 0, err
+		return interruption{}, err
 	}
-	gap, share = interruption(slices.Concat(samples[:]...), at)
-	return gap, share, d.audit(ctx)
+	return evaluateInterruption(slices.Concat(samples[:]...), signaled, ended), d.audit(ctx)
 }
 
-// interruption evaluates the requests around an interruption at the given time. See deployment.interrupt.
-func interruption(samples []timed, at time.Duration) (gap time.Duration, share float64) {
+// evaluateInterruption evaluates the requests around the end of a process, given the times of its signal and its exit.
+func evaluateInterruption(samples []timed, signaled, ended time.Duration) interruption {
 	var slowest timed
+	firstWrite := time.Duration(math.MaxInt64)
 	for _, s := range samples {
-		if s.at > at && s.took > slowest.took {
+		if s.at > signaled && s.took > slowest.took {
 			slowest = s
+		}
+		if sent := s.at - s.took; sent >= ended {
+			firstWrite = min(firstWrite, s.at-signaled)
 		}
 	}
 	var before, after float64
 	for _, s := range samples {
-		if s.at > at-time.Second && s.at <= at {
+		if s.at > signaled-time.Second && s.at <= signaled {
 			before++
 		} else if s.at > slowest.at && s.at <= slowest.at+time.Second {
 			after++
 		}
 	}
-	return slowest.took, after / max(before, 1)
+	return interruption{firstWrite: firstWrite, longest: slowest.took, share: after / max(before, 1)}
 }
 
 const (
