@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
@@ -163,7 +164,7 @@ func (s *controlAPI) pause(ctx context.Context, reason, action string, scope *rk
 	if err != nil {
 		return nil, err
 	}
-	return &adminv1.PauseResponse{Pauses: pauses(state.Pauses)}, nil
+	return &adminv1.PauseResponse{Pauses: checker.Pauses(state.Pauses)}, nil
 }
 
 func scopeOf(in *adminv1.Scope) *rkcyv1.PauseScope {
@@ -172,20 +173,6 @@ func scopeOf(in *adminv1.Scope) *rkcyv1.PauseScope {
 	}
 	if in.Partition != nil {
 		out.Partition = in.GetPartition()
-	}
-	return out
-}
-
-func pauses(list []*rkcyv1.Operation) (out []*adminv1.PauseState) {
-	for _, op := range list {
-		scope := &adminv1.Scope{
-			Concern: op.GetScope().GetConcern(), Target: op.GetScope().GetTarget(), Schedule: op.GetScope().GetSchedule(),
-			Source: op.GetScope().GetSource(),
-		}
-		if n := op.GetScope().GetPartition(); n >= 0 && scope.GetConcern() != "" {
-			scope.Partition = &n
-		}
-		out = append(out, &adminv1.PauseState{Scope: scope, Author: op.GetAuthor(), SinceMs: op.GetTimeMs(), Reason: op.GetReason()})
 	}
 	return out
 }

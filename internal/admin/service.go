@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -10,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -74,20 +75,11 @@ type Config struct {
 
 // Database provides access to one storage target.
 type Database struct {
-	Target string
+	checker.Database
 	// Primary is set for the target from which processors load instances.
 	Primary bool
 	// Load returns an instance, or nil if the database has no row for it.
 	Load func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error)
-	// Address is the database's address without the password. If it is empty, the status also hides
-	// connection errors, which could reveal the address.
-	Address string
-	// Written, if set, returns the cut number that the storage workers say the database has. It is called before Check.
-	Written func(context.Context, *kafka.Admin) (uint64, error)
-	// Check returns the target's position and any problems to list in PlatformStatus.problems. It returns
-	// an error if it cannot read the position; without problems, that means that the database is unreachable. If Check
-	// is nil, the database is not checked.
-	Check func(ctx context.Context, published *rkcyv1.PlatformConfig, deep bool) (sink.Position, []*rkcyv1.Problem, error)
 }
 
 // Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. It holds
@@ -106,7 +98,7 @@ type Service struct {
 	*deadLetterAPI
 	*controlAPI
 	*topicAPI
-	*checker
+	*statusAPI
 }
 
 var _ adminv1.PlatformServiceServer = (*Service)(nil)
@@ -131,7 +123,7 @@ func New(cfg Config) *Service {
 	s.deadLetterAPI = &deadLetterAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.controlAPI = &controlAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.topicAPI = &topicAPI{Config: c, catalog: names, audit: s.AuditLog}
-	s.checker = &checker{c}
+	s.statusAPI = &statusAPI{c}
 	return s
 }
 
@@ -142,4 +134,9 @@ func (c *Config) state(ctx context.Context) (*registry.State, error) {
 		err = txn.Errorf(errcode.NotFound, "no platform configuration has been published")
 	}
 	return state, err
+}
+
+// command returns a command line of the application, quoted for use in an error.
+func (c *Config) command(args string) string {
+	return `"` + strings.TrimSpace(c.Program+" "+args) + `"`
 }

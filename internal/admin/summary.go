@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -136,3 +137,5 @@ func describeFailure(t *adminv1.TransactionTrace) string {
 	}
 	return text
 }
+
+func timeText(unixMs int64) string { return time.UnixMilli(unixMs).UTC().Format(time.RFC3339) }

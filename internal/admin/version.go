@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -213,7 +214,8 @@ func (s *versionAPI) publish(ctx context.Context, u *rollout.Update, in interfac
 	if err != nil {
 		return nil, fmt.Errorf("version %d is published, but waiting for acknowledgements failed: %w", v.GetVersion(), err)
 	}
-	out.Acknowledged, out.Missing, out.Fenced = members(report.Acknowledged, nil, nil),
-		members(report.Missing, nil, nil), members(report.Fenced, nil, nil)
+	out.Acknowledged = checker.Members(report.Acknowledged, nil, nil)
+	out.Missing = checker.Members(report.Missing, nil, nil)
+	out.Fenced = checker.Members(report.Fenced, nil, nil)
 	return out, nil
 }

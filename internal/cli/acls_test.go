@@ -23,10 +23,10 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -305,8 +305,8 @@ func TestACLs(t *testing.T) {
 		if err != nil {
 			return fmt.Errorf("status: %w", err)
 		}
-		if s.GetVersion() == 0 || len(problem.Failures(status.GetProblems())) > 0 {
-			return fmt.Errorf("%v %v", s, problem.Failures(status.GetProblems()))
+		if s.GetVersion() == 0 || len(health.Failures(status.GetProblems())) > 0 {
+			return fmt.Errorf("%v %v", s, health.Failures(status.GetProblems()))
 		}
 		return nil
 	})

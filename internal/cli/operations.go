@@ -19,10 +19,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -468,7 +468,7 @@ func cancelFailure(out proto.Message) error {
 
 func statusFailure(out proto.Message) error {
 	s, _ := out.(*adminv1.PlatformStatus)
-	return problems(len(problem.Failures(s.GetProblems())))
+	return problems(len(health.Failures(s.GetProblems())))
 }
 
 // problems returns an error saying that a check found n problems, or nil if n is 0.
@@ -489,7 +489,7 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p("")
 	writeRows(w, columns("PROCESSOR: client, FROM: host, PARTITIONS: partitions, STANDBY: standby"), messages(s.GetWorkers()))
 	p("")
-	printLoad(w, admin.Loads(s))
+	printLoad(w, checker.Loads(s))
 	p("PARTITION\tOWNER\tLAG")
 	for _, c := range s.GetConcerns() {
 		for _, part := range c.GetPartitions() {
@@ -525,7 +525,7 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 		p("oldest open transaction: %s, %s, %s old, on %s[%d] %q",
 			o.GetTxnId(), o.GetState(), age(o.GetSubmittedMs()), o.GetConcern(), o.GetPartition(), o.GetKey())
 	}
-	for _, text := range problem.Texts(s.GetProblems()) {
+	for _, text := range health.Texts(s.GetProblems()) {
 		p("%s", oneLine(text))
 	}
 	if len(s.GetProblems()) == 0 {

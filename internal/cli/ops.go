@@ -23,11 +23,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/repartition"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -207,17 +207,17 @@ func (l *platformAccess) checkFile(ctx context.Context) (found []*rkcyv1.Problem
 		return nil
 	}
 	if err := node.Fits(l.app, l.version.GetConfig()); err != nil {
-		found = append(found, problem.New("platform_file", err.Error(), "use the program that the platform was published for, or "+update))
+		found = append(found, health.PlatformFile.New(err.Error(), "use the program that the platform was published for, or "+update))
 	}
 	u, err := rollout.PrepareUpdate(ctx, l.log, l.cfg)
 	if err != nil {
-		return append(found, problem.New("platform_file", "the platform file cannot be published: "+err.Error(),
+		return append(found, health.PlatformFile.New("the platform file cannot be published: "+err.Error(),
 			fmt.Sprintf("fix any other problem, and compare the file with \"%s platform show\"", l.app.Name)))
 	}
 	for _, a := range u.Actions {
 		if a.Kind == rollout.ActionPublish {
 			cause := "the platform file has changes that are not published: " + strings.Join(a.Changes, "; ")
-			found = append(found, problem.New("unpublished", cause, update))
+			found = append(found, health.Unpublished.New(cause, update))
 		}
 	}
 	return found

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -70,7 +70,7 @@ func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		got := strings.Join(problem.Failures(status.GetProblems()), "\n")
+		got := strings.Join(health.Failures(status.GetProblems()), "\n")
 		if !strings.Contains(got, `character "bad"`) || !strings.Contains(got, "decent") {
 			return fmt.Errorf("problems: %s", got)
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -126,7 +127,7 @@ func TestSlowAcceptedWorkGetsMoreTime(t *testing.T) {
 			alpha.Conditions() // starts to measure the age of the lock
 			x.now = x.now.Add(latency)
 			x.work("alpha")
-			reported = slices.ContainsFunc(alpha.Conditions(), func(c Condition) bool { return c.Reason == ReasonLockOverdue })
+			reported = slices.ContainsFunc(alpha.Conditions(), func(c Condition) bool { return c.Kind == health.LockOverdue })
 			x.work("beta")
 			x.now = x.now.Add(driver.MaxRetryPauseMs * time.Millisecond)
 		}

@@ -6,27 +6,15 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-)
-
-// Values of Condition.Reason. Each has an entry in docs/runbooks/partition-stalled.md.
-const (
-	ReasonContention     = "contention"
-	ReasonTimeouts       = "contention_timeouts"
-	ReasonDatabaseBehind = "database_behind"
-	ReasonLockOverdue    = "lock_overdue"
-	ReasonCallBlocked    = "scheduled_call_blocked"
-	ReasonCallsLate      = "scheduled_calls_late"
-	ReasonTimersFilling  = "timers_near_limit"
-	ReasonSequenceGap    = "sequence_gap"
 )
 
 // Condition is a reason why a partition makes no progress.
 type Condition struct {
 	Partition record.TopicPartition
-	// Reason is a label for metrics.
-	Reason string
+	Kind      health.Kind
 	// Cause describes the problem, and Remedy the action for an operator.
 	Cause, Remedy string
 	// Grace is the time that the condition must last before it is reported.
@@ -37,7 +25,7 @@ type Condition struct {
 const databaseGrace = 10 * time.Second
 
 // Conditions returns the conditions that follow from the engine's current state, at most one for
-// each partition and reason. The worker calls it twice a second.
+// each partition and kind. The worker calls it twice a second.
 func (e *Engine) Conditions() (out []Condition) {
 	earlier := e.observed
 	e.observed = e.env.stats
@@ -46,7 +34,7 @@ func (e *Engine) Conditions() (out []Condition) {
 			condition := e.env.contention(p, c, &earlier)
 			out = append(out, condition)
 			if c.ExpiredMs > 0 && e.env.nowMs-c.ExpiredMs < timeoutsLife.Milliseconds() {
-				condition.Reason = ReasonTimeouts
+				condition.Kind = health.ContentionTimeouts
 				condition.Cause = fmt.Sprintf("requests time out in the queue for %s %q", p.concern.Name(), c.Key)
 				out = append(out, condition)
 			}
@@ -56,7 +44,7 @@ func (e *Engine) Conditions() (out []Condition) {
 		}
 		if l, count := p.locks.Overdue(e.env.nowMs, lockOverdueAfter); l != nil {
 			out = append(out, Condition{
-				Partition: p.tp, Reason: ReasonLockOverdue, Grace: time.Second,
+				Partition: p.tp, Kind: health.LockOverdue, Grace: time.Second,
 				Cause: fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)",
 					l.Age.ID, l.Key, lockOverdueAfter, count),
 				Remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"",
@@ -65,7 +53,7 @@ func (e *Engine) Conditions() (out []Condition) {
 		}
 		if t, count := p.timers.Overdue(e.env.nowMs, lockOverdueAfter.Milliseconds()); t != nil {
 			out = append(out, Condition{
-				Partition: p.tp, Reason: ReasonCallBlocked, Grace: time.Second,
+				Partition: p.tp, Kind: health.ScheduledCallBlocked, Grace: time.Second,
 				Cause: fmt.Sprintf("the scheduled call %q of %s %q has not ended after %v, "+
 					"and any later calls of that instance wait for it (overdue calls: %d)",
 					t.Name(), p.concern.Name(), t.Key, lockOverdueAfter, count),
@@ -78,7 +66,7 @@ func (e *Engine) Conditions() (out []Condition) {
 		}
 		if limit := e.env.timerLimit(p); p.timers.Bytes() > limit/2 {
 			out = append(out, Condition{
-				Partition: p.tp, Reason: ReasonTimersFilling, Grace: time.Second,
+				Partition: p.tp, Kind: health.TimersNearLimit, Grace: time.Second,
 				Cause: fmt.Sprintf("delayed transactions and waiting sagas take more than half of the partition's %d MiB, "+
 					"at which new ones are rejected", limit>>20),
 				Remedy: "\"txn list\" shows them; replace long waits with scheduled calls, which wait in the database",
@@ -86,14 +74,14 @@ func (e *Engine) Conditions() (out []Condition) {
 		}
 		if e.env.hasTooManyChanges() && (p.instances.Unflushed() > 0 || p.timers.UnflushedBytes() > 0) {
 			out = append(out, Condition{
-				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
+				Partition: p.tp, Kind: health.DatabaseBehind, Grace: databaseGrace,
 				Cause: fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database",
 					e.env.cfg.UnflushedBytes>>20),
 				Remedy: "start or resume the primary database and its storage workers, or raise processor.cache_bytes",
 			})
 		} else if p.keys.bytes() > e.env.outcomeLimit(p) {
 			out = append(out, Condition{
-				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
+				Partition: p.tp, Kind: health.DatabaseBehind, Grace: databaseGrace,
 				Cause: fmt.Sprintf(
 					"writes are rejected because more than %d MiB of outcome records have not reached the primary database",
 					e.env.outcomeLimit(p)>>20),
@@ -140,7 +128,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 			"\"instance locks\" shows the holder")
 	}
 	return Condition{
-		Partition: p.tp, Reason: ReasonContention, Grace: time.Second,
+		Partition: p.tp, Kind: health.Contention, Grace: time.Second,
 		Cause: fmt.Sprintf("transactions wait for %s %q for more than %v, because they take turns and each waits for %s",
 			p.concern.Name(), c.Key, contendedAfter, strings.Join(causes, " and for ")),
 		Remedy: strings.Join(remedies, "; "),
@@ -166,7 +154,7 @@ func (env *environment) gapCondition(p *partition) (Condition, bool) {
 	}
 	source := env.writerName(gaps[0].writer)
 	return Condition{
-		Partition: p.tp, Reason: ReasonSequenceGap, Grace: gapGrace,
+		Partition: p.tp, Kind: health.SequenceGap, Grace: gapGrace,
 		Cause: fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),
 		Remedy: fmt.Sprintf("restart the processor that owns %s; its successor sends the messages again, "+
 			"or they are reported as lost in the dead-letter topic", source),

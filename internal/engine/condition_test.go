@@ -1,6 +1,10 @@
 package engine
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/health"
+)
 
 func TestFullIdempotencyMemoryIsACondition(t *testing.T) {
 	x := newTable(t)
@@ -11,7 +15,7 @@ func TestFullIdempotencyMemoryIsACondition(t *testing.T) {
 	}
 	x.submitAs(request{key: "k", print: "a"}, "alpha/k0 Append")
 	x.rest()
-	if got := e.Conditions(); len(got) != 1 || got[0].Reason != ReasonDatabaseBehind {
+	if got := e.Conditions(); len(got) != 1 || got[0].Kind != health.DatabaseBehind {
 		t.Errorf("with a record that the database lacks: %v", got)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -147,7 +148,7 @@ func TestOpenGapIsReported(t *testing.T) {
 	send(1, 3)
 	s.cluster.restore(w)
 	got := w.engine.Conditions()
-	if len(got) != 1 || got[0].Reason != ReasonSequenceGap ||
+	if len(got) != 1 || got[0].Kind != health.SequenceGap ||
 		!strings.Contains(got[0].Cause, "messages 2 to 3 of epoch 1 from process.beta[7]") {
 		t.Fatalf("conditions: %+v", got)
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -40,7 +41,7 @@ func TestUnflushedChangesAreBounded(t *testing.T) {
 			if within, all := largest < 2*bound, accepted == 400; off == within || off != all {
 				t.Errorf("%d accepted, %d shed, %d bytes in memory", accepted, shed, largest)
 			}
-			if got := e.Conditions(); off != (len(got) == 0) || !off && got[0].Reason != ReasonDatabaseBehind {
+			if got := e.Conditions(); off != (len(got) == 0) || !off && got[0].Kind != health.DatabaseBehind {
 				t.Errorf("conditions while the database is behind: %v", got)
 			}
 			read := x.send(time.Hour, "alpha/k1 Look")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -310,7 +311,7 @@ func (env *environment) lateCalls(p *partition) (Condition, bool) {
 		remedy = "find out why those are slow or do not end; \"txn list\" shows them"
 	}
 	return Condition{
-		Partition: p.tp, Reason: ReasonCallsLate, Grace: lateGrace, Remedy: remedy,
+		Partition: p.tp, Kind: health.ScheduledCallsLate, Grace: lateGrace, Remedy: remedy,
 		Cause: fmt.Sprintf("the scheduled calls of %s that have been due since %s run late, because they are only in the database: %s",
 			p.concern.Name(), time.UnixMilli(cursor.DueMs).UTC().Format(time.RFC3339), cause),
 	}, true

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -46,7 +47,7 @@ func (x *table) wantInMemory(want int) {
 func (x *table) lateCalls() string {
 	x.engines["alpha"].engine.Conditions() // the first call only notes the cursor
 	for _, c := range x.engines["alpha"].engine.Conditions() {
-		if c.Reason == ReasonCallsLate {
+		if c.Kind == health.ScheduledCallsLate {
 			return c.Cause
 		}
 	}
@@ -399,7 +400,7 @@ func TestTimersAreReportedBeforeTheirLimit(t *testing.T) {
 			t.Fatalf("transaction %d has the response %v, and nothing was reported before", n, s.response)
 		}
 	}
-	if got := e.Conditions()[0].Reason; got != ReasonTimersFilling {
+	if got := e.Conditions()[0].Kind; got != health.TimersNearLimit {
 		t.Errorf("the reason is %s", got)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -87,7 +88,7 @@ func TestContentionNamesInstanceAndCause(t *testing.T) {
 	want := func(cause, remedy string) {
 		t.Helper()
 		got := e.Conditions()
-		if len(got) != 1 || got[0].Reason != ReasonContention || !strings.Contains(got[0].Cause, `beta "k0"`) ||
+		if len(got) != 1 || got[0].Kind != health.Contention || !strings.Contains(got[0].Cause, `beta "k0"`) ||
 			!strings.HasSuffix(got[0].Cause, "waits for "+cause) || !strings.Contains(got[0].Remedy, remedy) {
 			t.Errorf("got %v, want the cause %q and the remedy %q", got, cause, remedy)
 		}
@@ -124,7 +125,7 @@ func TestContentionReportsTimeoutsOfPatientWaiters(t *testing.T) {
 			got = x.engines["beta"].engine.Conditions()
 			x.advance(contendedAfter)
 		}
-		if len(got) == 0 || (got[len(got)-1].Reason == ReasonTimeouts) != want {
+		if len(got) == 0 || (got[len(got)-1].Kind == health.ContentionTimeouts) != want {
 			t.Errorf("after a timeout of %v, the conditions are %v", timeout, got)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -44,7 +45,8 @@ func (a Application) Admin(
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]
 		d := admin.Database{
-			Target: t.GetName(), Primary: t == primary, Address: pg.Redact(t.GetDsn()),
+			Database: checker.Database{Target: t.GetName(), Address: pg.Redact(t.GetDsn())},
+			Primary:  t == primary,
 			Load: func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error) {
 				if db == nil {
 					return nil, errors.New("this process has no address for the database")

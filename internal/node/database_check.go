@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -52,8 +52,8 @@ type databaseCheck struct {
 	problems []*rkcyv1.Problem
 }
 
-func (c *databaseCheck) report(reason, cause, remedy string) {
-	c.problems = append(c.problems, problem.New(reason, "storage target "+c.name+": "+pg.Redact(cause), remedy))
+func (c *databaseCheck) report(kind health.Kind, cause, remedy string) {
+	c.problems = append(c.problems, kind.New("storage target "+c.name+": "+pg.Redact(cause), remedy))
 }
 
 // run returns the position of the database. If it fails although the database is running, the problems say why.
@@ -62,7 +62,7 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 	defer cancel()
 	locked, err := c.db.LockedTables(limited)
 	for _, text := range locked {
-		c.report("table_locked", text, pg.LockRemedy)
+		c.report(health.TableLocked, text, pg.LockRemedy)
 	}
 	var rows []sink.RejectedRow
 	if err == nil {
@@ -72,20 +72,20 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 		at, err = c.db.Position(limited)
 	}
 	if cause, remedy := pg.Diagnose(err); cause != "" {
-		c.report("database_unavailable", cause, remedy)
+		c.report(health.DatabaseUnavailable, cause, remedy)
 	}
 	if err != nil {
 		return at, errors.New(pg.Redact(err.Error()))
 	}
 	if len(rows) > 0 {
-		c.problems = append(c.problems, problem.New(problem.RowsRejected, RejectedRowsText(c.name, rows),
+		c.problems = append(c.problems, health.RowsRejected.New(RejectedRowsText(c.name, rows),
 			fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", c.app.Name)))
 	}
 	limited, cancel = context.WithTimeout(ctx, 2*databaseTimeout)
 	defer cancel()
 	if err := writer.Check(limited, log, published, at); txn.CodeOf(err) == errcode.FailedPrecondition {
-		p := problem.FromError("database_mismatch", err)
-		c.report(p.GetReason(), p.GetCause(), p.GetRemedy())
+		p := health.DatabaseMismatch.FromError(err)
+		c.report(health.DatabaseMismatch, p.GetCause(), p.GetRemedy())
 	}
 	if len(locked) > 0 { // the remaining checks would wait for the lock
 		return at, nil
@@ -109,26 +109,26 @@ func (c *databaseCheck) checkJobs(ctx context.Context) {
 func (c *databaseCheck) checkTables(ctx context.Context, db *pg.Target) {
 	migrate := fmt.Sprintf("run \"%s db migrate\"", c.app.Name)
 	if err := db.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) {
-		c.report("schema", err.Error(), "change the tables or the .proto file as described")
+		c.report(health.Schema, err.Error(), "change the tables or the .proto file as described")
 		return
 	} else if err != nil {
-		c.report("schema", err.Error(), migrate)
+		c.report(health.Schema, err.Error(), migrate)
 		return
 	}
 	if err := pg.CheckIndexes(ctx, db); err != nil {
-		c.report("schema", err.Error(), "drop the index, or change the .proto file as described")
+		c.report(health.Schema, err.Error(), "drop the index, or change the .proto file as described")
 	}
 	tables, guardErr := pg.Unguarded(ctx, db)
 	if len(tables) > 0 {
-		c.report("write_guard_missing",
+		c.report(health.WriteGuardMissing,
 			"other programs can write to "+strings.Join(tables, ", ")+", because the write guard is missing or disabled",
 			fmt.Sprintf("%s, and then \"%s db verify\"", migrate, c.app.Name))
 	}
 	pooled, poolerErr := pg.CheckPooler(ctx, db)
 	if pooled {
-		c.report("pooler", "it is reached through a connection pooler, so statements are not prepared", "no action is needed")
+		c.report(health.Pooler, "it is reached through a connection pooler, so statements are not prepared", "no action is needed")
 	}
 	if err := cmp.Or(guardErr, poolerErr); err != nil {
-		c.report("database_unavailable", err.Error(), "correct the settings of the database or of its pooler")
+		c.report(health.DatabaseUnavailable, err.Error(), "correct the settings of the database or of its pooler")
 	}
 }

@@ -7,9 +7,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -74,7 +74,7 @@ func (p *process) unlessCutOff(ctx context.Context, canReplace func(*rkcyv1.Memb
 // sees both reports, so they never defer to each other.
 func betterOff(members []*rkcyv1.Member, self string, canReplace func(*rkcyv1.Member) bool) (ids []string) {
 	hasLost := func(m *rkcyv1.Member) bool {
-		return slices.ContainsFunc(m.GetProblems(), func(p *rkcyv1.Problem) bool { return p.GetReason() == problem.DatabaseUnreachable })
+		return slices.ContainsFunc(m.GetProblems(), health.DatabaseUnreachable.Is)
 	}
 	if !slices.ContainsFunc(members, func(m *rkcyv1.Member) bool { return m.GetId() == self && hasLost(m) }) {
 		return nil

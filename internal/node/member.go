@@ -10,7 +10,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/member"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
@@ -86,7 +85,7 @@ func (p *process) maintenanceConfig(router *topology.Router) maintenance.Config 
 	author := "maintenance " + log.ClientID
 	cfg := maintenance.Config{
 		Log: log, Router: router, Member: p.id, State: p.member.State, Author: author, Logger: p.cfg.Logger,
-		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: p.cfg.Roles.Processor,
+		Checkpoints: &processor.Checkpoints{}, Processor: p.cfg.Roles.Processor,
 		Report: p.member.SetMaintenanceProblem, Failed: p.failedTasks.Add,
 		Operator: admin.New(admin.Config{
 			Log: log, Router: router, Primary: primary, History: history.TableIn(p.targets[primary]), HistoryOff: p.cfg.history() == 0,

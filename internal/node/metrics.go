@@ -7,8 +7,9 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/health/monitor"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -35,11 +36,10 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 // edgeProblems returns the problems of sign-in, and of the sources that the node's edge reads.
 func (n *Node) edgeProblems() (problems []*rkcyv1.Problem) {
 	for _, f := range n.security.Failures() {
-		problems = append(problems, &rkcyv1.Problem{
-			Reason: "issuer_keys", SinceMs: f.Since.UnixMilli(),
-			Cause:  fmt.Sprintf("cannot fetch the keys of the issuer %s: %v", f.Issuer, f.Err),
-			Remedy: "start the identity provider, or correct its entry in edge.auth.issuers and restart that process",
-		})
+		p := health.IssuerKeys.New(fmt.Sprintf("cannot fetch the keys of the issuer %s: %v", f.Issuer, f.Err),
+			"start the identity provider, or correct its entry in edge.auth.issuers and restart that process")
+		p.SinceMs = f.Since.UnixMilli()
+		problems = append(problems, p)
 	}
 	if n.edge == nil {
 		return problems

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -243,7 +244,7 @@ func (a *assigner) verify() bool {
 func (a *assigner) conflictStall(err error) *Stall {
 	first := a.p.cfg.Concerns[0]
 	s := &Stall{
-		Concern: first.Definition.Name, Topic: first.Topics.Process, Partition: -1, Reason: stallSlotConflict, Since: time.Now(),
+		Concern: first.Definition.Name, Topic: first.Topics.Process, Partition: -1, Kind: health.SlotConflict, Since: time.Now(),
 		Cause:  "the processor cannot take over its partitions: " + err.Error(),
 		Remedy: "restart any processor that has not applied the published version; if the group keeps rebalancing, check the brokers",
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -89,7 +90,7 @@ func (q *callQueue) stall(now time.Time) (s Stall, full bool) {
 		return Stall{}, false
 	}
 	return Stall{
-		Concern: q.concern, Partition: -1, Reason: stallCallQueueFull, Since: q.fullSince,
+		Concern: q.concern, Partition: -1, Kind: health.CallQueueFull, Since: q.fullSince,
 		Cause: fmt.Sprintf("the queue of the external command %s is full: only %d calls may run at once", q.command, q.limit),
 		Remedy: fmt.Sprintf("if the other service is healthy and can take more, raise max_calls for %s in "+
 			"external_commands of the Concern %s, in the platform file", q.command, q.concern),

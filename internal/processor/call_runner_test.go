@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -158,7 +159,7 @@ func TestFullCallQueueIsReportedByName(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if !slices.ContainsFunc(p.Status().Stalls, func(s Stall) bool {
-		return s.Reason == stallCallQueueFull && strings.Contains(s.Cause, "Charge") && strings.Contains(s.Remedy, "max_calls")
+		return s.Kind == health.CallQueueFull && strings.Contains(s.Cause, "Charge") && strings.Contains(s.Remedy, "max_calls")
 	}) {
 		t.Errorf("stalls: %+v", p.Status().Stalls)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,7 +36,7 @@ func (w *worker) stopPartition(err error) {
 	if v, ok := errors.AsType[*invariant.Violation](err); ok && slices.Contains(w.member.ownedPartitions(), v.Partition) {
 		w.stopped[v.Partition] = true
 		w.stalls.set(engine.Condition{
-			Partition: v.Partition, Reason: stallInvariant, Cause: "the partition is stopped: " + v.Message,
+			Partition: v.Partition, Kind: health.InvariantViolated, Cause: "the partition is stopped: " + v.Message,
 			Remedy: "report this bug with the log of the processor; restart the processor to restore the partition from the log",
 		}, time.Now())
 	}
@@ -105,7 +106,7 @@ func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	w.release(tps)
 	for _, tp := range tps {
 		delete(w.stopped, tp)
-		w.stalls.clear(tp, stallInvariant)
+		w.stalls.clear(tp, health.InvariantViolated)
 	}
 	switch c := w.pipeline.committer.Load(); {
 	case c == nil:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -66,7 +67,7 @@ func (rs *restorer) start(tp record.TopicPartition) {
 	rs.member.wg.Add(1)
 	go func() {
 		defer rs.member.wg.Done()
-		defer rs.stalls.clear(tp, stallRestoreFailing, stallDataLoss)
+		defer rs.stalls.clear(tp, health.RestoreFailing, health.DataLoss)
 		began := time.Now()
 		warm := rs.member.p.standby.take(tp)
 		for attempt := 0; ; attempt++ {

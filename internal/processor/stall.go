@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -20,24 +21,12 @@ type Stall struct {
 	Concern   string
 	Topic     string // the process topic
 	Partition int32  // -1 if the stall concerns the whole processor
-	// Reason is a label for metrics. Each has a section in docs/runbooks/partition-stalled.md.
-	Reason string
+	Kind      health.Kind
 	// Cause describes the problem, and Remedy the action for an operator.
 	Cause, Remedy string
 	// Since is when this process first noticed the condition.
 	Since time.Time
 }
-
-// Values of Stall.Reason. Package engine defines further ones.
-const (
-	stallRestoreFailing = "restore_failing"
-	stallDataLoss       = "data_loss"
-	stallCommitsFailing = "commits_failing"
-	stallHandlerBlocked = "handler_blocked"
-	stallInvariant      = "invariant_violated"
-	stallCallQueueFull  = "call_queue_full"
-	stallSlotConflict   = "slot_conflict"
-)
 
 // stallGrace is the time that a normally transient condition must last before it is reported.
 const stallGrace = 10 * time.Second
@@ -46,13 +35,13 @@ const stallGrace = 10 * time.Second
 func restoreCondition(tp record.TopicPartition, err error) engine.Condition {
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return engine.Condition{
-			Partition: tp, Reason: stallDataLoss, Cause: "the partition is not served because data is missing: " + err.Error(),
+			Partition: tp, Kind: health.DataLoss, Cause: "the partition is not served because data is missing: " + err.Error(),
 			Remedy: "do not reset offsets or delete topics; bring back the brokers that have the data, " +
 				"or stop all processes and run \"log recover\" (see the runbook partition-stalled)",
 		}
 	}
 	return engine.Condition{
-		Partition: tp, Reason: stallRestoreFailing, Grace: stallGrace, Cause: "the restore keeps failing: " + err.Error(),
+		Partition: tp, Kind: health.RestoreFailing, Grace: stallGrace, Cause: "the restore keeps failing: " + err.Error(),
 		Remedy: "check the brokers and the ACLs of the processors; the restore is retried every 5 s",
 	}
 }
@@ -66,8 +55,8 @@ type stallSet struct {
 }
 
 type stallKey struct {
-	tp     record.TopicPartition
-	reason string
+	tp   record.TopicPartition
+	kind health.Kind
 }
 
 type observedCondition struct {
@@ -78,7 +67,7 @@ type observedCondition struct {
 	derived bool
 }
 
-// set records a condition. If the partition already has one with that reason, its start time is kept.
+// set records a condition. If the partition already has one of that kind, its start time is kept.
 func (s *stallSet) set(c engine.Condition, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,7 +75,7 @@ func (s *stallSet) set(c engine.Condition, now time.Time) {
 }
 
 func (s *stallSet) put(c engine.Condition, now time.Time, derived bool) {
-	key := stallKey{c.Partition, c.Reason}
+	key := stallKey{c.Partition, c.Kind}
 	if old, ok := s.current[key]; ok {
 		now = old.since
 	}
@@ -96,12 +85,12 @@ func (s *stallSet) put(c engine.Condition, now time.Time, derived bool) {
 	s.current[key] = observedCondition{c, now, derived}
 }
 
-// clear ends the conditions of a partition that have one of the given reasons.
-func (s *stallSet) clear(tp record.TopicPartition, reasons ...string) {
+// clear ends the conditions of a partition that are of the given kinds.
+func (s *stallSet) clear(tp record.TopicPartition, kinds ...health.Kind) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, reason := range reasons {
-		delete(s.current, stallKey{tp, reason})
+	for _, kind := range kinds {
+		delete(s.current, stallKey{tp, kind})
 	}
 }
 
@@ -113,7 +102,7 @@ func (s *stallSet) setDerived(conditions []engine.Condition, now time.Time) {
 	present := map[stallKey]bool{}
 	for _, c := range conditions {
 		s.put(c, now, true)
-		present[stallKey{c.Partition, c.Reason}] = true
+		present[stallKey{c.Partition, c.Kind}] = true
 	}
 	maps.DeleteFunc(s.current, func(key stallKey, c observedCondition) bool { return c.derived && !present[key] })
 }
@@ -164,7 +153,7 @@ func (f *commitFailures) conditions(owned []record.TopicPartition, restoring boo
 	}
 	for _, tp := range owned {
 		out = append(out, engine.Condition{
-			Partition: tp, Reason: stallCommitsFailing, Cause: "the worker's commits keep failing: " + f.last.Error(),
+			Partition: tp, Kind: health.CommitsFailing, Cause: "the worker's commits keep failing: " + f.last.Error(),
 			Remedy: "check that the journal topic, and any topic that the cause names, " +
 				"has enough in-sync replicas and accepts messages of kafka.max_message_bytes",
 		})
@@ -185,7 +174,7 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 	if h, since, ok := w.watchdog.blockedHandler(); ok {
 		for _, tp := range owned {
 			conditions = append(conditions, observedCondition{since: since, Condition: engine.Condition{
-				Partition: tp, Reason: stallHandlerBlocked,
+				Partition: tp, Kind: health.HandlerBlocked,
 				Cause: fmt.Sprintf("the worker is blocked in %s (transaction %s)", h.name(), h.id),
 				Remedy: "fix the handler or function: it must not block, loop or make many slow calls; " +
 					"the worker ends it after processor.handler_timeout",
@@ -196,12 +185,12 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 		if slices.Contains(owned, c.Partition) {
 			out = append(out, Stall{
 				Concern: w.p.served[c.Partition.Topic].Name(), Topic: c.Partition.Topic, Partition: c.Partition.Partition,
-				Reason: c.Reason, Cause: c.Cause, Remedy: c.Remedy, Since: c.since,
+				Kind: c.Kind, Cause: c.Cause, Remedy: c.Remedy, Since: c.since,
 			})
 		}
 	}
 	slices.SortFunc(out, func(a, b Stall) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Kind.Name, b.Kind.Name))
 	})
 	return out
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,7 +18,7 @@ import (
 func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 	var s stallSet
 	tp, start := record.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
-	derived := []engine.Condition{{Partition: tp, Reason: engine.ReasonDatabaseBehind, Grace: stallGrace}}
+	derived := []engine.Condition{{Partition: tp, Kind: health.DatabaseBehind, Grace: stallGrace}}
 	s.set(restoreCondition(tp, errors.New("first")), start)
 	s.setDerived(derived, start)
 	if got := s.lasting(start.Add(stallGrace - 1)); len(got) != 0 {
@@ -33,7 +34,7 @@ func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 	if got := s.lasting(now); len(got) != 1 || got[0].Cause != "the restore keeps failing: second" || !got[0].since.Equal(start) {
 		t.Fatalf("after the derived condition ended: %v, want the latest error with the first start time", got)
 	}
-	s.clear(tp, stallRestoreFailing)
+	s.clear(tp, health.RestoreFailing)
 	s.setDerived(derived, now)
 	if got := s.lasting(now); len(got) != 0 {
 		t.Fatalf("a condition that returns must start a new grace period: %v", got)
@@ -116,7 +117,7 @@ func TestViolatedInvariantStopsOnlyItsPartition(t *testing.T) {
 	if _, err := txn.Do(ctx, r.client, listStep("Append", other)); err != nil {
 		t.Errorf("the other partition: %v", err)
 	}
-	if got := p.Status().Stalls; len(got) != 1 || got[0].Reason != stallInvariant || got[0].Partition != partition ||
+	if got := p.Status().Stalls; len(got) != 1 || got[0].Kind != health.InvariantViolated || got[0].Partition != partition ||
 		len(p.ReadsDirectly()) > 1 {
 		t.Errorf("stalls %+v, direct reads of %v", got, p.ReadsDirectly())
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
@@ -170,7 +171,7 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 	p.mu.Unlock()
 	w.watchdog.Begin(txn.NewID(), &rkcyv1.Step{Function: "test.Endless"})
 	w.watchdog.late = w.watchdog.running
-	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Reason != stallHandlerBlocked ||
+	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Kind != health.HandlerBlocked ||
 		!strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
 		t.Errorf("got %+v", got)
 	}

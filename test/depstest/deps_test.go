@@ -20,9 +20,9 @@ var layers = [][]component{
 	{{"internal/cli"}},
 	{{"internal/node"}},
 	// Each of these depends on several components of the next layer.
-	{{"internal/telemetry/monitor"}, {"internal/control/repartition"}, {"internal/dev"}},
+	{{"internal/health/monitor"}, {"internal/control/repartition"}, {"internal/dev"}},
 	{
-		{"internal/admin", "internal/portal"},
+		{"internal/admin", "internal/portal", "internal/health/checker"},
 		{"internal/flows"},
 		{"internal/edge", "pkg/edge"},
 		{"internal/processor"},
@@ -33,7 +33,7 @@ var layers = [][]component{
 	{{"internal/saga"}},
 	{{"internal/model"}},
 	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
-	{{"internal/protocol/access"}},
+	{{"internal/protocol/access"}, {"internal/health"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
 	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}, {"pkg/rkcyimpl"}},
 	{{"pkg/storage", "internal/storage/pgtype", "internal/storage/sink"}},
@@ -132,8 +132,9 @@ var rules = []struct {
 				return nil
 			}
 			return filter(local(p.Deps), func(name string) bool {
-				return !within(name, "internal/engine", "internal/protocol", "internal/record", "internal/base", "pkg/txn", "proto") ||
-					within(name, "internal/protocol/access")
+				return name != "internal/health" && !within(name,
+					"internal/engine", "internal/protocol", "internal/budget", "internal/indextree", "internal/record", "internal/base",
+					"pkg/txn", "proto") || within(name, "internal/protocol/access")
 			})
 		},
 		[]pkg{

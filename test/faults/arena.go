@@ -19,9 +19,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -78,7 +78,7 @@ func (s site) status(ctx context.Context) error {
 	defer db.Close()
 	cfg := app.Admin(platform, log, topology.NewRouter(version.GetConfig()), map[string]node.Target{"main": db})
 	status, err := admin.New(cfg).GetStatus(ctx, &adminv1.GetStatusRequest{})
-	if problems := problem.Failures(status.GetProblems()); len(problems) > 0 {
+	if problems := health.Failures(status.GetProblems()); len(problems) > 0 {
 		return errors.New(strings.Join(problems, "\n"))
 	}
 	return err

@@ -30,8 +30,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -488,7 +488,7 @@ func (m *market) audit() (n tally, err error) {
 	if surplus != -n.owed {
 		errs = append(errs, fmt.Errorf("the total has changed by %d, but the stuck sagas account for %d", surplus, -n.owed))
 	}
-	problems, waiting := problem.Failures(report.GetProblems()), report.GetWaiting()
+	problems, waiting := health.Failures(report.GetProblems()), report.GetWaiting()
 	// Each processor reports its own sagas.
 	reported := len(problems) > 0 && !slices.ContainsFunc(problems, func(p string) bool { return !strings.Contains(p, "saga_stuck") })
 	if !reported || len(waiting) != 1 || waiting[txnlog.StateStuck] != int64(n.stuck) {

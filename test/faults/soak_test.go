@@ -15,10 +15,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -384,8 +384,8 @@ func (s *soakRun) awaitRecovery() {
 	rows(s.arena, 3)
 	testkit.Eventually(t, "the status is green", func() error {
 		status, err := s.admin.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-		if err == nil && len(problem.Failures(status.GetProblems())) > 0 {
-			err = errors.New(strings.Join(problem.Failures(status.GetProblems()), "\n"))
+		if err == nil && len(health.Failures(status.GetProblems())) > 0 {
+			err = errors.New(strings.Join(health.Failures(status.GetProblems()), "\n"))
 		}
 		if err == nil && len(status.GetWorkers()) != len(s.workers) {
 			err = fmt.Errorf("the processors are %v, want %d", status.GetWorkers(), len(s.workers))

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -96,7 +96,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	testkit.Until(t, "another instance continues", m.has("c1", startGold+1))
 	testkit.Until(t, "the status reports the error", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-		return err == nil && strings.Contains(strings.Join(problem.Failures(s.GetProblems()), "\n"),
+		return err == nil && strings.Contains(strings.Join(health.Failures(s.GetProblems()), "\n"),
 			`change handler mails of character: instance "c0" fails, change `)
 	})
 	m.mu.Lock()
@@ -162,7 +162,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return failing.FindStringSubmatch(strings.Join(problem.Failures(s.GetProblems()), "\n"))
+		return failing.FindStringSubmatch(strings.Join(health.Failures(s.GetProblems()), "\n"))
 	}
 	testkit.Until(t, "the status names the change", func() bool {
 		found := find()

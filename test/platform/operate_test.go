@@ -14,10 +14,10 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -103,7 +103,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 	}
 	testkit.Until(t, "the status shows no problems", func() bool { // storage workers join after the node is ready
 		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
-		return err == nil && len(problem.Failures(s.GetProblems())) == 0
+		return err == nil && len(health.Failures(s.GetProblems())) == 0
 	})
 	// A request that is accepted during the pause blocks until the Concern is resumed.
 	done := make(chan error, 1)

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
@@ -130,7 +130,7 @@ func TestRecoveryKeepsObligations(t *testing.T) {
 	reported := func() bool {
 		s, err := p.operator(t).GetStatus(ctx, &adminv1.GetStatusRequest{})
 		must(nil, err)
-		return strings.Contains(strings.Join(problem.Failures(s.GetProblems()), "\n"), "recover --settle schedule-salary")
+		return strings.Contains(strings.Join(health.Failures(s.GetProblems()), "\n"), "recover --settle schedule-salary")
 	}
 	if !reported() {
 		t.Error("the status does not report the manual run")

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -120,8 +120,8 @@ func TestConcernSurvivesRollback(t *testing.T) {
 	w.must(err)
 	status, err := admin.New(admin.Config{Log: w.log, Router: topology.NewRouter(version.GetConfig())}).GetStatus(t.Context(),
 		&adminv1.GetStatusRequest{})
-	if err != nil || len(problem.Failures(status.GetProblems())) > 0 {
-		t.Errorf("status: %v, %v", problem.Failures(status.GetProblems()), err)
+	if err != nil || len(health.Failures(status.GetProblems())) > 0 {
+		t.Errorf("status: %v, %v", health.Failures(status.GetProblems()), err)
 	}
 	old.stop()
 

@@ -11,8 +11,9 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -36,7 +37,7 @@ func characterLag(t *testing.T, operators *admin.Service, reader string) (lag in
 	i := slices.IndexFunc(s.GetStorage(), func(r *adminv1.StorageStatus) bool {
 		return r.GetConcern() == "character" && r.GetTarget() == reader
 	})
-	return s.GetStorage()[i].GetLag(), strings.Join(problem.Failures(s.GetProblems()), "\n")
+	return s.GetStorage()[i].GetLag(), strings.Join(health.Failures(s.GetProblems()), "\n")
 }
 
 // The operator's tools cover the records and the readers that are in a retired topic.
@@ -76,7 +77,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	empty := func(context.Context, *rkcyv1.PlatformConfig, bool) (sink.Position, []*rkcyv1.Problem, error) {
 		return sink.Position{Log: topology.LogOf(config)}, nil, nil
 	}
-	restored.Databases = []admin.Database{{Target: "main", Check: empty}}
+	restored.Databases = []admin.Database{{Database: checker.Database{Target: "main", Check: empty}}}
 	if lag, _ := characterLag(t, restored, "main"); lag < 2 {
 		t.Errorf("a database from before the first character has a lag of %d", lag)
 	}

@@ -18,8 +18,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -173,7 +173,7 @@ func (w *lossyWorld) problems() string {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return strings.Join(problem.Failures(s.GetProblems()), "\n")
+	return strings.Join(health.Failures(s.GetProblems()), "\n")
 }
 
 // awaitOverdue advances the processors' clocks until the status reports the transaction's lock as

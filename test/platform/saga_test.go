@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -129,7 +129,7 @@ func TestCancelledSagaIsStuckAfterIrreversibleStep(t *testing.T) {
 	testkit.Until(t, "the status reports the saga", func() bool {
 		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
 		return err == nil &&
-			strings.Contains(strings.Join(problem.Failures(s.GetProblems()), "\n"), "1 saga can neither finish nor be undone")
+			strings.Contains(strings.Join(health.Failures(s.GetProblems()), "\n"), "1 saga can neither finish nor be undone")
 	})
 	_, err = txn.Do(once(), p.runner, give)
 	repeat := txn.AsError(err).Details[errdetail.TxnID]

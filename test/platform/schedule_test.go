@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -172,8 +172,8 @@ func TestScheduleIsTakenOver(t *testing.T) {
 		t.Error(s.GetError())
 	}
 	platform, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-	if err != nil || !strings.Contains(strings.Join(problem.Failures(platform.GetProblems()), "; "), "schedule salary failed") {
-		t.Errorf("problems %v, %v", problem.Failures(platform.GetProblems()), err)
+	if err != nil || !strings.Contains(strings.Join(health.Failures(platform.GetProblems()), "; "), "schedule salary failed") {
+		t.Errorf("problems %v, %v", health.Failures(platform.GetProblems()), err)
 	}
 	w.wantGold(second, 101, 100)
 }

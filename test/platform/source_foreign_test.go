@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -109,7 +109,7 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 	w.require(w.admin.AlterTopics(t.Context(), map[string]map[string]string{w.tp.Topic: {"cleanup.policy": "compact"}}))
 	testkit.Until(w.t, "the status warns about compaction", func() bool {
 		s, err := w.operator.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-		return err == nil && strings.Contains(strings.Join(problem.Texts(s.GetProblems()), "\n"), w.tp.Topic+" is compacted")
+		return err == nil && strings.Contains(strings.Join(health.Texts(s.GetProblems()), "\n"), w.tp.Topic+" is compacted")
 	})
 }
 

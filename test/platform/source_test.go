@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -376,7 +376,7 @@ func (w *sourceWorld) reports(text string) bool {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return strings.Contains(strings.Join(problem.Failures(s.GetProblems()), "\n"), text)
+	return strings.Contains(strings.Join(health.Failures(s.GetProblems()), "\n"), text)
 }
 
 func (w *sourceWorld) deleteBefore(offset int64) {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -73,7 +73,7 @@ func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
 		if kafka.IsDenied(err) {
 			remedy = `grant the permissions that "platform acls" lists, and run an admin process if the roles have separate principals`
 		}
-		w.denied = problem.New("delete_denied", "transactions continue, but the topics grow without bound, because "+cause, remedy)
+		w.denied = health.DeleteDenied.New("transactions continue, but the topics grow without bound, because "+cause, remedy)
 		w.denied.SinceMs = time.Now().UnixMilli()
 	case err == nil && known && w.denied != nil:
 		w.cfg.Logger.Info("the deletion of old records is no longer denied")

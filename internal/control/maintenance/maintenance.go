@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,9 +49,7 @@ type Config struct {
 	Author string
 	// Targets are the storage targets in the local platform file. Their changes are retained even if
 	// the published version does not list them.
-	Targets []string
-	// LockOverdue is the stall reason with which processors report overdue locks.
-	LockOverdue string
+	Targets     []string
 	Operator    Operator
 	Checkpoints Checkpoints
 	// RenewOffsets commits a change handler's offsets in a storage topic again, so that they do not
@@ -181,7 +180,7 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 	var overdue []record.TopicPartition
 	for _, m := range w.cfg.State().Members() {
 		for _, s := range m.GetProblems() {
-			if s.GetReason() != w.cfg.LockOverdue {
+			if !health.LockOverdue.Is(s) {
 				continue
 			}
 			for _, p := range s.GetPartitions() {

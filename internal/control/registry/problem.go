@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +25,7 @@ const (
 // SetProblems sets the problems that the member publishes. The caller must not modify them afterwards.
 func (m *Membership) SetProblems(problems []*rkcyv1.Problem) {
 	// Never drop this one. Other processes take its absence to mean that they can hand their work to this member.
-	vital := slices.IndexFunc(problems, func(p *rkcyv1.Problem) bool { return p.GetReason() == problem.DatabaseUnreachable })
+	vital := slices.IndexFunc(problems, health.DatabaseUnreachable.Is)
 	all := problems
 	problems = slices.Clone(all[:min(len(all), maxProblems)])
 	if vital >= maxProblems {

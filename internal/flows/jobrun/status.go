@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -39,23 +39,23 @@ func (j *Job) Problems(ctx context.Context, load Loader, program string) (proble
 	fix := "fix what " + command("failures") + " lists, then run "
 	switch {
 	case endedWithFailures(s):
-		problems = append(problems, problem.New("job_failed",
+		problems = append(problems, health.JobFailed.New(
 			fmt.Sprintf("job %s has failed for %d of %d instances", j.Name, s.GetFailed(), s.GetFailed()+s.GetApplied()),
 			fix+command("retry")+"; or accept the failures with "+command("cancel")))
 	case isActive(s) && s.GetStreak() >= maxStreak:
-		return append(problems, problem.New("job_failed",
+		return append(problems, health.JobFailed.New(
 			fmt.Sprintf("job %s has paused itself, because %d instances in a row have failed", j.Name, s.GetStreak()),
 			fix+command("resume")))
 	case isActive(s) && (s.GetPreviousFailed() || s.GetRetrying()): // otherwise each run would clear the alert for a while
-		problems = append(problems, problem.New("job_failed", "job "+j.Name+" has ended with failures, and is running again",
+		problems = append(problems, health.JobFailed.New("job "+j.Name+" has ended with failures, and is running again",
 			"wait for its end; "+command("failures")+" lists the failures so far"))
 	}
 	switch {
 	case s.GetState() == jobv1.Job_STATE_PAUSED:
-		problems = append(problems, problem.New("paused", "job "+j.Name+" is paused",
+		problems = append(problems, health.Paused.New("job "+j.Name+" is paused",
 			"run "+command("resume")+" or "+command("cancel")))
 	case isActive(s) && s.GetProblem() != "":
-		problems = append(problems, problem.New("job_stopped", "job "+j.Name+" does not advance: "+s.GetProblem(),
+		problems = append(problems, health.JobStopped.New("job "+j.Name+" does not advance: "+s.GetProblem(),
 			"fix that, or run "+command("cancel")))
 	}
 	return problems

@@ -10,17 +10,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-)
-
-// Stall reasons.
-const (
-	// stallOffsetLost means that a source cannot determine the offset at which to continue.
-	stallOffsetLost = "offset_lost"
-	// stallUndecodable means that the topic of a source has a batch that cannot be decoded.
-	stallUndecodable = "undecodable_batch"
 )
 
 // Stalls returns the stalls of this edge's sources. It is safe for concurrent use.
@@ -199,15 +192,14 @@ func (s *source) report(rejections map[record.TopicPartition]error) {
 		s.runner.stalls.Delete(s)
 		return
 	}
-	stall := &rkcyv1.Problem{
-		Source: s.GetName(), Reason: stallOffsetLost, SinceMs: time.Now().UnixMilli(),
-		Remedy: "see the runbook partition-stalled for how to find the correct offsets",
-	}
+	var partitions []int32
 	for tp := range rejections {
-		stall.Partitions = append(stall.Partitions, tp.Partition)
+		partitions = append(partitions, tp.Partition)
 	}
-	slices.Sort(stall.GetPartitions())
-	stall.Cause = rejections[record.TopicPartition{Topic: s.GetTopic(), Partition: stall.GetPartitions()[0]}].Error()
+	slices.Sort(partitions)
+	first := rejections[record.TopicPartition{Topic: s.GetTopic(), Partition: partitions[0]}]
+	stall := health.OffsetLost.New(first.Error(), "see the runbook partition-stalled for how to find the correct offsets")
+	stall.Source, stall.Partitions, stall.SinceMs = s.GetName(), partitions, time.Now().UnixMilli()
 	known, _ := s.runner.stalls.Load(s)
 	if last, ok := known.(*rkcyv1.Problem); ok {
 		stall.SinceMs = last.GetSinceMs()
@@ -222,11 +214,9 @@ func (s *source) report(rejections map[record.TopicPartition]error) {
 // The source stays halted until it is paused, or its process restarts.
 func (s *source) halt(cause error) error {
 	s.halted = true
-	stall := &rkcyv1.Problem{
-		Source: s.GetName(), Reason: stallUndecodable, SinceMs: time.Now().UnixMilli(),
-		Cause:  fmt.Sprintf("group %s cannot continue in topic %s: %v", s.guard.Group, s.GetTopic(), cause),
-		Remedy: "see the runbook partition-stalled for how to skip the batch",
-	}
+	stall := health.UndecodableBatch.New(fmt.Sprintf("group %s cannot continue in topic %s: %v", s.guard.Group, s.GetTopic(), cause),
+		"see the runbook partition-stalled for how to skip the batch")
+	stall.Source, stall.SinceMs = s.GetName(), time.Now().UnixMilli()
 	started := slices.Collect(maps.Keys(s.parts)) // only this goroutine changes the map
 	for _, tp := range started {
 		if tp.Topic == s.GetTopic() {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -89,8 +90,7 @@ func (w *requestWatch) sample(ctx context.Context, s gateway.Status, now time.Ti
 	if w.samples < failureSamples || w.last.Sub(w.first) < failureGrace {
 		return nil
 	}
-	return []*rkcyv1.Problem{{
-		Reason: "requests_failing", SinceMs: w.first.UnixMilli(),
-		Cause: "requests are failing: " + w.latest.Cause, Remedy: w.latest.Remedy,
-	}}
+	p := health.RequestsFailing.New("requests are failing: "+w.latest.Cause, w.latest.Remedy)
+	p.SinceMs = w.first.UnixMilli()
+	return []*rkcyv1.Problem{p}
 }

@@ -1,4 +1,4 @@
-package admin
+package checker
 
 import (
 	"fmt"
@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -32,13 +32,13 @@ const (
 const staleLoad = 10 * time.Second
 
 // loads returns the newest load that each worker of a processor has reported.
-func (l *statusCollector) loads(m kafka.GroupMember) (loads []*adminv1.WorkerLoad) {
-	names, newest := l.cfg.Router.Names(), map[string]*adminv1.WorkerLoad{}
+func (f *facts) loads(m kafka.GroupMember) (loads []*adminv1.WorkerLoad) {
+	names, newest := f.cfg.Router.Names(), map[string]*adminv1.WorkerLoad{}
 	var latestMs int64
-	for _, c := range l.cfg.Router.Config().GetConcerns() {
+	for _, c := range f.cfg.Router.Config().GetConcerns() {
 		for _, tp := range topology.SlotPartitions(m.Partitions, names.ProcessTopic(c.GetName()), c.GetPartitions()) {
 			tp.Topic = names.StateTopic(c.GetName())
-			load := registry.DecodeLoad(l.positions.leases[tp].Metadata)
+			load := registry.DecodeLoad(f.positions.leases[tp].Metadata)
 			if name := load.GetWorker(); (name == m.ClientID || strings.HasPrefix(name, m.ClientID+"#")) &&
 				load.GetTimeMs() > newest[name].GetTimeMs() {
 				newest[name], latestMs = load, max(latestMs, load.GetTimeMs())
@@ -87,7 +87,7 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []*
 	crossed := fmt.Sprintf("%.0f%% of the transactions cross workers", 100*crossing/rate)
 	full := fmt.Sprintf("worker %s is %.0f%% busy", busiest.GetWorker(), 100*busiest.GetBusy())
 	advice := func(cause, remedy string) []*rkcyv1.Problem {
-		return []*rkcyv1.Problem{problem.New("advice", cause, remedy)}
+		return []*rkcyv1.Problem{health.Advice.New(cause, remedy)}
 	}
 	// A single worker also reports crossing transactions while it restores a partition.
 	distributed := len(loads) > 1 && crossing/rate >= manyCrossing

@@ -1,12 +1,12 @@
-package admin
+package checker
 
 import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -29,7 +29,7 @@ func TestAdviceAsksForPartitionKeyBeforePartitions(t *testing.T) {
 		p := platformWith(1, partitions)
 		p.Concerns[0].PartitionKey = 0
 		busy := &adminv1.Worker{Loads: []*adminv1.WorkerLoad{{TransactionsPerSecond: 1000, Busy: 0.9}}}
-		got := problem.Texts((&Config{}).advise(p, &adminv1.PlatformStatus{Workers: []*adminv1.Worker{busy}}))
+		got := health.Texts((&Config{}).advise(p, &adminv1.PlatformStatus{Workers: []*adminv1.Worker{busy}}))
 		if len(got) != 1 || !strings.Contains(got[0], want) || strings.Contains(got[0], "set partitions") {
 			t.Errorf("%d partitions: got %q", partitions, got)
 		}
@@ -76,7 +76,7 @@ func TestAdviceFollowsLoad(t *testing.T) {
 			s.Workers = append(s.Workers, &adminv1.Worker{Loads: []*load{l}})
 		}
 		//nolint:gosec // the count is small
-		got := strings.Join(problem.Texts((&Config{}).advise(platformWith(int32(len(c.loads)), 8), s)), "\n")
+		got := strings.Join(health.Texts((&Config{}).advise(platformWith(int32(len(c.loads)), 8), s)), "\n")
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
@@ -97,7 +97,7 @@ func TestAdviceAddsWorkerThatWouldOwnPartitions(t *testing.T) {
 		{topology.AllProcessors, 8, []*adminv1.Worker{active}, "itself, start another processor;"},
 		{1, 3, []*adminv1.Worker{active, standby}, "itself, set partitions to a multiple of 4 for the busy Concerns among account"},
 	} {
-		got := problem.Texts((&Config{}).advise(platformWith(c.active, c.partitions), &adminv1.PlatformStatus{Workers: c.processors}))
+		got := health.Texts((&Config{}).advise(platformWith(c.active, c.partitions), &adminv1.PlatformStatus{Workers: c.processors}))
 		if len(got) != 1 || !strings.Contains(got[0], c.want) {
 			t.Errorf("%d processors, %d active, %d partitions: got %q, want %q", len(c.processors), c.active, c.partitions, got, c.want)
 		}
@@ -107,12 +107,12 @@ func TestAdviceAddsWorkerThatWouldOwnPartitions(t *testing.T) {
 func TestLoadIsFoundForEachKindOfSlot(t *testing.T) {
 	router := topology.NewRouter(platformWith(2, 4))
 	names := router.Names()
-	l := &statusCollector{cfg: &Config{Router: router}}
-	l.positions.leases = map[record.TopicPartition]kafka.Position{
+	f := &facts{cfg: &Config{Router: router}}
+	f.positions.leases = map[record.TopicPartition]kafka.Position{
 		{Topic: names.StateTopic("account"), Partition: 1}: {Metadata: registry.EncodeLoad(&adminv1.WorkerLoad{Worker: "a", TimeMs: 1})},
 	}
 	for _, topic := range []string{names.SlotTopic(2), names.ProcessTopic("account")} {
-		if got := l.loads(kafka.GroupMember{
+		if got := f.loads(kafka.GroupMember{
 			ClientID: "a", Partitions: []record.TopicPartition{{Topic: topic, Partition: 1}},
 		}); len(got) != 1 {
 			t.Errorf("the owner of %s[1] has the loads %v, want one", topic, got)

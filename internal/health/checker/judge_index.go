@@ -1,10 +1,11 @@
-package admin
+package checker
 
 import (
 	"fmt"
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -12,19 +13,19 @@ import (
 const waitForBuilder = "wait; a storage process that has the index must be running for the primary target"
 
 // checkIndexes reports each index that cannot be used, and why.
-func (l *statusCollector) checkIndexes() {
-	live := slices.DeleteFunc(l.state.Members(), func(m *rkcyv1.Member) bool { return !l.alive[m.GetId()] })
+func (j *judge) checkIndexes() {
+	live := slices.DeleteFunc(j.state.Members(), func(m *rkcyv1.Member) bool { return !j.alive[m.GetId()] })
 	var marks map[string]sink.IndexMark
-	if at := positionOf(l.databases, l.cfg.Primary); at != nil {
+	if at := positionOf(j.databases, j.cfg.Primary); at != nil {
 		marks = at.Indexes
 	}
-	for _, x := range l.state.Indexes() {
+	for _, x := range j.state.Indexes() {
 		warn := func(state, remedy string) {
 			effect := ", so it cannot be read"
 			if registry.IsEnforced(x) {
 				effect += ", and writes that need it fail"
 			}
-			l.report("index_pending", "index "+x.GetName()+" "+state+effect, remedy)
+			j.report(health.IndexPending, "index "+x.GetName()+" "+state+effect, remedy)
 		}
 		older := slices.IndexFunc(live, func(m *rkcyv1.Member) bool { return registry.Lacks(m, x) })
 		mark := marks[x.GetName()]
@@ -40,19 +41,19 @@ func (l *statusCollector) checkIndexes() {
 		case phase == rkcyv1.IndexState_PHASE_ACTIVE:
 		case !slices.ContainsFunc(live, func(m *rkcyv1.Member) bool { return slices.Contains(m.GetConcerns(), x.GetName()) }):
 			// Only processors count. An edge or a portal of another release does not keep an index from being built.
-			l.report("advice", "no running processor has the index "+x.GetName(),
+			j.report(health.Advice, "no running processor has the index "+x.GetName(),
 				"keep it while you may deploy or roll back to a release that has it; afterwards, run "+
-					l.cfg.command("platform delete-index "+x.GetName()))
+					j.cfg.command("platform delete-index "+x.GetName()))
 		case x.GetFailure() != "":
-			l.report("index_failed", fmt.Sprintf("index %s cannot be built: %s", x.GetName(), x.GetFailure()),
+			j.report(health.IndexFailed, fmt.Sprintf("index %s cannot be built: %s", x.GetName(), x.GetFailure()),
 				"correct that, and the build continues within a minute. Meanwhile only the requests that need the index fail")
 		case older >= 0:
 			warn("is declared, but processor "+live[older].GetClient()+" lacks it", "finish the deployment")
 		case x.GetPace().GetPaused():
-			warn("is not complete, and its build is paused", "run "+l.cfg.command("platform build-index "+x.GetName()))
+			warn("is not complete, and its build is paused", "run "+j.cfg.command("platform build-index "+x.GetName()))
 		case x.GetTotal() > 0:
 			warn(fmt.Sprintf("is being built (%d of %d entries)", x.GetDone(), x.GetTotal()),
-				"wait; to slow or pause the build, see "+l.cfg.command("platform build-index --help"))
+				"wait; to slow or pause the build, see "+j.cfg.command("platform build-index --help"))
 		case x.GetDone() > 0:
 			warn(fmt.Sprintf("is being built (%d rows compared)", x.GetDone()), "wait")
 		default:

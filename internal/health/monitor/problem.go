@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
@@ -49,7 +49,7 @@ func (m *Monitor) WatchPlatform(ctx context.Context) error {
 		cancel()
 		if err != nil && ctx.Err() == nil { // an empty list would end all alerts
 			m.cfg.Logger.Warn("cannot check the platform", "error", err)
-			problems = append(problems, problem.New("check_failed", err.Error(), "check the brokers, and the ACLs of this process"))
+			problems = append(problems, health.CheckFailed.New(err.Error(), "check the brokers, and the ACLs of this process"))
 		}
 		m.checked.Store(&problems)
 	}
@@ -61,10 +61,10 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 	s := &m.symptoms
 	s.begin(now)
 	if m.cfg.LostBrokers() {
-		s.note(0, problem.New(problem.BrokersUnreachable, "a process cannot reach the brokers", "check the brokers, and its network"))
+		s.note(0, health.BrokersUnreachable.New("a process cannot reach the brokers", "check the brokers, and its network"))
 	}
 	if m.cfg.LostDatabase() {
-		s.note(0, problem.New(problem.DatabaseUnreachable,
+		s.note(0, health.DatabaseUnreachable.New(
 			"a process cannot read the primary database, and leaves its work to any other that can",
 			"check the database, and the network and the credentials of that process"))
 	}
@@ -86,10 +86,9 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 	) {
 		p = proto.CloneOf(p) // other goroutines read the previous result
 		p.Cause = pg.Redact(p.GetCause())
-		problem.Normalize(p)
 		out = append(out, p)
 	}
-	problem.Sort(out) // a member record holds only the first ones
+	health.Sort(out) // a member record holds only the first ones
 	return out
 }
 
@@ -99,27 +98,27 @@ func (m *Monitor) rejectionStalls(now time.Time) []*rkcyv1.Problem {
 	if r == nil || now.Sub(r.Time) > rejectionLife {
 		return nil
 	}
-	return []*rkcyv1.Problem{{
-		Reason: "message_too_large", SinceMs: r.Time.UnixMilli(),
-		Cause: fmt.Sprintf("the brokers rejected a record for %s as too large; kafka.max_message_bytes is %d",
+	p := health.MessageTooLarge.New(
+		fmt.Sprintf("the brokers rejected a record for %s as too large; kafka.max_message_bytes is %d",
 			r.Topic, topology.MessageBytes(m.cfg.Router.Config())),
-		Remedy: "raise the limit of the brokers and topics; or stop all processes, set kafka.max_message_bytes to the brokers' limit, " +
-			"and run \"platform update\" (see the runbook partition-stalled)",
-	}}
+		"raise the limit of the brokers and topics; or stop all processes, set kafka.max_message_bytes to the brokers' limit, "+
+			"and run \"platform update\" (see the runbook partition-stalled)")
+	p.SinceMs = r.Time.UnixMilli()
+	return []*rkcyv1.Problem{p}
 }
 
 // processorStalls returns the stalls of the processor. Partitions that are stalled for the same
 // cause are combined into one stall.
 func processorStalls(status *processor.Status) (out []*rkcyv1.Problem) {
 	for _, s := range status.Stalls {
+		p := s.Kind.New(s.Cause, s.Remedy)
+		p.Concern, p.SinceMs = s.Concern, s.Since.UnixMilli()
 		i := slices.IndexFunc(out, func(o *rkcyv1.Problem) bool {
-			return o.GetConcern() == s.Concern && o.GetReason() == s.Reason && o.GetCause() == s.Cause
+			return o.GetConcern() == s.Concern && s.Kind.Is(o) && o.GetCause() == p.GetCause()
 		})
 		if i < 0 {
 			i = len(out)
-			out = append(out, &rkcyv1.Problem{
-				Concern: s.Concern, Reason: s.Reason, Cause: s.Cause, Remedy: s.Remedy, SinceMs: s.Since.UnixMilli(),
-			})
+			out = append(out, p)
 		}
 		if s.Partition >= 0 {
 			out[i].Partitions = append(out[i].Partitions, s.Partition)
@@ -132,7 +131,7 @@ func processorStalls(status *processor.Status) (out []*rkcyv1.Problem) {
 // publish them.
 func (m *Monitor) sampleProblems(sample telemetry.Sample) {
 	type labels struct{ concern, reason, severity string }
-	values := map[labels]float64{{"", problem.NoProgress, problem.Critical}: 0} // a healthy process has the metric too
+	values := map[labels]float64{{"", health.NoProgress.Name, health.NoProgress.Severity}: 0} // a healthy process has the metric too
 	for _, p := range slices.Concat(latest(&m.problems), latest(&m.checked)) {
 		values[labels{p.GetConcern(), p.GetReason(), p.GetSeverity()}] = 1
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -133,12 +133,11 @@ func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rk
 }
 
 func noProgress(g watchedGroup) *rkcyv1.Problem {
-	return &rkcyv1.Problem{
-		Concern: g.concern, Target: g.target, Reason: problem.NoProgress,
-		Cause: fmt.Sprintf("records are waiting, but the offset of group %s has not moved for %v",
-			g.group, ProgressSamples*progressInterval),
-		Remedy: "read the log of the process that owns the partition, and restart it so that another process takes over",
-	}
+	p := health.NoProgress.New(
+		fmt.Sprintf("records are waiting, but the offset of group %s has not moved for %v", g.group, ProgressSamples*progressInterval),
+		"read the log of the process that owns the partition, and restart it so that another process takes over")
+	p.Concern, p.Target = g.concern, g.target
+	return p
 }
 
 // backlogged returns the committed offsets of the partitions in which a group has records to read.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 )
@@ -61,7 +61,7 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		for i := range uint64(end) {
 			s.begin(now)
 			c.check(s, i)
-			got := problem.Texts(s.found)
+			got := health.Texts(s.found)
 			ok := len(got) == 0
 			if i >= c.from && i < c.to {
 				ok = len(got) == 1 && strings.Contains(got[0], c.want)

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/problem"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -87,37 +87,37 @@ func (b *burst) count(total uint64, now time.Time, quiet time.Duration) uint64 {
 func (s *symptoms) checkProcessor(p *processor.Status) {
 	w := p.Waiting
 	if w.OldestMs > 0 && s.now.Sub(time.UnixMilli(w.OldestMs)) > maxOpenAge {
-		s.note(ageGrace, problem.New("transaction_overdue",
+		s.note(ageGrace, health.TransactionOverdue.New(
 			fmt.Sprintf("a transaction that is older than %v holds a lock, or waits for a lock or a load", maxOpenAge),
 			`fix any other problem; "txn list --older-than 2m" shows what it waits for`))
 	}
 	if w.Stuck > 0 {
-		s.note(0, problem.New("saga_stuck",
+		s.note(0, health.SagaStuck.New(
 			strings.TrimSuffix(fmt.Sprintf("%s can neither finish nor be undone: %s", sagas(w.Stuck), w.StuckCause), ": "),
 			`"txn list --state stuck" shows why a saga is stuck; fix that and run "txn retry ID", `+
 				`or abandon the saga with "txn cancel ID --force"`))
 	}
 	if w.OverdueUndos > 0 {
-		s.note(0, problem.New("compensation_failing",
+		s.note(0, health.CompensationFailing.New(
 			fmt.Sprintf("the compensation of %s has been calling another service for more than %v",
 				sagas(w.OverdueUndos), txn.DefaultWithin),
 			`"txn list --state calling" shows the last error; fix the service or the handler`))
 	}
 	// An occasional lost commit is normal after a broker outage or a pause of the process.
 	if s.lostCommits.count(p.Lost, s.now, 10*time.Minute) >= 3 {
-		s.note(0, problem.New("commits_lost", "a processor keeps losing commits, and restores its partitions each time",
+		s.note(0, health.CommitsLost.New("a processor keeps losing commits, and restores its partitions each time",
 			"follow the runbook commits-lost"))
 	}
 	if s.deadLetters.count(p.Stats.DeadLetters, s.now, 5*time.Minute) > 0 {
-		s.note(0, problem.New("dead_letters", "records were dead-lettered within the last five minutes",
+		s.note(0, health.DeadLetters.New("records were dead-lettered within the last five minutes",
 			`"dead-letters list" shows why; fix that, and redrive or discard them`))
 	}
 	if s.mismatches.count(p.Stats.Mismatches, s.now, 10*time.Minute) > 0 { // they are normal during a rolling upgrade
-		s.note(30*time.Minute, problem.New("function_mismatches", "replays of a function keep making different calls",
+		s.note(30*time.Minute, health.FunctionMismatches.New("replays of a function keep making different calls",
 			"finish the deployment, or make the function deterministic; see the runbook function-mismatches"))
 	}
 	if s.processorShed.count(p.Stats.Shed, s.now, time.Minute) > 0 {
-		s.note(0, problem.New("processor_shedding", "a processor rejects transactions because too much work is waiting",
+		s.note(0, health.ProcessorShedding.New("a processor rejects transactions because too much work is waiting",
 			"follow the runbook edge-shedding"))
 	}
 }
@@ -138,30 +138,30 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 	const seeLog = "if the database is running and no table is locked, fix the error in the log of that process"
 	const unwritable = "the storage worker cannot write to its database"
 	if cause, remedy := pg.Diagnose(r.Outage); cause != "" {
-		note(readerGrace, problem.New("database_unavailable", unwritable+": "+cause, remedy))
+		note(readerGrace, health.DatabaseUnavailable.New(unwritable+": "+cause, remedy))
 	} else if r.Outage != nil {
-		note(readerGrace, problem.New("database_unavailable", unwritable, seeLog))
+		note(readerGrace, health.DatabaseUnavailable.New(unwritable, seeLog))
 	} else if r.BackfillFailing {
-		note(ageGrace, problem.New("database_unavailable", "the storage worker cannot index the existing rows", seeLog))
+		note(ageGrace, health.DatabaseUnavailable.New("the storage worker cannot index the existing rows", seeLog))
 	}
 	if r.Stopped != "" {
-		note(readerGrace, problem.New("reader_stopped", r.Stopped,
+		note(readerGrace, health.ReaderStopped.New(r.Stopped,
 			"fix the error if there is one; for a missing or damaged change, follow the runbook partition-stalled"))
 	}
 	if r.Rejected > 0 {
-		note(readerGrace, problem.New(problem.RowsRejected, "the database has rejected rows",
+		note(readerGrace, health.RowsRejected.New("the database has rejected rows",
 			`"db resume" shows why, and writes them once that is fixed`))
 	}
 	explained := r.Outage != nil || r.Stopped != ""
 	if !explained && !r.Oldest.IsZero() && s.now.Sub(r.Oldest) > maxStorageLag {
-		note(ageGrace, problem.New("storage_lag", fmt.Sprintf("changes wait for more than %v", maxStorageLag),
+		note(ageGrace, health.StorageLag.New(fmt.Sprintf("changes wait for more than %v", maxStorageLag),
 			"unless the lag is shrinking, follow the runbook storage-lag"))
 	}
 }
 
 func (s *symptoms) checkEdge(e gateway.Status, callers func(int) []gateway.CallerUse) {
 	if s.edgeShed.count(e.Shed, s.now, time.Minute) > 0 {
-		s.note(0, problem.New("edge_shedding", "an edge rejects requests because too many are in flight",
+		s.note(0, health.EdgeShedding.New("an edge rejects requests because too many are in flight",
 			"follow the runbook edge-shedding"))
 	}
 	var limited uint64
@@ -181,14 +181,14 @@ func (s *symptoms) checkEdge(e gateway.Status, callers func(int) []gateway.Calle
 		}
 	}
 	if len(s.callers) > 0 {
-		s.note(0, problem.New("callers_limited", fmt.Sprintf("callers have exceeded their rate, share or budget, above all %q", s.callers),
+		s.note(0, health.CallersLimited.New(fmt.Sprintf("callers have exceeded their rate, share or budget, above all %q", s.callers),
 			`"edge callers" shows their use; if it is legitimate, raise their limit in edge.callers`))
 	}
 }
 
 func (s *symptoms) checkTriggers(retries uint64) {
 	if s.retries.count(retries, s.now, 2*time.Minute) > 0 { // the longest pause between two attempts is a minute
-		s.note(5*time.Minute, problem.New("trigger_retrying", "a schedule or a source keeps retrying its requests",
+		s.note(5*time.Minute, health.TriggerRetrying.New("a schedule or a source keeps retrying its requests",
 			"fix the error in the log of that edge"))
 	}
 }
@@ -207,7 +207,7 @@ func (f *TaskFailures) Add(task string) {
 
 func (s *symptoms) checkTasks(f *TaskFailures) {
 	if s.failedTasks.count(f.count.Load(), s.now, 2*time.Minute) > 0 { // maintenance tries once a minute
-		s.note(5*time.Minute, problem.New("task_failing", fmt.Sprintf("background tasks keep failing, most recently %q", latest(&f.last)),
+		s.note(5*time.Minute, health.TaskFailing.New(fmt.Sprintf("background tasks keep failing, most recently %q", latest(&f.last)),
 			"fix the error in the log of that process"))
 	}
 }
