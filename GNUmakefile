@@ -40,13 +40,13 @@ exchange: build-exchange ## run the exchange example, with bots that trade
 
 .PHONY: test
 test: ## run the quick tests
-	$(GO) build -C test -o ../build/tools/testrun ./run
+	$(GO) build -C test -o ../build/tools/testrun ./cmd/run
 	build/tools/testrun
 
 .PHONY: check
 check: lint verify ## run what "make test" leaves out: lint, generated code, TypeScript, programs, browsers, the race detector, Apache Kafka
 	GO=$(GO) tools/typescript.sh test
-	$(GO) build -C test -o ../build/tools/testrun ./run
+	$(GO) build -C test -o ../build/tools/testrun ./cmd/run
 	build/tools/testrun check
 
 .PHONY: gate
@@ -60,7 +60,7 @@ SLICE ?= all
 
 .PHONY: test-all
 test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lists them
-	$(GO) build -C test -o ../build/tools/testrun ./run
+	$(GO) build -C test -o ../build/tools/testrun ./cmd/run
 	build/tools/testrun $(SLICE)
 
 .PHONY: drill
@@ -83,7 +83,7 @@ FUZZ ?=
 
 .PHONY: fuzz
 fuzz: ## run each fuzz target for FUZZTIME (20s); FUZZ=Restore selects targets by name
-	./test/integration/fuzz.sh $(FUZZTIME) $(FUZZ)
+	./test/e2e/fuzz.sh $(FUZZTIME) $(FUZZ)
 
 .PHONY: chaos
 chaos: ## run the fault suite on three Apache Kafka brokers (or BROKER=embedded); CHAOSFLAGS='-run TestChaos/zombie' selects a scenario; see docs/faults.md for SEED and SEEDS
@@ -101,28 +101,28 @@ check-leaks: ## run a platform under steady load for SOAK (15m), and fail if mem
 
 .PHONY: bench
 bench: ## benchmark deployments on Apache Kafka against handwritten baselines
-	$(GO) build -C test -o ../$(BIN)/bench ./bench
+	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
 	$(BIN)/bench $(BENCHFLAGS)
 
 .PHONY: bench-compare
 bench-compare: ## compare the last "make bench" with the recorded run, and fail on a regression
-	$(GO) build -C test -o ../$(BIN)/bench ./bench
+	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
 	$(BIN)/bench compare
 
 .PHONY: bench-report
 bench-report: ## redraw the chart of the run in docs/bench, and print its table for docs/performance.md
-	$(GO) build -C test -o ../$(BIN)/bench ./bench
+	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
 	$(BIN)/bench report
 
 .PHONY: exchange-screenshot
 exchange-screenshot: ## regenerate the picture of the exchange in the README (needs Chromium and pngquant)
-	$(GO) test -C test ./integration -run TestBrowserTradesOnExchange -count=1 -screenshots $(CURDIR)/examples/exchange
+	$(GO) test -C test ./e2e -run TestBrowserTradesOnExchange -count=1 -screenshots $(CURDIR)/examples/exchange
 	pngquant --force --strip --nofs --ext .png examples/exchange/screenshot.png
 
 .PHONY: portal-screenshots
 portal-screenshots: ## save pictures of the portal in build/portal, and update those in docs/portal (needs Chromium)
 	mkdir -p build/portal
-	$(GO) test -C test ./platform -run 'TestBrowser(Overview|Pages|Roles)' -count=1 -screenshots $(CURDIR)/build/portal
+	$(GO) test -C test ./inprocess -run 'TestBrowser(Overview|Pages|Roles)' -count=1 -screenshots $(CURDIR)/build/portal
 	cp build/portal/overview.png build/portal/transaction.png docs/portal
 
 .PHONY: generate
@@ -142,7 +142,7 @@ lint: ## run the pinned version of golangci-lint
 .PHONY: vuln
 vuln: ## run govulncheck with the pinned database; VULNDB=latest uses the newest, GOVULNDB=URL uses another
 	$(GO) build -C tools -o ../build/tools/govulncheck golang.org/x/vuln/cmd/govulncheck
-	$(GO) build -C test -o ../build/tools/vulndb ./vulndb
+	$(GO) build -C test -o ../build/tools/vulndb ./cmd/vulndb
 	$(if $(GOVULNDB),,build/tools/vulndb $(if $(VULNDB),-version $(VULNDB)) make build/vulndb)
 	build/tools/vulndb check build/tools/govulncheck $(or $(GOVULNDB),file://$(CURDIR)/build/vulndb) ./...
 
@@ -164,12 +164,12 @@ check-openapi: ## validate the OpenAPI document, and test generated Python clien
 
 .PHONY: kafka
 kafka: ## start a local Apache Kafka from its jars (needs JDK 17 and Maven)
-	$(GO) build -C test -o ../build/tools/kafka ./kafka
+	$(GO) build -C test -o ../build/tools/kafka ./cmd/kafka
 	build/tools/kafka start
 
 .PHONY: kafka-stop
 kafka-stop: ## stop the local Apache Kafka
-	$(GO) build -C test -o ../build/tools/kafka ./kafka
+	$(GO) build -C test -o ../build/tools/kafka ./cmd/kafka
 	build/tools/kafka stop
 
 .PHONY: clean

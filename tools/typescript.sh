@@ -34,7 +34,7 @@ fi
 progress() { [ "$command" != build ] || echo "$1"; }
 
 # Install the locked versions, unless the last installation used the same files.
-manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/*/web/package.json test/integration/signin/package.json | cksum)
+manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/*/web/package.json test/e2e/signin/package.json | cksum)
 if [ "$(cat node_modules/.installed 2>/dev/null)" != "$manifest" ]; then
 	progress "Installing the npm packages."
 	npm ci --include=dev --no-audit --no-fund --loglevel=error >/dev/null
@@ -98,6 +98,6 @@ tour)
 	node "$out/tour.mjs" "${@:2}"
 	;;
 signin) # without --minify, esbuild chooses React's development build, which strict mode needs
-	node_modules/.bin/esbuild test/integration/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
+	node_modules/.bin/esbuild test/e2e/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
 	;;
 esac

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"

@@ -1,7 +1,7 @@
 package admin
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"

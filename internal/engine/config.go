@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -24,7 +24,7 @@ type Topics struct {
 
 // Concern is one generation of a Concern that an engine can serve.
 type Concern struct {
-	Model      seam.Model
+	Model      modelapi.Model
 	Topics     Topics
 	Generation uint32
 	// Partitions is the number of partitions in the generation.

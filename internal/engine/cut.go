@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -233,7 +233,7 @@ func (p *partition) awaitedSince(a awaitedAttempt) (offset int64, ok bool) {
 
 // beginRevision notes that the partition's calls use the given phases from now on. Its locks may be older, also if
 // they were taken by an earlier owner.
-func (p *partition) beginRevision(x *seam.Indexes) {
+func (p *partition) beginRevision(x *modelapi.Indexes) {
 	if x == nil || x.Revision <= p.reports.revision {
 		return
 	}

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -55,7 +55,7 @@ type environment struct {
 	cache  *cache.Cache
 	stats  Stats
 	// visited holds the instances that transactions visit most. It does not affect the output.
-	visited hotkeys.Sketch
+	visited sketch.HotKeys
 	heat    heat
 
 	// nowMs is the time of the current Step, in Unix ms.
@@ -64,7 +64,7 @@ type environment struct {
 	// Input.Config.
 	configSet any
 	// indexes comes from SetIndexes.
-	indexes *seam.Indexes
+	indexes *modelapi.Indexes
 	// logRouting comes from Input.LogRouting.
 	logRouting bool
 	// callTotals comes from Input.CallTotals.
@@ -168,7 +168,7 @@ func (e *Engine) Adopt(b *Bid) {
 
 // SetIndexes sets the phases of the indexes for all later calls. A partition reports their revision once the
 // transactions that have used earlier ones have released their locks.
-func (e *Engine) SetIndexes(x *seam.Indexes) {
+func (e *Engine) SetIndexes(x *modelapi.Indexes) {
 	if x == e.env.indexes {
 		return
 	}

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -14,7 +14,7 @@ const minHotCount = 5
 // heat learns which instances are written most often, from the transactions that start in the engine. Functions start
 // in any partition, so those are a sample that includes the instances of other engines.
 type heat struct {
-	writes hotkeys.Sketch
+	writes sketch.HotKeys
 	// matters is set once a run has been suspended. Until then no transaction has needed an order, so nothing is counted.
 	matters bool
 }
@@ -22,7 +22,7 @@ type heat struct {
 // count counts a call if it writes an instance that may exist.
 func (h *heat) count(s *rkcyv1.Step) {
 	if s.GetAccess() == rkcyv1.Access_ACCESS_WRITE && !s.GetNewKey() {
-		h.writes.Add(hotkeys.Key{Space: s.GetConcern(), Name: s.GetKey()})
+		h.writes.Add(sketch.Key{Space: s.GetConcern(), Name: s.GetKey()})
 	}
 }
 
@@ -39,7 +39,7 @@ func (h *heat) order(hints []*rkcyv1.Step) (hot uint32) {
 	}
 	all := make([]counted, 0, 8)
 	for _, s := range hints {
-		all = append(all, counted{s, h.writes.Count(hotkeys.Key{Space: s.GetConcern(), Name: s.GetKey()})})
+		all = append(all, counted{s, h.writes.Count(sketch.Key{Space: s.GetConcern(), Name: s.GetKey()})})
 	}
 	byCount := func(a, b counted) int { return cmp.Compare(a.count, b.count) }
 	threshold := max(minHotCount, slices.MinFunc(all, byCount).count*3/2)

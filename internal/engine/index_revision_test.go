@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,9 +33,9 @@ func TestIndexRevisionWaitsForEarlierLocks(t *testing.T) {
 		}
 	}
 	p.beginEpoch(r.Bid(Checkpoint{Epoch: 2, Writer: 1}))
-	p.beginRevision(&seam.Indexes{Revision: 1})
+	p.beginRevision(&modelapi.Indexes{Revision: 1})
 	earlier := []txn.ID{lock("a", &rkcyv1.Instance{Version: 1}), lock("b", nil)}
-	p.beginRevision(&seam.Indexes{Revision: 2})
+	p.beginRevision(&modelapi.Indexes{Revision: 2})
 	want(1, true)
 	lock("c", nil)
 	release := func(id txn.ID) { p.locks.Release(id, 0, func(*locktable.Lock, *locktable.Entry) bool { return true }) }

@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -106,7 +106,7 @@ func (k *keyFilters) nextScan() *KeyScan {
 		return nil
 	}
 	s := &KeyScan{
-		Concern: next.Name(), owner: k, router: k.env.cfg.Router, keys: map[int32]*bloom.Set{},
+		Concern: next.Name(), owner: k, router: k.env.cfg.Router, keys: map[int32]*sketch.BloomSet{},
 		room: max(k.env.cfg.CacheBytes/filterShare, minFilterBytes),
 	}
 	for _, p := range k.env.sorted {
@@ -115,7 +115,7 @@ func (k *keyFilters) nextScan() *KeyScan {
 			continue
 		}
 		p.instances.BeginScan()
-		s.parts, s.keys[p.tp.Partition] = append(s.parts, p), &bloom.Set{}
+		s.parts, s.keys[p.tp.Partition] = append(s.parts, p), &sketch.BloomSet{}
 	}
 	k.scanningTable = true
 	return s

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -30,9 +30,9 @@ type KeyScan struct {
 	// parts lists the partitions that get a filter.
 	parts []*partition
 	// terms is the filter of idempotency keys.
-	terms *bloom.Filter
+	terms *sketch.Bloom
 	// keys maps the number of each partition to its filter of instance keys.
-	keys   map[int32]*bloom.Set
+	keys   map[int32]*sketch.BloomSet
 	router protocol.Router
 	// room is the number of bytes by which the filters in keys may still grow.
 	room int64

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -169,12 +169,12 @@ func TestInstanceLimitIsExact(t *testing.T) {
 	sized := func(n int) *list { return &list{Value: []byte("k0"), Paths: []string{strings.Repeat("x", n)}} }
 	around := proto.Size(sized(limit-100)) - (limit - 100)
 	for _, n := range []int{limit - 1, limit, limit + 1} {
-		var out seam.Effect
+		var out modelapi.Effect
 		create, _ := set.Command(txn.CommandCreate)
 		cfg := Config{}.withDefaults()
-		if err := create.Execute(&seam.Call{
+		if err := create.Execute(&modelapi.Call{
 			Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}},
-			Step:  &rkcyv1.Step{Key: "k0", Payload: marshal(sized(n - around))}, Instance: &seam.Copy{},
+			Step:  &rkcyv1.Step{Key: "k0", Payload: marshal(sized(n - around))}, Instance: &modelapi.Copy{},
 			Limits: cfg.effectLimits(),
 		}, &out); err != nil {
 			t.Fatal(err)

@@ -176,7 +176,7 @@ func (l *loader) prefetch(m *message) {
 	}
 }
 
-// Prefetch implements seam.Cache.
+// Prefetch implements modelapi.Cache.
 func (l *loader) Prefetch(concern, key string) bool {
 	p := l.env.ownerOf(concern, key)
 	if p == nil || !l.isUntried(p, key) || p.instances.IsAbsent(key) {
@@ -189,7 +189,7 @@ func (l *loader) Prefetch(concern, key string) bool {
 	return true
 }
 
-// Peek implements seam.Cache.
+// Peek implements modelapi.Cache.
 func (l *loader) Peek(concern, key string) *rkcyv1.Instance {
 	if p := l.env.ownerOf(concern, key); p != nil {
 		return p.instances.Peek(key)

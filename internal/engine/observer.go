@@ -3,7 +3,7 @@ package engine
 import (
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -19,7 +19,7 @@ type Observer interface {
 type Execution struct {
 	Partition record.TopicPartition
 	// Command is nil for a function.
-	Command seam.Command
+	Command modelapi.Command
 	// Visit and Step are valid only during the call of the Observer.
 	Visit *rkcyv1.Visit
 	Step  *rkcyv1.Step

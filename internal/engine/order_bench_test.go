@@ -12,8 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/model"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"

@@ -3,17 +3,17 @@ package engine
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A call can use further instances of its partition, the pages of its instance; see seam.Pages. A page is loaded, locked
+// A call can use further instances of its partition, the pages of its instance; see modelapi.Pages. A page is loaded, locked
 // and committed like any instance, but has no step. If one is not available, the call stays outstanding, and the
 // transaction visits that page next. The pages that the call has already opened are locked meanwhile, which keeps them
 // in the cache, so each visit gets further.
 
-// pager implements seam.Pages for the call that is running.
+// pager implements modelapi.Pages for the call that is running.
 type pager struct {
 	run *run
 	// of is the entry of the call.
@@ -25,9 +25,9 @@ func isPage(s *rkcyv1.Step) bool {
 	return s.GetCommand() == "" && s.GetConcern() != "" && s.GetAccess() != rkcyv1.Access_ACCESS_NONE
 }
 
-// Open implements seam.Pages. The size of the pages is bounded like that of an instance, so a call that has begun always
+// Open implements modelapi.Pages. The size of the pages is bounded like that of an instance, so a call that has begun always
 // has room for them in the batch.
-func (p *pager) Open(key string) *seam.Copy {
+func (p *pager) Open(key string) *modelapi.Copy {
 	r, of, s := p.run, p.of, p.run.Arena().Step()
 	s.Concern, s.Key, s.Access = of.first.GetConcern(), key, rkcyv1.Access_ACCESS_READ
 	if of.write {
@@ -57,7 +57,7 @@ func (r *run) writePages(s *rkcyv1.Step, changes []*rkcyv1.Change) {
 	for _, change := range changes {
 		e := r.find(&rkcyv1.Step{Concern: s.GetConcern(), Key: change.GetKey()})
 		r.changeBytes -= r.sizeOfChange(e)
-		_ = e.apply(r.v, &seam.Effect{Change: change}, 0) // cannot fail: a page has no scheduled calls
+		_ = e.apply(r.v, &modelapi.Effect{Change: change}, 0) // cannot fail: a page has no scheduled calls
 		r.changeBytes += r.sizeOfChange(e)
 	}
 }

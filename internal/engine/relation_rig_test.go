@@ -11,10 +11,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"

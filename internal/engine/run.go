@@ -6,10 +6,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -102,7 +102,7 @@ type entry struct {
 	visit uint32
 	// lock is the lock from an earlier visit of the attempt, or nil.
 	lock *locktable.Lock
-	seam.Copy
+	modelapi.Copy
 	// stored is the memory of Copy.Committed.
 	stored rkcyv1.Instance
 	// change combines Copy.Change and Copy.Calls once this run has changed either, and is nil until then. Its field
@@ -148,7 +148,7 @@ func (r *run) recycle() spareMemory {
 		}
 	}
 	for i := range min(len(r.entries), len(s.pool)) {
-		s.pool[i] = entry{Copy: seam.Copy{Notes: s.pool[i].Notes[:0]}}
+		s.pool[i] = entry{Copy: modelapi.Copy{Notes: s.pool[i].Notes[:0]}}
 	}
 	if len(s.byName) > pooledEntries { // a map never shrinks, so clearing a large one would slow down every later run
 		s.byName = map[instanceName]*entry{}

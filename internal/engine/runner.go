@@ -5,7 +5,7 @@ import (
 	"runtime/debug"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -23,22 +23,22 @@ type runner struct {
 	// arena holds the steps, results and changes of the current run.
 	arena protocol.Arena
 	// call and effect are the arguments of the command that is running.
-	call   seam.Call
-	effect seam.Effect
+	call   modelapi.Call
+	effect modelapi.Effect
 	pager  pager
 }
 
 // run runs the command of a step on a working copy, and sets the step's result. A command that fails has no
 // effect, and its error is the result. run returns the steps that the command adds, or an error that must abort the
 // transaction. If the command has to wait for a page, run only sets e.awaited.
-func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
+func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
 	v := in.v
 	r.pager = pager{in, e}
-	r.call = seam.Call{
+	r.call = modelapi.Call{
 		Visit: v, Step: s, Instance: &e.Copy, Pages: &r.pager, Cache: in.x.loader, Schedule: e.part.site,
 		Config: r.env.configSet, Indexes: r.env.indexes, Limits: r.env.cfg.effectLimits(), Arena: &r.arena,
 	}
-	r.effect = seam.Effect{}
+	r.effect = modelapi.Effect{}
 	out := &r.effect
 	r.started(v)
 	abort = r.execute(e.part, c)
@@ -65,8 +65,8 @@ func (r *runner) run(in *run, e *entry, c seam.Command, s *rkcyv1.Step) (added [
 	return out.Steps, e.apply(v, out, r.call.Limits.Extras)
 }
 
-// apply makes the change in an effect part of the working copy. limit is seam.Limits.Extras.
-func (e *entry) apply(v *rkcyv1.Visit, out *seam.Effect, limit int) *txn.Error {
+// apply makes the change in an effect part of the working copy. limit is modelapi.Limits.Extras.
+func (e *entry) apply(v *rkcyv1.Visit, out *modelapi.Effect, limit int) *txn.Error {
 	switch change := out.Change; {
 	case change != nil:
 		e.change, e.Change, e.Current = change, change, change.GetAfter()
@@ -91,7 +91,7 @@ func (e *entry) apply(v *rkcyv1.Visit, out *seam.Effect, limit int) *txn.Error {
 
 // checkAdded returns an error if the command of s has added a step with an invalid key, which no visit could carry.
 // Such a key comes from stored state, which is decoded without validation.
-func checkAdded(s *rkcyv1.Step, out *seam.Effect) *txn.Error {
+func checkAdded(s *rkcyv1.Step, out *modelapi.Effect) *txn.Error {
 	for _, steps := range [...][]*rkcyv1.Step{out.Steps, out.Deferred} {
 		for _, added := range steps {
 			if err := txnlimit.CheckKey(added.GetKey()); err != nil {
@@ -105,8 +105,8 @@ func checkAdded(s *rkcyv1.Step, out *seam.Effect) *txn.Error {
 	return nil
 }
 
-// execute passes r.call across the seam. A panic becomes an error and a dead letter.
-func (r *runner) execute(p *partition, c seam.Command) (abort *txn.Error) {
+// execute passes r.call to the model. A panic becomes an error and a dead letter.
+func (r *runner) execute(p *partition, c modelapi.Command) (abort *txn.Error) {
 	v, s := r.call.Visit, r.call.Step
 	id := txn.ID(v.GetTxn().GetId())
 	defer func() {
@@ -145,7 +145,7 @@ func (r *runner) started(v *rkcyv1.Visit) {
 	}
 }
 
-func (r *runner) finished(p *partition, c seam.Command, v *rkcyv1.Visit, s *rkcyv1.Step, err *txn.Error) {
+func (r *runner) finished(p *partition, c modelapi.Command, v *rkcyv1.Visit, s *rkcyv1.Step, err *txn.Error) {
 	if r.env.cfg.Observer == nil {
 		return
 	}

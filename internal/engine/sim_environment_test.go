@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -95,7 +94,7 @@ func (br *simBrokers) resendCommit() {
 	if len(journal) == 0 {
 		return
 	}
-	if r := journal[max(len(journal)-1-br.sim.rng.IntN(3), 0)]; r.kind != journalrecord.Acquire && r.kind != journalrecord.Seal {
+	if r := journal[max(len(journal)-1-br.sim.rng.IntN(3), 0)]; r.kind != record.JournalAcquire && r.kind != record.JournalSeal {
 		br.sim.say("the client resends a commit of %x", r.writer)
 		br.journals[w.journal] = append(journal, r)
 	}

@@ -6,14 +6,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // journaled is a record of a journal.
 type journaled struct {
-	kind   journalrecord.Kind
+	kind   record.JournalKind
 	writer uint64
 	value  []byte
 }
@@ -41,8 +40,8 @@ type simItem struct {
 // the writer has not been sealed.
 func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool {
 	for _, r := range slices.Backward(br.journals[journal]) {
-		if r.writer == writer && (r.kind == journalrecord.Acquire || r.kind == journalrecord.Seal) {
-			return r.kind == journalrecord.Acquire
+		if r.writer == writer && (r.kind == record.JournalAcquire || r.kind == record.JournalSeal) {
+			return r.kind == record.JournalAcquire
 		}
 	}
 	return false
@@ -89,7 +88,7 @@ func (cl *simCluster) appendFlight(w *simWorker, calm bool) bool {
 		b.Offset = w.next
 		value := b.Marshal(nil)
 		cl.sim.checker.checkSizes(b, value)
-		w.records = new(journalrecord.Split(value, cmp.Or(f.bytes, len(value))))
+		w.records = new(record.SplitCommit(value, cmp.Or(f.bytes, len(value))))
 	}
 	for last := false; !last; {
 		kind, value := w.records.Next()
@@ -435,7 +434,7 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 	cl.sim.brokers.writers++
 	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
 	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal],
-		journaled{kind: journalrecord.Acquire, writer: w.writer})
+		journaled{kind: record.JournalAcquire, writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	w.delivered = w.next
 	cl.sim.say("%s[%d] has writer %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
@@ -456,17 +455,17 @@ func replayOrder(t *Tail) []record.Record {
 // tail seals the writer of a checkpoint and reads its commits after that checkpoint.
 func (br *simBrokers) tail(c Checkpoint) *Tail {
 	if !br.sim.bugs.sealOff && br.counts(c.Journal, c.Writer) {
-		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: journalrecord.Seal, writer: c.Writer})
+		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: record.JournalSeal, writer: c.Writer})
 	}
-	t, values := NewTail(c.From), journalrecord.NewAssembler(c.Writer, c.From)
+	t, values := NewTail(c.From), record.NewCommitAssembler(c.Writer, c.From)
 	records := br.journals[c.Journal][c.From:]
 	for i, r := range records {
-		value, committed, err := values.Add(c.From+int64(i), journalrecord.Key(r.kind, r.writer), r.value)
+		value, committed, err := values.Add(c.From+int64(i), record.JournalKey(r.kind, r.writer), r.value)
 		br.sim.must(err)
 		if !committed {
 			continue
 		}
-		if r.kind == journalrecord.Manifest {
+		if r.kind == record.JournalManifest {
 			br.sim.fragments.assembled++
 			if br.sim.fragments.manifestOff {
 				value = joinFragments(records[:i+1])

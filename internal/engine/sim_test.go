@@ -20,7 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/saga"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
@@ -303,7 +302,7 @@ type simWorker struct {
 	// flight is the batch being appended to the journal while the next one is built.
 	flight *Batch
 	// records is set while only some records of that batch are in the journal.
-	records *journalrecord.Splitter
+	records *record.CommitSplitter
 	// The first field lists the direct submissions that are waiting for a batch, and the second
 	// those in the batch being built.
 	direct []record.Record

@@ -2,7 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -10,7 +10,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// site implements driver.Partition and seam.Schedule, which document its methods. It has no access to the executor.
+// site implements driver.Partition and modelapi.Schedule, which document its methods. It has no access to the executor.
 type site struct {
 	env     *environment
 	out     *output
@@ -29,7 +29,7 @@ func (s *site) Env() driver.Env {
 
 func (s *site) Scratch() *rkcyv1.Response { return &s.out.scratch }
 
-func (s *site) Model() seam.Model { return s.p.concern.Model }
+func (s *site) Model() modelapi.Model { return s.p.concern.Model }
 
 func (s *site) Peek(key string) *rkcyv1.Instance { return s.p.instances.Peek(key) }
 

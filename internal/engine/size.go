@@ -4,7 +4,7 @@ import (
 	"math"
 	"strconv"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -88,8 +88,8 @@ func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 }
 
 // effectLimits returns the limits for the effect of one call.
-func (cfg *Config) effectLimits() seam.Limits {
-	l := seam.Limits{Instance: cfg.limits.instance(), Events: cfg.limits.events(), Extras: cfg.limits.extras()}
+func (cfg *Config) effectLimits() modelapi.Limits {
+	l := modelapi.Limits{Instance: cfg.limits.instance(), Events: cfg.limits.events(), Extras: cfg.limits.extras()}
 	if cfg.sizesOff {
 		l.Extras = math.MaxInt
 	}

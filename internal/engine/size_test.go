@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -121,10 +121,10 @@ func TestLargeBeforeImageIsRejected(t *testing.T) {
 	remove, _ := mustModel(t, def).Command(txn.CommandDelete)
 	limits := x.engines["alpha"].engine.env.cfg.effectLimits()
 	stored := &rkcyv1.Instance{Version: 1, Value: marshal(&list{Value: make([]byte, limits.Extras)})}
-	var out seam.Effect
-	if err := remove.Execute(&seam.Call{
+	var out modelapi.Effect
+	if err := remove.Execute(&modelapi.Call{
 		Visit:    &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: make([]byte, 16)}},
-		Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: limits,
+		Instance: &modelapi.Copy{Committed: stored, Current: stored}, Limits: limits,
 	}, &out); err != nil || out.Err == nil || !strings.Contains(out.Err.Message, "previous value") {
 		t.Errorf("a large before-image gives %v and %v", err, out.Err)
 	}

@@ -49,7 +49,7 @@ type Input struct {
 	// these reports by leaving the field nil.
 	CutLog *CutLog
 
-	// Config is passed on to each call; see seam.Call. Pass it with every Step.
+	// Config is passed on to each call; see modelapi.Call. Pass it with every Step.
 	Config any
 	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
 	// see docs/design/releases.md#the-platform-topic. The engine rejects their new transactions. Pass it with every Step.

@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 )
 
 // Traffic counts committed transactions. Each step of a saga counts as a transaction.
@@ -28,10 +28,10 @@ func (env *environment) countCommit(r *run) {
 func (env *environment) countVisits(r *run) {
 	env.stats.Visits += uint64(len(r.opened))
 	for _, e := range r.opened {
-		env.visited.Add(hotkeys.Key{Space: e.first.GetConcern(), Name: e.key})
+		env.visited.Add(sketch.Key{Space: e.first.GetConcern(), Name: e.key})
 	}
 }
 
 // Visited returns the sketch of recently visited instances, whose namespaces are Concerns. The engine only adds to it, so
 // the caller may decay it between other calls.
-func (e *Engine) Visited() *hotkeys.Sketch { return &e.env.visited }
+func (e *Engine) Visited() *sketch.HotKeys { return &e.env.visited }

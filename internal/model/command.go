@@ -10,10 +10,10 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -37,7 +37,7 @@ type Command struct {
 	own concern.Command
 	// raw is set instead of run if the command has no handler for a decoded instance. An error with errcode.DataLoss
 	// aborts the transaction.
-	raw func(*seam.Call, *seam.Effect) error
+	raw func(*modelapi.Call, *modelapi.Effect) error
 	run runFunc
 }
 
@@ -45,13 +45,13 @@ type Command struct {
 // not exist.
 type runFunc func(ctx concern.Context, instance proto.Message, payload []byte) (after, result proto.Message, err error)
 
-// ReadOnly implements seam.Command.
+// ReadOnly implements modelapi.Command.
 func (c *Command) ReadOnly() bool { return c.readOnly }
 
-// Concern holds the commands of a Concern. It implements seam.Model.
+// Concern holds the commands of a Concern. It implements modelapi.Model.
 type Concern struct {
 	Definition concern.Definition
-	traits     seam.Traits
+	traits     modelapi.Traits
 	byName     map[string]*Command
 	// restore is the create command that undoes a delete.
 	restore *Command
@@ -65,11 +65,11 @@ type Concern struct {
 // All returns the commands in any order.
 func (s *Concern) All() iter.Seq[*Command] { return maps.Values(s.byName) }
 
-// Traits implements seam.Model.
-func (s *Concern) Traits() *seam.Traits { return &s.traits }
+// Traits implements modelapi.Model.
+func (s *Concern) Traits() *modelapi.Traits { return &s.traits }
 
-// Command implements seam.Model.
-func (s *Concern) Command(name string) (seam.Command, *txn.Error) {
+// Command implements modelapi.Model.
+func (s *Concern) Command(name string) (modelapi.Command, *txn.Error) {
 	if c := s.byName[name]; c != nil {
 		return c, nil
 	}
@@ -103,7 +103,7 @@ func New(def concern.Definition) (*Concern, error) {
 		{Name: protocol.CommandRepair, run: misplacedRepair},
 		{
 			Name: protocol.CommandReindex, readOnly: true,
-			raw: func(call *seam.Call, out *seam.Effect) error { return reindex(s, call, out) },
+			raw: func(call *modelapi.Call, out *modelapi.Effect) error { return reindex(s, call, out) },
 		},
 	} {
 		s.byName[c.Name] = c
@@ -147,8 +147,8 @@ func New(def concern.Definition) (*Concern, error) {
 	return s, nil
 }
 
-func traitsOf(def concern.Definition) seam.Traits {
-	t := seam.Traits{Name: def.Name}
+func traitsOf(def concern.Definition) modelapi.Traits {
+	t := modelapi.Traits{Name: def.Name}
 	if def.IndexOf != nil {
 		t.Source = def.IndexOf.Name
 	}

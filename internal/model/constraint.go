@@ -4,9 +4,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -35,7 +35,7 @@ func (s *Concern) constrained(values []string, instance proto.Message) []string 
 }
 
 // noteCommitted stores the constrained values of the committed instance in w.Notes. w must be decoded.
-func (s *Concern) noteCommitted(w *seam.Copy) {
+func (s *Concern) noteCommitted(w *modelapi.Copy) {
 	if len(w.Notes) > 0 || len(s.Definition.Unique)+len(s.Definition.References) == 0 {
 		return
 	}
@@ -51,7 +51,7 @@ func (s *Concern) noteCommitted(w *seam.Copy) {
 // unique field, they reserve the new value and release the old one. For a changed reference, a step
 // reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads
 // each list of its children, and fails unless that is empty. See docs/design/indexes.md#relations.
-func (s *Concern) constrain(phases *seam.Indexes, key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
+func (s *Concern) constrain(phases *modelapi.Indexes, key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i, u := range s.Definition.Unique {
 		old, now := before[i], ""
 		if after != nil {
@@ -108,7 +108,7 @@ func (s *Concern) constrain(phases *seam.Indexes, key string, before []string, a
 
 // restrict implements commandRestrict. An empty list has no root. The error names no child, so that an end user may
 // see it.
-func (s *Concern) restrict(call *seam.Call) error {
+func (s *Concern) restrict(call *modelapi.Call) error {
 	if call.Instance.Current.GetVersion() == 0 {
 		return nil
 	}
@@ -119,7 +119,7 @@ func (s *Concern) restrict(call *seam.Call) error {
 
 // lookUp implements the lookup. It returns the entry of a unique value as the transaction's changes so far would
 // leave it. The steps that reserve and release the value have not run yet, because they are deferred.
-func lookUp(call *seam.Call) (*rkcyv1.UniqueEntry, error) {
+func lookUp(call *modelapi.Call) (*rkcyv1.UniqueEntry, error) {
 	raw, reserved := call.Instance.Current.GetValue(), false
 	for _, step := range call.Visit.GetConstraints() {
 		if !reserved && protocol.SameInstance(step, call.Step) {

@@ -7,17 +7,17 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Execute implements seam.Command. It checks the caller's rights and the precondition, and then runs the command.
-func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) {
+// Execute implements modelapi.Command. It checks the caller's rights and the precondition, and then runs the command.
+func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
 	s, v, step, w := c.concern, call.Visit, call.Step, call.Instance
 	if c.upserts {
 		return upsert(s, *call, out)
@@ -70,7 +70,7 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 		return nil
 	}
 	w.Decoded = nil // the handler may have modified it
-	*out = seam.Effect{Err: p.denial}
+	*out = modelapi.Effect{Err: p.denial}
 	if p.denial == nil {
 		out.Err = s.conceal(v, step, w.Current, err)
 	}
@@ -81,7 +81,7 @@ func (c *Command) Execute(call *seam.Call, out *seam.Effect) (abort *txn.Error) 
 }
 
 // open decodes a working copy, unless an earlier call has left it decoded.
-func (s *Concern) open(w *seam.Copy, key string) (err *txn.Error) {
+func (s *Concern) open(w *modelapi.Copy, key string) (err *txn.Error) {
 	if w.Decoded == nil {
 		w.Decoded, err = s.decode(w.Current, key)
 	}
@@ -89,7 +89,7 @@ func (s *Concern) open(w *seam.Copy, key string) (err *txn.Error) {
 }
 
 // execute calls the handler of a command on a decoded working copy.
-func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effect) (err error) {
+func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *modelapi.Effect) (err error) {
 	w, key := call.Instance, call.Step.GetKey()
 	var room [4]position
 	var listed []position
@@ -147,7 +147,7 @@ func (s *Concern) execute(c *Command, call *seam.Call, p *permit, out *seam.Effe
 }
 
 // store validates the instance that a handler has produced, and returns its encoding, or nil if it is deleted.
-func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, err error) {
+func (s *Concern) store(call *modelapi.Call, instance proto.Message) (value []byte, err error) {
 	w, key := call.Instance, call.Step.GetKey()
 	value, unknown, err := s.encode(call, instance)
 	// Compensations may introduce unknown fields, because they restore what their saga has removed.
@@ -167,7 +167,7 @@ func (s *Concern) store(call *seam.Call, instance proto.Message) (value []byte, 
 
 // write sets out.Change to the change that stores value, or deletes the instance if that is nil. repair is the payload
 // of the call if that is a repair, and otherwise nil.
-func (s *Concern) write(call *seam.Call, value []byte, events []*rkcyv1.Event, repair *rkcyv1.RepairPayload, out *seam.Effect) error {
+func (s *Concern) write(call *modelapi.Call, value []byte, events []*rkcyv1.Event, repair *rkcyv1.RepairPayload, out *modelapi.Effect) error {
 	w, change := call.Instance, call.Arena.Change()
 	after := change.GetAfter()
 	last := max(w.Committed.GetVersion(), w.Committed.GetDeletedVersion(), repair.GetAfter().GetVersion())

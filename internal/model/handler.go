@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -19,7 +19,7 @@ import (
 
 // call runs a command on instance, the decoded value of w.Current. It returns the instance to store, and the result.
 func (s *Concern) call(
-	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *seam.Copy, instance proto.Message, payload []byte,
+	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, instance proto.Message, payload []byte,
 ) (after, result proto.Message, err error) {
 	stored := w.Current
 	needsScan := instance != nil && !c.readOnly && !bytes.Equal(stored.GetValue(), w.WithoutUnknown)

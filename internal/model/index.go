@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -46,7 +46,7 @@ func IndexCommands(d concern.Definition) []concern.Command {
 }
 
 // executeIndex runs one of the IndexCommands.
-func (s *Concern) executeIndex(call *seam.Call, out *seam.Effect) (err error) {
+func (s *Concern) executeIndex(call *modelapi.Call, out *modelapi.Effect) (err error) {
 	var result proto.Message
 	switch call.Step.GetCommand() {
 	case indextree.CommandLookup:
@@ -82,7 +82,7 @@ func (s *Concern) positions(to []position, instance proto.Message) []position {
 
 // updateIndexes returns the steps that update the secondary indexes of a changed instance, given its earlier positions.
 // A nil message means that the instance does not exist.
-func (s *Concern) updateIndexes(phases *seam.Indexes, key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
+func (s *Concern) updateIndexes(phases *modelapi.Indexes, key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i := range s.Definition.Indexes {
 		x := &s.Definition.Indexes[i]
 		was, oldOrder := before[i].value, before[i].order
@@ -129,7 +129,7 @@ func (s *Concern) indexStep(x concern.Index, key, command, value string, order [
 var errUnavailable = errors.New("a page of the index is not available")
 
 // pageOf returns the working copy of a page of the call's list, or nil if it is not available.
-func pageOf(call *seam.Call, key string) *seam.Copy {
+func pageOf(call *modelapi.Call, key string) *modelapi.Copy {
 	if key == call.Step.GetKey() {
 		return call.Instance
 	}
@@ -137,7 +137,7 @@ func pageOf(call *seam.Call, key string) *seam.Copy {
 }
 
 // listOf decodes the payload of a call into in, and returns the list whose root is the call's instance.
-func (s *Concern) listOf(call *seam.Call, in proto.Message) (indextree.List, error) {
+func (s *Concern) listOf(call *modelapi.Call, in proto.Message) (indextree.List, error) {
 	root := call.Step.GetKey()
 	if indextree.RootOf(root) != root {
 		return indextree.List{}, txn.Errorf(errcode.InvalidArgument, "%q is not the root of a list", root)
@@ -160,7 +160,7 @@ func entryOf(e *rkcyv1.IndexEntry) indextree.Entry {
 }
 
 // editList inserts an entry into a list, or removes it.
-func (s *Concern) editList(call *seam.Call, out *seam.Effect) error {
+func (s *Concern) editList(call *modelapi.Call, out *modelapi.Effect) error {
 	in := &rkcyv1.IndexEntry{}
 	list, err := s.listOf(call, in)
 	if err != nil {
@@ -176,7 +176,7 @@ func (s *Concern) editList(call *seam.Call, out *seam.Effect) error {
 	}
 	out.Pages = make([]*rkcyv1.Change, 0, max(len(pages)-1, 0))
 	for _, p := range pages { // the edit has read them all, so they are available
-		on, written := *call, seam.Effect{}
+		on, written := *call, modelapi.Effect{}
 		on.Instance = pageOf(call, p.Key)
 		page, _ := on.Instance.Decoded.(*rkcyv1.IndexPage)
 		on.Instance.Decoded = nil
@@ -202,7 +202,7 @@ func (s *Concern) editList(call *seam.Call, out *seam.Effect) error {
 }
 
 // scanList returns a range of a list.
-func (s *Concern) scanList(call *seam.Call) (*rkcyv1.IndexKeys, error) {
+func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	in := &rkcyv1.IndexScan{}
 	list, err := s.listOf(call, in)
 	var from, to uint64
@@ -256,7 +256,7 @@ func (s *Concern) scanList(call *seam.Call) (*rkcyv1.IndexKeys, error) {
 
 // readAhead starts to load the instances in a range of ranks of the call's list, or else the pages that list them. It
 // reads the pages without locks, and without the transaction's own changes, because a wrong guess only wastes a load.
-func (s *Concern) readAhead(call *seam.Call, from, to uint64) {
+func (s *Concern) readAhead(call *modelapi.Call, from, to uint64) {
 	list := indextree.List{Root: call.Step.GetKey(), Read: func(key string) ([]byte, error) {
 		cached := call.Cache.Peek(s.Definition.Name, key)
 		if cached == nil {

@@ -4,7 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,7 +25,7 @@ func (s *Concern) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn
 
 // encode validates the instance that a call is to store, and returns its encoding, or nil if instance is nil. unknown
 // reports whether it has unknown fields.
-func (s *Concern) encode(call *seam.Call, instance proto.Message) (value []byte, unknown bool, _ error) {
+func (s *Concern) encode(call *modelapi.Call, instance proto.Message) (value []byte, unknown bool, _ error) {
 	if instance == nil {
 		return nil, false, nil
 	}

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/typepb"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -27,9 +27,9 @@ func TestOnlyCompensationsAndRepairsWriteAnyOfNewerRelease(t *testing.T) {
 		"compensation": {step: command, saga: &rkcyv1.Saga{Undo: &rkcyv1.Error{}}},
 		"repair":       {step: repair},
 	} {
-		_, _, err := s.encode(&seam.Call{
+		_, _, err := s.encode(&modelapi.Call{
 			Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Call: c.step}, Saga: c.saga}, Step: c.step,
-			Instance: &seam.Copy{}, Limits: seam.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+			Instance: &modelapi.Copy{}, Limits: modelapi.Limits{Instance: 1000}, Arena: &protocol.Arena{},
 		}, instance)
 		if (err != nil) != c.refused {
 			t.Errorf("%s: got %v; want a refusal: %t", name, err, c.refused)

@@ -3,10 +3,10 @@ package model
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -97,7 +97,7 @@ func (s *Concern) prepareUpdate(instance proto.Message, raw []byte, sameSchema b
 
 // runRestricted is like call for a step with a restricted permit.
 func (s *Concern) runRestricted(
-	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *seam.Copy, p *permit,
+	ctx concern.Context, v *rkcyv1.Visit, c *Command, w *modelapi.Copy, p *permit,
 ) (after, result proto.Message, err error) {
 	instance := w.Decoded
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields

@@ -7,9 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -18,7 +18,7 @@ import (
 
 // checkPhases returns an error if a command would rely on an index that is not active, or would write without
 // maintaining an index that others may read. See docs/design/indexes.md#adding-and-dropping-indexes.
-func checkPhases(c *Command, call *seam.Call) *txn.Error {
+func checkPhases(c *Command, call *modelapi.Call) *txn.Error {
 	name, phases := c.concern.Definition.Name, call.Indexes
 	reads := c.Name == indextree.CommandScan || c.Name == indextree.CommandLookup
 	// A rebuild may be waiting for a repair, and finds any duplicate that it creates.
@@ -47,7 +47,7 @@ func isRedundant(c *Command, step *rkcyv1.Step, entry proto.Message) bool {
 
 // reindex implements protocol.CommandReindex. The instance's current state decides whether the entry is added or removed,
 // so the command is harmless however late it runs.
-func reindex(s *Concern, call *seam.Call, out *seam.Effect) error {
+func reindex(s *Concern, call *modelapi.Call, out *modelapi.Effect) error {
 	in, key := &rkcyv1.Reindex{}, call.Step.GetKey()
 	if err := decodePayload(call.Step.GetPayload(), "payload", protocol.CommandReindex, in); err != nil {
 		return err

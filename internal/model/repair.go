@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,7 +32,7 @@ func misplacedRepair(concern.Context, proto.Message, []byte) (proto.Message, pro
 // instance's current state may have been loaded from a row that another program wrote. The indexes then have the entries
 // of RepairPayload.Before, the last state in the log, or those of the current state if they have been rebuilt since. The
 // repair replaces both, which is harmless: an entry is never inserted twice, and removing a missing one has no effect.
-func (s *Concern) repair(call *seam.Call, out *seam.Effect) error {
+func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 	if s.Definition.Mapping.InsertOnly {
 		return s.errInsertOnly()
 	}

@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,7 +17,7 @@ import (
 // These commands change the scheduled calls of an instance under its exclusive lock, and leave the instance as it is.
 
 // schedule implements txn.CommandSchedule.
-func schedule(call *seam.Call, out *seam.Effect) error {
+func schedule(call *modelapi.Call, out *modelapi.Effect) error {
 	in, err := decodeSchedule(call)
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func schedule(call *seam.Call, out *seam.Effect) error {
 }
 
 // newScheduled returns the transaction of a scheduled call.
-func newScheduled(call *seam.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transaction {
+func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transaction {
 	v, s, parent := call.Visit, call.Step, call.Visit.GetTxn()
 	id, secret := protocol.Derive(v, txn.JoinKey(s.GetConcern(), s.GetKey(), in.GetName(), strconv.Itoa(len(call.Instance.Calls))))
 	nowMs := protocol.EffectiveTimeMs(v)
@@ -61,7 +61,7 @@ func newScheduled(call *seam.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transacti
 }
 
 // cancel implements txn.CommandCancel. It writes even if it knows of no such call, because the database may have one.
-func cancel(call *seam.Call, out *seam.Effect) error {
+func cancel(call *modelapi.Call, out *modelapi.Effect) error {
 	in, err := decodeSchedule(call)
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func cancel(call *seam.Call, out *seam.Effect) error {
 }
 
 // claim implements protocol.CommandClaim.
-func claim(call *seam.Call, out *seam.Effect) error {
+func claim(call *modelapi.Call, out *modelapi.Effect) error {
 	t := call.Visit.GetTxn()
 	name := t.GetScheduled().GetName()
 	if id, found := call.Schedule.ScheduledID(call.Step.GetKey(), name); !found || id != txn.ID(t.GetId()) {
@@ -83,7 +83,7 @@ func claim(call *seam.Call, out *seam.Effect) error {
 	return nil
 }
 
-func decodeSchedule(call *seam.Call) (*rkcyv1.SchedulePayload, error) {
+func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
 	in, command := &rkcyv1.SchedulePayload{}, call.Step.GetCommand()
 	if call.Visit.GetTxn().GetCall().GetFunction() == "" { // only a function has a secret to derive another one from
 		return nil, txn.Errorf(errcode.InvalidArgument, "only a function can call %s; to delay a transaction, submit it with At", command)
@@ -97,12 +97,12 @@ func decodeSchedule(call *seam.Call) (*rkcyv1.SchedulePayload, error) {
 	return in, nil
 }
 
-func indexOfCall(call *seam.Call, name string) int {
+func indexOfCall(call *modelapi.Call, name string) int {
 	return slices.IndexFunc(call.Instance.Calls, func(c *rkcyv1.CallChange) bool { return c.GetName() == name })
 }
 
 // setCall gives a name to the serialized transaction t, or to no call if t is nil.
-func setCall(call *seam.Call, name string, t []byte, out *seam.Effect) {
+func setCall(call *modelapi.Call, name string, t []byte, out *modelapi.Effect) {
 	out.Calls = slices.Clone(call.Instance.Calls)
 	if i := indexOfCall(call, name); i >= 0 {
 		out.Calls = slices.Delete(out.Calls, i, i+1)

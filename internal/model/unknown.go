@@ -6,11 +6,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -30,7 +30,7 @@ func Placeholder(name string, isIndex bool) *Concern {
 	}
 	s := &Concern{
 		Definition: concern.Definition{Name: name, New: func() proto.Message { return &emptypb.Empty{} }},
-		traits:     seam.Traits{Name: name}, rule: &access.Rule{},
+		traits:     modelapi.Traits{Name: name}, rule: &access.Rule{},
 		undefined: txn.Errorf(code, "this program does not define the Concern %s; run a release that does", name),
 	}
 	// A call that an instance has scheduled may use only Concerns that the program does define.

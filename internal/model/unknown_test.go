@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -128,10 +128,10 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 				in = &rkcyv1.UpdatePayload{Value: encode(in)}
 			}
 			stored := &rkcyv1.Instance{Value: encode(newer(c.stored)), Version: 1}
-			var out seam.Effect
-			if abort := s.byName[name].Execute(&seam.Call{
+			var out modelapi.Effect
+			if abort := s.byName[name].Execute(&modelapi.Call{
 				Visit: &rkcyv1.Visit{Txn: origin}, Step: &rkcyv1.Step{Key: "h", Command: name, Payload: encode(in)},
-				Instance: &seam.Copy{Committed: stored, Current: stored}, Limits: seam.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+				Instance: &modelapi.Copy{Committed: stored, Current: stored}, Limits: modelapi.Limits{Instance: 1000}, Arena: &protocol.Arena{},
 			}, &out); abort != nil {
 				t.Fatal(abort)
 			}
@@ -170,10 +170,10 @@ func TestEndUserCannotKeepASpentField(t *testing.T) {
 		origin.CallerName, origin.EndUser = "h", true
 		stored := &rkcyv1.Instance{Version: 1}
 		stored.Value, _ = proto.Marshal(newer(`,"gold":5`))
-		var out seam.Effect
-		if abort := s.byName[txn.CommandUpdate].Execute(&seam.Call{
-			Visit: &rkcyv1.Visit{Txn: origin}, Step: origin.GetCall(), Instance: &seam.Copy{Committed: stored, Current: stored},
-			Limits: seam.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+		var out modelapi.Effect
+		if abort := s.byName[txn.CommandUpdate].Execute(&modelapi.Call{
+			Visit: &rkcyv1.Visit{Txn: origin}, Step: origin.GetCall(), Instance: &modelapi.Copy{Committed: stored, Current: stored},
+			Limits: modelapi.Limits{Instance: 1000}, Arena: &protocol.Arena{},
 		}, &out); abort != nil {
 			t.Fatal(abort)
 		}

@@ -2,13 +2,13 @@ package model
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // upsert runs an upsert or an ensure as the command that it stands for, so that all rules of that command apply.
-func upsert(s *Concern, call seam.Call, out *seam.Effect) (abort *txn.Error) {
+func upsert(s *Concern, call modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
 	step, exists := codec.Clone(call.Step), call.Instance.Current.GetVersion() > 0
 	switch ensure := step.GetCommand() == txn.CommandEnsure; {
 	case ensure && exists:

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog/keysearch"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 )
 
 // history returns the retention time of the transaction history, or 0 if it is disabled.
@@ -14,6 +14,6 @@ func (c Config) history() time.Duration {
 
 // keySearch returns an Expander that resolves the key in a history search to the instances that it
 // refers to.
-func (a Application) keySearch(db Target) keysearch.Expander {
-	return keysearch.Expander{Database: db, Concerns: a.AllConcerns()}
+func (a Application) keySearch(db Target) history.KeyExpander {
+	return history.KeyExpander{Database: db, Concerns: a.AllConcerns()}
 }

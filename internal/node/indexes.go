@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/indexing"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
@@ -36,7 +36,7 @@ func (r *processorRole) setIndexes(s *registry.State) error {
 	if have := r.indexes.Load(); have != nil && have.Revision >= s.IndexRevision() {
 		return nil
 	}
-	phases := &seam.Indexes{
+	phases := &modelapi.Indexes{
 		Revision: s.IndexRevision(), Unmaintained: map[string]bool{}, Unreadable: map[string]bool{},
 		Rebuilding: map[string]bool{}, Lacking: map[string]string{},
 	}

@@ -10,11 +10,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/health/monitor"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/indexing"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"

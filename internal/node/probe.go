@@ -11,7 +11,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Probe gives the tests in test/platform access to the parts of a node. Nothing else may use it.
+// Probe gives the tests in test/inprocess access to the parts of a node. Nothing else may use it.
 type Probe struct{ *Node }
 
 // Probe returns the node's probe.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/member"
@@ -18,14 +19,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -51,7 +51,7 @@ type processorRole struct {
 	current atomic.Pointer[processor.Processor]
 	pauses  atomic.Pointer[processor.PauseSet]
 	configs atomic.Pointer[concern.ConfigSet]
-	indexes atomic.Pointer[seam.Indexes]
+	indexes atomic.Pointer[modelapi.Indexes]
 	// tunnelSubmits counts the Submit calls from other nodes.
 	tunnelSubmits atomic.Uint64
 }

@@ -3,12 +3,12 @@ package node
 import (
 	"context"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"

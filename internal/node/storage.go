@@ -15,10 +15,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/health/monitor"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 

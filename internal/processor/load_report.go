@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
@@ -42,7 +42,7 @@ type loadMeter struct {
 }
 
 // measure adds a sample, and returns the load since the oldest one. It returns nil for the first sample.
-func (m *loadMeter) measure(now loadSample, visited *hotkeys.Sketch) *adminv1.WorkerLoad {
+func (m *loadMeter) measure(now loadSample, visited *sketch.HotKeys) *adminv1.WorkerLoad {
 	for len(m.samples) > 1 && now.at.Sub(m.samples[1].at) >= loadWindow {
 		m.samples = m.samples[1:]
 	}

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
 func TestLoadReportCoversOnlyItsWindow(t *testing.T) {
 	var meter loadMeter
-	var visited hotkeys.Sketch
+	var visited sketch.HotKeys
 	var load *adminv1.WorkerLoad
 	now := loadSample{at: time.Unix(1, 0)}
 	run := func(seconds int, commits uint64) {
@@ -23,7 +23,7 @@ func TestLoadReportCoversOnlyItsWindow(t *testing.T) {
 			now.stats.Traffic.Commits += commits
 			now.stats.Traffic.Crossed += commits / 4
 			for i := range commits { // keys that would exceed the limit for offset metadata
-				visited.Add(hotkeys.Key{Space: "account", Name: strings.Repeat("é", 500+int(i%8))})
+				visited.Add(sketch.Key{Space: "account", Name: strings.Repeat("é", 500+int(i%8))})
 			}
 			load = registry.DecodeLoad(registry.EncodeLoad(meter.measure(now, &visited)))
 		}

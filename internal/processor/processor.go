@@ -17,7 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -161,7 +161,7 @@ type Config struct {
 	// an engine. Default: none.
 	ConfigSet func() *concern.ConfigSet
 	// Indexes returns the phases of the indexes. It is called before each step of an engine. Default: all are active.
-	Indexes func() *seam.Indexes
+	Indexes func() *modelapi.Indexes
 	// PlatformTopic, if set, names the topic that determines the result of Indexes. AwaitPlatform then waits until that
 	// result reflects the record at an offset.
 	PlatformTopic string
@@ -204,7 +204,7 @@ func (c Config) WithDefaults() Config {
 		c.ConfigSet = func() *concern.ConfigSet { return nil }
 	}
 	if c.Indexes == nil {
-		c.Indexes = func() *seam.Indexes { return nil }
+		c.Indexes = func() *modelapi.Indexes { return nil }
 	}
 	if c.Outdated == nil {
 		c.Outdated = func(context.Context, int64) (bool, error) { return false, nil }

@@ -13,7 +13,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
@@ -27,7 +27,7 @@ type processorTelemetry struct {
 	group                                  string
 	total, queue, execution, commit, kafka metric.Float64Histogram
 	calls, runs, misses                    metric.Float64Histogram
-	commands                               map[seam.Command]*commandTelemetry
+	commands                               map[modelapi.Command]*commandTelemetry
 	// functions holds the labels of each function, by name.
 	functions    map[string][]metric.RecordOption
 	done, failed []metric.RecordOption
@@ -46,7 +46,7 @@ func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*proc
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	t := &processorTelemetry{
-		group: cfg.Group, commands: map[seam.Command]*commandTelemetry{},
+		group: cfg.Group, commands: map[modelapi.Command]*commandTelemetry{},
 		total: i.Histogram("rkcy.step.duration"), queue: i.Histogram("rkcy.step.queue.duration"),
 		execution: i.Histogram("rkcy.step.execution.duration"), commit: i.Histogram("rkcy.step.commit.duration"),
 		kafka: i.Histogram("rkcy.commit.duration"), calls: i.Histogram("rkcy.call.duration"),

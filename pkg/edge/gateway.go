@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 )
 
 // gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.

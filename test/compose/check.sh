@@ -55,7 +55,7 @@ trap cleanup EXIT
 
 # The namespace has no route to other machines, so download everything now.
 go mod download
-go run -C test ./kafka jars >"$WORK/jars"
+go run -C test ./cmd/kafka jars >"$WORK/jars"
 
 export ENGINE COMPOSE WORK CGROUP
 unshare --net --mount --pid --fork --kill-child --mount-proc test/compose/scenario.sh

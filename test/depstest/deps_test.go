@@ -29,15 +29,15 @@ var layers = [][]component{
 		{"internal/storage", "pkg/storage/postgres"},
 	},
 	{{"internal/control"}, {"internal/txnlog"}},
-	{{"internal/frontier"}, {"internal/rehearsal"}},
+	{{"internal/frontier"}, {"internal/inmemory"}},
 	{{"internal/saga"}},
 	{{"internal/model"}},
 	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
-	{{"internal/protocol/access"}, {"internal/health"}},
+	{{"internal/access"}, {"internal/txnclient"}, {"internal/health"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
 	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}, {"pkg/rkcyimpl"}},
 	{{"pkg/storage", "internal/storage/pgtype", "internal/storage/sink"}},
-	{{"pkg/txn", "internal/protocol"}},
+	{{"pkg/txn", "internal/protocol", "internal/budget", "internal/indextree"}},
 	{{"internal/record"}},
 	{{"proto"}, {"internal/base"}, {"clients"}},
 }
@@ -134,14 +134,14 @@ var rules = []struct {
 			return filter(local(p.Deps), func(name string) bool {
 				return name != "internal/health" && !within(name,
 					"internal/engine", "internal/protocol", "internal/budget", "internal/indextree", "internal/record", "internal/base",
-					"pkg/txn", "proto") || within(name, "internal/protocol/access")
+					"pkg/txn", "proto")
 			})
 		},
 		[]pkg{
 			violator("internal/engine", module+"internal/model"),
 			violator("internal/engine", module+"internal/saga"),
 			violator("internal/engine/driver", module+"pkg/concern"),
-			violator("internal/engine/seam", module+"internal/protocol/access"),
+			violator("internal/engine/modelapi", module+"internal/access"),
 			violator("internal/engine/cache", module+"pkg/storage"),
 			violator("internal/engine", module+"internal/storage/pgtype"),
 		},

@@ -26,7 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	"github.com/rocketcycle/rocketcycle/test/oncall"
+	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 )
 
 // session is the consumer group session timeout. It is generous, because the machine may be busy.

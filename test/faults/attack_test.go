@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	"github.com/rocketcycle/rocketcycle/test/oncall"
+	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 )
 
 const (

@@ -26,7 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	"github.com/rocketcycle/rocketcycle/test/oncall"
+	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 )
 
 const (

@@ -20,7 +20,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
-	"github.com/rocketcycle/rocketcycle/test/browser"
+	"github.com/rocketcycle/rocketcycle/test/internal/browser"
 )
 
 // apprentice simulates a reader who follows the tutorial, in a temporary directory.

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"

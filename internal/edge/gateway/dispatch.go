@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 )
 
 // This file calls methods in the way of gRPC: on a goroutine, with a context and a decoded request.

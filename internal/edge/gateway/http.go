@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"

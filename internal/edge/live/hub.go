@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"

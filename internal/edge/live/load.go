@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"

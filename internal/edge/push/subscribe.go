@@ -5,9 +5,9 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"

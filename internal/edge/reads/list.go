@@ -3,10 +3,10 @@ package reads
 import (
 	"context"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"

@@ -12,8 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 )
 
 // Config configures a Session.

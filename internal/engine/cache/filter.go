@@ -1,6 +1,6 @@
 package cache
 
-import "github.com/rocketcycle/rocketcycle/internal/base/bloom"
+import "github.com/rocketcycle/rocketcycle/internal/base/sketch"
 
 // minRescanKeys is the number of keys by which a filter must grow before it is rebuilt.
 const minRescanKeys = 100_000
@@ -12,16 +12,16 @@ const minRescanKeys = 100_000
 // The same holds for a deleted instance whose last version the scan may have missed.
 type keyFilter struct {
 	// keys is nil until a scan has succeeded.
-	keys *bloom.Set
+	keys *sketch.BloomSet
 	// scanned is the number of keys that the filter had after that scan.
 	scanned int64
 	// evicted collects the keys that are evicted during a scan. It is nil if no scan is running, or if the result of the
 	// scan must be ignored.
-	evicted *bloom.Set
+	evicted *sketch.BloomSet
 }
 
 func (f *keyFilter) add(key string) {
-	for _, set := range [...]*bloom.Set{f.keys, f.evicted} {
+	for _, set := range [...]*sketch.BloomSet{f.keys, f.evicted} {
 		if set != nil {
 			set.Add(key)
 		}
@@ -69,10 +69,10 @@ func (t *Table) FilterBytes() int64 {
 
 // BeginScan starts to build the filter. The caller then reads the keys from the database, and calls EndScan. Scans must
 // not overlap.
-func (t *Table) BeginScan() { t.filter.evicted = &bloom.Set{} }
+func (t *Table) BeginScan() { t.filter.evicted = &sketch.BloomSet{} }
 
 // EndScan installs the keys of a complete scan. If the scan failed, keys is nil.
-func (t *Table) EndScan(keys *bloom.Set) {
+func (t *Table) EndScan(keys *sketch.BloomSet) {
 	t.view.mu.Lock()
 	defer t.view.mu.Unlock()
 	f := &t.filter

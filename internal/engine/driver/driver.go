@@ -12,7 +12,7 @@ package driver
 import (
 	"log/slog"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/seam"
+	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -77,7 +77,7 @@ type Partition interface {
 	Env() Env
 	// Scratch returns memory for the response of a Next whose action is End. The engine encodes that at once.
 	Scratch() *rkcyv1.Response
-	Model() seam.Model
+	Model() modelapi.Model
 	// Peek returns a committed instance, or nil if it is not in memory.
 	Peek(key string) *rkcyv1.Instance
 	// LoadFailed reports whether an instance is not in memory because its load has failed.

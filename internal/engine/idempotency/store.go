@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -37,10 +37,10 @@ type Store struct {
 	all, evicted *rkcyv1.IdempotencyBounds
 	// filter contains the key hashes of the evicted blocks. It is nil until the database has been
 	// scanned for the keys of earlier owners.
-	filter *bloom.Filter
+	filter *sketch.Bloom
 	// pending collects the key hashes that are evicted during a scan. It is nil if no scan is
 	// running.
-	pending     *bloom.Filter
+	pending     *sketch.Bloom
 	filterBytes int64
 }
 
@@ -73,7 +73,7 @@ func (s *Store) Start(saved *rkcyv1.IdempotencyBounds, filterBytes int64) {
 	Extend(s.evicted, saved)
 	s.filterBytes = filterBytes
 	if !saved.GetFiltered() {
-		s.filter = bloom.NewFilter(filterBytes)
+		s.filter = sketch.NewBloom(filterBytes)
 	}
 }
 
@@ -172,7 +172,7 @@ func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 			}
 		}
 		Extend(s.evicted, b.GetBounds())
-		for _, f := range [...]*bloom.Filter{s.filter, s.pending} {
+		for _, f := range [...]*sketch.Bloom{s.filter, s.pending} {
 			if f != nil {
 				AddTerms(f, b.GetTerms())
 			}
@@ -192,13 +192,13 @@ func (s *Store) HasFilter() bool { return s.filter != nil }
 // BeginScan starts rebuilding the filter, which also removes the expired keys from it.
 // The caller then adds the terms in the database to the returned filter, on
 // any goroutine, and calls EndScan.
-func (s *Store) BeginScan() *bloom.Filter {
-	s.pending = bloom.NewFilter(s.filterBytes)
-	return bloom.NewFilter(s.filterBytes)
+func (s *Store) BeginScan() *sketch.Bloom {
+	s.pending = sketch.NewBloom(s.filterBytes)
+	return sketch.NewBloom(s.filterBytes)
 }
 
 // EndScan installs the filter of a complete scan. If the scan failed, scanned is nil.
-func (s *Store) EndScan(scanned *bloom.Filter) {
+func (s *Store) EndScan(scanned *sketch.Bloom) {
 	if scanned != nil {
 		scanned.Merge(s.pending)
 		s.filter = scanned
@@ -208,7 +208,7 @@ func (s *Store) EndScan(scanned *bloom.Filter) {
 
 // AddTerms adds a row's index terms to a filter. Only key hashes are added; terms for time intervals
 // are ignored.
-func AddTerms(f *bloom.Filter, terms []int64) {
+func AddTerms(f *sketch.Bloom, terms []int64) {
 	for _, term := range terms {
 		if term < 0 {
 			f.Add(filterHash(term))

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -38,7 +38,7 @@ func TestTimestamp(t *testing.T) {
 
 func TestFilterFalsePositiveRate(t *testing.T) {
 	const keys = 20_000
-	f := bloom.NewFilter(3 * keys)
+	f := sketch.NewBloom(3 * keys)
 	for i := range keys {
 		AddTerms(f, []int64{DigestOf(fmt.Sprint("old", i)).Hash()})
 	}

@@ -3,7 +3,7 @@ package timers
 import (
 	"container/heap"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/bloom"
+	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -33,7 +33,7 @@ type stored struct {
 	// evictableBytes is their memory.
 	evictableBytes int64
 
-	filter    *bloom.Set
+	filter    *sketch.BloomSet
 	filterEnd protocol.CallOrder
 	// blocked is the set of due holders that a stored call of their instance may precede.
 	blocked map[*Timer]struct{}
@@ -51,7 +51,7 @@ func (c callChange) size() int64 { return int64(128 + len(c.key) + len(c.name)) 
 const maxFilterKeys = 2_000_000
 
 func newStored() stored {
-	return stored{cursor: protocol.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &bloom.Set{}, blocked: map[*Timer]struct{}{}}
+	return stored{cursor: protocol.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &sketch.BloomSet{}, blocked: map[*Timer]struct{}{}}
 }
 
 // pin keeps a holder from being evicted.
@@ -262,7 +262,7 @@ func (q *Queue) ExtendFilter(rows []protocol.StoredCall, end protocol.CallOrder)
 
 // ResetFilter empties the filter, which cannot forget the instances whose calls have ended.
 func (q *Queue) ResetFilter() {
-	q.stored.filter, q.stored.filterEnd = &bloom.Set{}, protocol.CallOrder{}
+	q.stored.filter, q.stored.filterEnd = &sketch.BloomSet{}, protocol.CallOrder{}
 }
 
 // MayOvertake reports whether t is a holder that a stored call of its instance may precede.

@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/journalrecord"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -50,7 +49,7 @@ var ErrLost = errors.New("kafka: another worker has sealed the journal, or a rec
 // cfg.MaxMessageBytes.
 func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg.WithDefaults(), p: p, tp: tp, writer: writerid.Journal()}
-	at, err := appendOne(ctx, p, tp, journalrecord.Key(journalrecord.Acquire, j.writer), nil)
+	at, err := appendOne(ctx, p, tp, record.JournalKey(record.JournalAcquire, j.writer), nil)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: acquire journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
@@ -77,7 +76,7 @@ func (j *Journal) Next() int64 { return j.next.Load() }
 // record is known to be committed. Every error wraps ErrLost, and means that the value may or may not
 // be committed. Append must not be called concurrently.
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
-	records := journalrecord.Split(value, kafka.PayloadBytes(j.cfg.MaxMessageBytes)-journalrecord.KeyBytes)
+	records := record.SplitCommit(value, kafka.PayloadBytes(j.cfg.MaxMessageBytes)-record.JournalKeyBytes)
 	for next := j.next.Load(); ; {
 		kind, part := records.Next()
 		at, err := j.appendAt(ctx, next, kind, part)
@@ -94,8 +93,8 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 
 // appendAt writes one record, and returns its offset if the writer was not fenced before it. next is the
 // offset after the writer's previous record.
-func (j *Journal) appendAt(ctx context.Context, next int64, kind journalrecord.Kind, value []byte) (int64, error) {
-	at, err := appendOne(ctx, j.p, j.tp, journalrecord.Key(kind, j.writer), value)
+func (j *Journal) appendAt(ctx context.Context, next int64, kind record.JournalKind, value []byte) (int64, error) {
+	at, err := appendOne(ctx, j.p, j.tp, record.JournalKey(kind, j.writer), value)
 	if err == nil && at != next && !failpoint.Off(failpoint.JournalOrder) {
 		err = j.checkGap(ctx, next, at)
 	}
@@ -146,7 +145,7 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 	defer r.Close()
 	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
 		// A record with this writer's id is either its seal, or comes from an append whose response was lost.
-		if _, writer := journalrecord.ParseKey(r.Key); writer == j.writer {
+		if _, writer := record.ParseJournalKey(r.Key); writer == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
 		if r.Offset == next {
@@ -172,7 +171,7 @@ func Read(
 		return err
 	}
 	defer r.Close()
-	values, want := journalrecord.NewAssembler(writer, from), from
+	values, want := record.NewCommitAssembler(writer, from), from
 	missing := func() error {
 		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
@@ -203,7 +202,7 @@ func Read(
 	}
 	// The writer is not fenced yet, so seal it. The seal also proves where the log ends, since a
 	// deposed leader cannot acknowledge it.
-	sealed, err := appendOne(ctx, p, tp, journalrecord.Key(journalrecord.Seal, writer), nil)
+	sealed, err := appendOne(ctx, p, tp, record.JournalKey(record.JournalSeal, writer), nil)
 	if err != nil {
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}

@@ -3,7 +3,7 @@ package function
 import (
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )

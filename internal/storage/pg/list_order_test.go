@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"

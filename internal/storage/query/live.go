@@ -3,7 +3,7 @@ package query
 import (
 	"context"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"

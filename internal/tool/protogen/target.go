@@ -43,9 +43,9 @@ func targets() []target {
 		{"examples/rpg/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/shop/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"test/cmd/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
-		{"test/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"test/internal/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 	}
 }

@@ -65,7 +65,7 @@ func (d jobDatabase) Range(_ context.Context, concern, after, last string, each 
 	defer d.r.mu.Unlock()
 	for _, key := range keys {
 		if key > after && key <= last {
-			each(key, d.r.rehearsal.Instance(concern, key).GetValue())
+			each(key, d.r.memory.Instance(concern, key).GetValue())
 		}
 	}
 	return nil

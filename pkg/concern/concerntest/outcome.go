@@ -103,7 +103,7 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 	for _, configure := range c.configured {
 		set = configure(t, set)
 	}
-	r.rehearsal.Configure(set)
+	r.memory.Configure(set)
 
 	result, err := r.runAlone(txn.WithCaller(context.Background(), c.caller), step.Step)
 	if err != nil {

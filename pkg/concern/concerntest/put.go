@@ -3,8 +3,8 @@ package concerntest
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/model"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -28,7 +28,7 @@ func (r *Runner) put(m proto.Message) {
 		"of type "+string(name))
 	key := d.KeyOf(m)
 	for _, x := range d.Indexes {
-		if old := r.rehearsal.Instance(d.Name, key); old.GetVersion() > 0 {
+		if old := r.memory.Instance(d.Name, key); old.GetVersion() > 0 {
 			r.editList(x, key, r.message(d.Name, old), indextree.List.Remove)
 		}
 		r.editList(x, key, m, indextree.List.Insert)
@@ -52,7 +52,7 @@ func (r *Runner) editList(
 	}
 	list := indextree.List{Root: indextree.RootKey(value), Read: func(key string) ([]byte, error) {
 		page := &rkcyv1.IndexPage{}
-		err := proto.Unmarshal(r.rehearsal.Instance(x.Name, key).GetValue(), page)
+		err := proto.Unmarshal(r.memory.Instance(x.Name, key).GetValue(), page)
 		return page.GetEntries(), err
 	}}
 	pages, err := edit(list, indextree.Entry{Order: order, Key: []byte(key)})
@@ -70,7 +70,7 @@ func (r *Runner) editList(
 
 func (r *Runner) store(name, key string, i *rkcyv1.Instance) {
 	r.t.Helper()
-	if err := r.rehearsal.Put(name, key, i); err != nil {
+	if err := r.memory.Put(name, key, i); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
+	"github.com/rocketcycle/rocketcycle/internal/inmemory"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
-	"github.com/rocketcycle/rocketcycle/internal/rehearsal"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -65,11 +65,11 @@ type Runner struct {
 	jobs     []*jobrun.Job
 	client   *txnclient.Client
 
-	mu        sync.Mutex
-	rehearsal *rehearsal.Rehearsal
-	config    *concern.ConfigSet
-	now       time.Time
-	changes   []Change
+	mu      sync.Mutex
+	memory  *inmemory.Runner
+	config  *concern.ConfigSet
+	now     time.Time
+	changes []Change
 	// failedCalls holds the result of the next call of FailedCalls.
 	failedCalls []string
 	// submitted holds every transaction that the client has sent, by id.
@@ -122,11 +122,11 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	if !cfg.Impure {
 		observer = &replayCheck{t: t}
 	}
-	r.rehearsal, err = rehearsal.New(rehearsal.Config{
+	r.memory, err = inmemory.New(inmemory.Config{
 		Concerns: checked, Functions: functions, Observer: observer, Logger: slog.New(slog.NewTextHandler(output{t}, nil)),
 	})
 	if err == nil {
-		r.client, err = txnclient.New(txnclient.Config{Router: r.rehearsal, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
+		r.client, err = txnclient.New(txnclient.Config{Router: r.memory, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -159,7 +159,7 @@ func (s sender) Send(ctx context.Context, topic string, partition int32, key, va
 	defer s.r.mu.Unlock()
 	sent := &submission{txn: first.GetVisit().GetTxn()}
 	s.r.submitted[txn.ID(sent.txn.GetId())] = sent
-	if err := s.r.rehearsal.Send(ctx, topic, partition, key, value); err != nil {
+	if err := s.r.memory.Send(ctx, topic, partition, key, value); err != nil {
 		return err
 	}
 	return s.r.work(func(time.Time) bool { return sent.response == nil && !sent.txn.GetAccepted() })
@@ -175,7 +175,7 @@ func (r *Runner) responded(response *rkcyv1.Response) {
 // isBusy reports whether a transaction waits for a retry. The clock advances for such timers on its own, but not for a
 // start time, or for a saga that sleeps or awaits an instance.
 func (r *Runner) isBusy() bool {
-	return slices.ContainsFunc(r.rehearsal.Scheduled(), func(v *rkcyv1.Visit) bool {
+	return slices.ContainsFunc(r.memory.Scheduled(), func(v *rkcyv1.Visit) bool {
 		delayed := protocol.IsFirstVisit(v) && !v.GetCheckIdempotency()
 		return !delayed && !protocol.IsWaiting(v) || v.GetTries() > 0
 	})
@@ -183,7 +183,7 @@ func (r *Runner) isBusy() bool {
 
 // noteFailedCalls keeps the failures of scheduled calls, which no caller is told about.
 func (r *Runner) noteFailedCalls() {
-	for _, letter := range r.rehearsal.DeadLetters() {
+	for _, letter := range r.memory.DeadLetters() {
 		if !strings.HasPrefix(letter.GetReason(), driver.FailedCall) {
 			continue
 		}
@@ -209,15 +209,15 @@ func (r *Runner) FailedCalls() []string {
 // while the function advance, if not nil, returns true for the timer's time.
 func (r *Runner) work(advance func(due time.Time) bool) error {
 	for {
-		if err := r.rehearsal.Run(r.now); err != nil {
+		if err := r.memory.Run(r.now); err != nil {
 			return err
 		}
-		for _, response := range r.rehearsal.Responses() {
+		for _, response := range r.memory.Responses() {
 			if err := r.client.Deliver(response); err != nil {
 				return err
 			}
 		}
-		for _, c := range r.rehearsal.Changes() {
+		for _, c := range r.memory.Changes() {
 			if c.Concern == jobrun.ConcernName {
 				continue
 			}
@@ -239,7 +239,7 @@ func (r *Runner) work(advance func(due time.Time) bool) error {
 			r.changes = append(r.changes, change)
 		}
 		r.noteFailedCalls()
-		due, ok := r.rehearsal.Due()
+		due, ok := r.memory.Due()
 		if !ok || !r.isBusy() && (advance == nil || !advance(due)) {
 			return nil
 		}
@@ -278,9 +278,9 @@ func (r *Runner) Retry(id txn.ID) {
 	defer r.mu.Unlock()
 	value := r.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}})
 	for _, d := range r.concerns {
-		topic, partition, err := r.rehearsal.Route(d.Name, "")
+		topic, partition, err := r.memory.Route(d.Name, "")
 		if err == nil {
-			err = r.rehearsal.Send(context.Background(), topic, partition, id[:], value)
+			err = r.memory.Send(context.Background(), topic, partition, id[:], value)
 		}
 		if err != nil {
 			r.t.Fatal(err)
@@ -328,7 +328,7 @@ func (r *Runner) Instance(name, key string) proto.Message {
 	r.named(name)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.message(name, r.rehearsal.Instance(name, key))
+	return r.message(name, r.memory.Instance(name, key))
 }
 
 // Instances returns all instances of a Concern, by key.
@@ -338,8 +338,8 @@ func (r *Runner) Instances(name string) map[string]proto.Message {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := map[string]proto.Message{}
-	for _, key := range r.rehearsal.Keys(name) {
-		out[key] = r.message(name, r.rehearsal.Instance(name, key))
+	for _, key := range r.memory.Keys(name) {
+		out[key] = r.message(name, r.memory.Instance(name, key))
 	}
 	return out
 }
@@ -362,7 +362,7 @@ func (r *Runner) Configure(d concern.ConfigDefinition, instances ...proto.Messag
 		version = r.config.Version + 1
 	}
 	r.config = r.config.With(version, d.Name, configured(r.t, d, instances))
-	r.rehearsal.Configure(r.config)
+	r.memory.Configure(r.config)
 }
 
 func configured(t testing.TB, d concern.ConfigDefinition, instances []proto.Message) map[string]proto.Message {

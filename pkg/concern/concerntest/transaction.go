@@ -57,13 +57,13 @@ func (x *Transaction[R]) progress() (p progress) {
 	r := x.runner
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, v := range r.rehearsal.Scheduled() { // a saga that was stuck has a response, but may be waiting by now
+	for _, v := range r.memory.Scheduled() { // a saga that was stuck has a response, but may be waiting by now
 		if txn.ID(v.GetTxn().GetId()) == x.ID {
 			return progress{calls: describeCalls(protocol.Calls(v))}
 		}
 	}
 	s := r.submitted[x.ID]
-	calls, err := protocol.ResponseCalls(s.txn, cmp.Or(r.rehearsal.Outcome(x.ID), s.response))
+	calls, err := protocol.ResponseCalls(s.txn, cmp.Or(r.memory.Outcome(x.ID), s.response))
 	if err != nil || s.response == nil {
 		x.t.Fatalf("%s has no valid response: %v", x.step, err)
 	}

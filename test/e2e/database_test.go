@@ -1,0 +1,182 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+)
+
+// Cached instances are served during a database outage, and all rows are written afterwards.
+
+func TestServersDatabaseShutdown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("with -short, TestServersDatabaseKill covers this")
+	}
+	t.Parallel()
+	databaseAway(t, (*devpostgres.Server).Shutdown)
+}
+
+func TestServersDatabaseKill(t *testing.T) {
+	t.Parallel()
+	databaseAway(t, (*devpostgres.Server).Kill)
+}
+
+func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
+	s := newServersOwnDatabase(t)
+	s.addUncachedPlayer("stranger")
+	p := s.start()
+	c := p.client()
+	const n = 50
+	id := func(i int) string { return fmt.Sprintf("p%02d", i) }
+	for i := range n {
+		create(t, c, id(i))
+	}
+	for i := range n {
+		s.awaitPlayer(id(i), "first", 1)
+	}
+	// A new player needs no database either, once the processor has read the existing keys.
+	for {
+		if err := away(s.database); err != nil {
+			t.Fatal(err)
+		}
+		_, err := c.CreatePlayer(t.Context(), player("newcomer"))
+		if err == nil {
+			break
+		}
+		if status.Code(err) != codes.Unavailable {
+			t.Fatal(err)
+		}
+		if err := s.database.Restart(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(3 * time.Second)
+	}
+	// Reads and writes of cached instances continue normally.
+	for i := range n {
+		revise(t, c, id(i), "second")
+		revise(t, c, id(i), "third")
+		if got := revision(t, c, id(i)); got != "third" {
+			t.Fatalf("%s is %q", id(i), got)
+		}
+	}
+	// Uncached instances fail quickly with UNAVAILABLE.
+	refused := func(err error) {
+		t.Helper()
+		if code := status.Code(err); code != codes.Unavailable {
+			t.Errorf("code %v, want %v: %v", code, codes.Unavailable, err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	_, err := c.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "stranger"})
+	refused(err)
+	rpg(t, nil, "edge", "read", "player", "id=stranger", "--edge", p.at.GRPC).want(t, 4, "UNAVAILABLE")
+	if got := revision(t, c, id(0)); got != "third" {
+		t.Fatalf("after that, %s is %q", id(0), got)
+	}
+
+	if err := s.database.Restart(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for i := range n {
+		s.awaitPlayer(id(i), "third", 3)
+	}
+	testkit.Eventually(t, "what was refused works again", func() error {
+		_, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "stranger"})
+		return err
+	})
+	s.awaitPlayer("newcomer", "first", 1)
+	total, err := value[int](s, "SELECT count(*) FROM player")
+	if err != nil || total != n+2 {
+		t.Errorf("%d rows, want %d (%v)", total, n+2, err)
+	}
+	p.stop()
+}
+
+// If the process dies during a database outage, acknowledged changes are recovered from the log.
+func TestServersKillWhileDatabaseDown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("initializes a PostgreSQL server for one rare case")
+	}
+	t.Parallel()
+	s := newServersOwnDatabase(t)
+	p := s.start()
+	create(t, p.client(), "p1")
+	character := &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c1", PlayerId: "p1", Fullname: "Brock"}}
+	if _, err := p.client().CreateCharacter(t.Context(), character); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitPlayer("p1", "first", 1)
+	if err := s.database.Shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	revise(t, p.client(), "p1", "second")
+	funds := &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 7}}
+	if _, err := p.client().FundCharacter(t.Context(), funds); err != nil {
+		t.Fatal(err)
+	}
+	p.kill()
+
+	p = s.start() // the database is still down
+	if got, err := p.client().ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: "c1"}); got.GetCurrency().GetGold() != 7 {
+		t.Fatalf("after the restart c1 is %v (%v)", got, err)
+	}
+	// ReadPlayer would also list the player's characters, which only the database knows. An update returns the player alone.
+	got, err := p.client().UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{
+		Player: &rpgv1.Player{Id: "p1", Active: true}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},
+	})
+	if err != nil || got.GetLimitsId() != "second" {
+		t.Fatalf("after the restart p1 is %v (%v)", got, err)
+	}
+	if err := s.database.Restart(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitPlayer("p1", "second", 3)
+	p.stop()
+}
+
+// A process starts while the database is down, and works once it is up.
+func TestServersDatabaseDownAtStart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("initializes a PostgreSQL server for one rare case")
+	}
+	t.Parallel()
+	s := newServersOwnDatabase(t)
+	if err := s.database.Shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	p := s.start()
+	_, err := p.client().CreatePlayer(t.Context(), player("p1"))
+	if status.Code(err) != codes.Unavailable {
+		t.Errorf("error %v, want %v", err, codes.Unavailable)
+	}
+	// The database driver's error contains an address and a user name, so it must appear in the
+	// process's log but not in the response. If the read went through Kafka, the response instead
+	// carries the processor's message, which names the instance.
+	processor := `"player \"p1\" is not in memory, and the database is unavailable`
+	if _, body := p.do("GET", "/v1/players/p1", ""); strings.Contains(body, "connect") ||
+		!strings.Contains(body, `"the database `) && !strings.Contains(body, processor) {
+		t.Errorf("unexpected error body: %s", body)
+	} else if _, rest, _ := strings.Cut(body, `"error_id":"`); len(rest) < 36 || !strings.Contains(p.log(), rest[:36]) {
+		t.Errorf("the log does not have the id in %s", body)
+	}
+	if err := s.database.Restart(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	testkit.Eventually(t, "the player is created", func() error {
+		_, err := p.client().CreatePlayer(t.Context(), player("p1"))
+		return err
+	})
+	s.awaitPlayer("p1", "first", 1)
+	p.stop()
+}

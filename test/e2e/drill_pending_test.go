@@ -1,0 +1,71 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"testing"
+
+	"google.golang.org/grpc/metadata"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+)
+
+// The database of a lost log has the first half of a saga. A recovery runs the second half, and a clone
+// does not.
+func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
+	longDrill(t)
+	d, p := newDrill(t, "")
+	partitionOf := func(id string) int32 { return record.PartitionFor([]byte(id), partitions) }
+	own := d.ledger.pairs[slices.IndexFunc(d.ledger.pairs, func(p *pair) bool { return partitionOf(p.payer) != partitionOf(p.payee) })]
+	// The payee returns one gold piece. The saga begins with the debit of the left-hand side.
+	request := trade{lhs: own.payee, rhs: own.payer, gold: 1}.request()
+	keyed := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "half a saga")
+	paused := strconv.Itoa(int(partitionOf(own.payer)))
+	d.command("platform", "pause", "character", paused, "--reason", "drill").want(t, 0)
+	d.backup() // copies the pause to the database
+	ctx, cancel := context.WithCancel(keyed)
+	client, done := p.client(), make(chan error, 1)
+	go func() {
+		_, err := client.TradeSaga(ctx, request)
+		done <- err
+	}()
+	testkit.Eventually(t, "the database has half of the saga", func() error {
+		rows, err := d.characters()
+		if paid, received := fortune-rows[own.payer].gold, rows[own.payee].gold-fortune; err != nil ||
+			paid != own.trades || received != own.trades-1 {
+			return fmt.Errorf("paid %d, received %d (%w)", paid, received, err)
+		}
+		return nil
+	})
+	p.kill()
+	cancel()
+	if err := <-done; err == nil {
+		t.Fatal("the saga has ended although its partition is paused")
+	}
+	d.broker.Close()
+	d.startBroker("")
+
+	staging := newSystem(t)
+	staging.kafka, staging.dsn = d.kafka, d.copyDatabase()
+	staging.runRecover("--clone", "--yes").want(t, 0, "neither finished nor compensated: 1")
+	if n, err := value[int64](staging, "SELECT count(*) FROM rkcy_pending"); n != 0 || err != nil {
+		t.Errorf("the clone has %d pending transactions, want 0 (%v)", n, err)
+	}
+
+	d.runRecover("--yes").want(t, 0, "running sagas: 1", "paused until you resume it: partition "+paused)
+	d.command("platform", "resume", "character", paused, "--reason", "drill").want(t, 0)
+	p = d.start()
+	if _, err := p.client().TradeSaga(keyed, request); err != nil {
+		t.Fatalf("the retry of the saga failed: %v", err)
+	}
+	own.trades--
+	d.ledger.trade(p)
+	d.ledger.check(d.system, p)
+	if n, err := value[int64](d.system, "SELECT count(*) FROM rkcy_pending"); n != 0 || err != nil {
+		t.Errorf("%d pending transactions remain, want 0 (%v)", n, err)
+	}
+	p.stop()
+}

@@ -1,0 +1,107 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/test/internal/browser"
+)
+
+// A visitor watches the exchange's page on a phone, and a user trades with the bots on it.
+func TestBrowserTradesOnExchange(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds another program, and runs it with bots and a browser")
+	}
+	childproc.Need(t, "npm")
+	buildPages(t)
+	s, path := newBareServers(t), childproc.Build(t, "examples/exchange")
+	s.dsn = devpostgres.Test(t).NewDatabase(t)
+	file, err := os.ReadFile("../../examples/exchange/platform.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.write(strings.Replace(string(file), "name: exchange", "name: "+s.name, 1))
+	runProgram(t, path, s.env(), "platform", "update", "-f", s.file).want(t, 0)
+	runProgram(t, path, s.env(), "db", "migrate", "-f", s.file).want(t, 0)
+	at := launchProgram(t, path, s.env(), "-f", s.file, "--dev-key", filepath.Join(t.TempDir(), "dev.key")).awaitReady().at
+	bots := spawn(t, exec.Command(path, "bots", "--edge", at.GRPC))
+	if *screenshots != "" {
+		time.Sleep(100 * time.Second) // the price chart needs a history
+	}
+
+	p := &gamePage{t, browser.New(t)}
+	visit := func(addr string, width int64) {
+		if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(width, 900, chromedp.EmulateScale(1.5)),
+			chromedp.Navigate("http://"+addr)); err != nil {
+			t.Fatal(err)
+		}
+		for _, rows := range []string{"#markets button", "#bids .row", "#asks .row", "#trades .row", "#leaders .row"} {
+			p.until(rows, fmt.Sprintf("return document.querySelectorAll(%q).length >= 4", rows))
+		}
+		p.await("#connection", "Live")
+		p.until("the meters", `return ["#rate", "#latency"].every((id) => parseFloat(document.querySelector(id).textContent) > 0)`)
+		p.until("the page fits", `return document.documentElement.scrollWidth <= innerWidth`)
+	}
+	// Only an edge with authentication has visitors. In development mode, a client without a token is an admin.
+	keys := filepath.Join(t.TempDir(), "keys")
+	_, line, err := auth.NewKey("staff", auth.Submitter)
+	if err == nil {
+		err = os.WriteFile(keys, []byte(line), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	visit(launchProgram(t, path, s.env(), "-f", s.file, "--role", "edge", "--set", "edge.auth.keys="+keys).awaitReady().at.HTTP, 375)
+
+	visit(at.HTTP, 900)
+	visit(at.HTTP, 1440)
+	p.fill("[name=user]", "alice")
+	p.click("#sign-in button")
+	p.await("#user", "alice")
+	p.click("#markets button:first-child")
+	p.click("#deposit")
+	p.await("#balances .row:first-child", "USD250,000.00")
+	p.eval(`window.prompt = () => "alice@example.com"; ""`)
+	p.click("#withdraw")
+	p.await("#balances .row:first-child", "USD249,000.00")
+
+	place := func(side, quantity, price, lifetime string) {
+		p.click("[value=" + side + "]")
+		p.fill("[name=quantity]", quantity)
+		p.fill("[name=price]", price)
+		p.fill("[name=lifetime]", lifetime)
+		p.click("#place")
+	}
+	place("buy", "10", "1.00", "0")
+	p.await("#orders .row span:nth-child(2)", "1.00")
+	p.await("#balances .row:first-child", "USD248,990.00")
+	p.click("#orders button")
+	p.await("#orders .row")
+	p.await("#balances .row:first-child", "USD249,000.00")
+	place("buy", "5", "999.00", "0")
+	p.until("the bought units", `return /,005/.test(document.querySelector("#balances").textContent)`)
+
+	if *screenshots != "" {
+		for i, offset := range []float64{0.9, -0.65, 0.55, -0.4, -1.1, 1.35} {
+			price := p.eval(fmt.Sprintf(`(+document.querySelector("#last").textContent + %v).toFixed(2)`, offset))
+			place(map[bool]string{true: "sell", false: "buy"}[offset > 0], fmt.Sprint(40+25*i), price, fmt.Sprint(i%2*3600))
+			p.until("the order", fmt.Sprintf(`return document.body.innerText.includes("/ %d")`, 40+25*i))
+		}
+		p.click("[value=buy]")
+		time.Sleep(5 * time.Second) // the last notice disappears
+		p.picture("screenshot")
+	}
+	if bots.ended() {
+		t.Error("the bots have stopped")
+	}
+}

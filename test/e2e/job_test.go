@@ -1,0 +1,208 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// envBankMigrations makes the test binary run bankMain with the migrations in the given directory.
+const envBankMigrations = "RKCY_TEST_BANK_MIGRATIONS"
+
+// bankMain is an application whose payments move multiples of 1,000, and whose job adds 1 to each balance. The last
+// three digits of a balance thus count how often the job has been applied to it.
+func bankMain(migrations string) int {
+	return platform.Main(platform.Application{
+		Name: "bank", Migrations: os.DirFS(migrations),
+		Concerns: []platform.Concern{account.NewAccount(bank{})},
+		Services: []platform.Service{account.NewBank(bank{})},
+		Jobs: []job.Definition{
+			job.New("bonus", func(tx txn.Tx, a *account.Account) error {
+				account.Accounts(tx).Credit(a.Id, &account.Amount{Value: 1})
+				if a.Id == "frozen" && a.Balance == 0 {
+					return txn.Errorf(errcode.FailedPrecondition, "the account is frozen")
+				}
+				return nil
+			}),
+			job.New("check", func(_ txn.Tx, a *account.Account) error {
+				return fmt.Errorf("it has %d", a.Balance)
+			}).Where(`id = "frozen"`),
+		},
+	})
+}
+
+type bank struct{}
+
+func (bank) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
+	a.Balance += in.Value
+	return a, nil
+}
+
+func (bank) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
+	a.Balance -= in.Value
+	return a, nil
+}
+
+func (bank) Pay(tx txn.Tx, in *account.PayRequest) (*account.Account, error) {
+	account.Accounts(tx).Debit(in.InvoiceId, &account.Amount{Value: 1000})
+	return account.Accounts(tx).Credit(in.AccountId, &account.Amount{Value: 1000}).Get()
+}
+
+func TestJobSurvivesKill(t *testing.T) {
+	t.Parallel()
+	jobSurvivesKill(t, 2000, 500)
+}
+
+func TestDrillJobOverAMillionSurvivesKill(t *testing.T) {
+	longDrill(t)
+	jobSurvivesKill(t, 1_000_000, 50_000)
+}
+
+// jobSurvivesKill runs a job next to payments, and kills first its drivers, and then the processor in the middle of it.
+func jobSurvivesKill(t *testing.T, accounts, rate int) {
+	s, migrations := newBareServers(t), t.TempDir()
+	s.dsn = devpostgres.Test(t).NewDatabase(t)
+	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: account, partitions: 4}]\nstorage: {targets: [{name: main}]}\n"+
+		"processor: {workers: 2}\nwithout_partition_key: [all]\n", s.name))
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := append(s.env(), envBankMigrations+"="+migrations)
+	run := func(args ...string) result { return runProgram(t, self, env, append(args, "-f", s.file)...) }
+	background := func(args ...string) *process {
+		cmd := exec.Command(self, append(args, "-f", s.file)...)
+		cmd.Env = slices.Concat(os.Environ(), env)
+		return spawn(t, cmd)
+	}
+	run("db", "draft", "--dir", migrations).want(t, 0)
+	run("db", "migrate").want(t, 0)
+	run("platform", "update").want(t, 0)
+	db, err := pgx.Connect(t.Context(), s.dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close(context.Background())
+	if _, err := db.Exec(t.Context(), fmt.Sprintf(`SET rkcy.writer = 'on';
+INSERT INTO account (id, balance, rkcy_version, rkcy_time) SELECT 'a' || i, 1000000000, 1, now() FROM generate_series(1, %d) i
+UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
+		t.Fatal(err)
+	}
+
+	var edge atomic.Pointer[grpc.ClientConn]
+	serve := func() *process {
+		p := launchProgram(t, self, env, "-f", s.file, "--role", "edge,process", "--session-timeout", "6s").awaitReady()
+		conn, err := grpc.NewClient(p.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		edge.Store(conn)
+		return p
+	}
+	store := func() *process { return background("run", "--role", "storage", "--session-timeout", "6s") }
+	drivers, processor := []*process{store(), store()}, serve()
+	pay := func(ctx context.Context, from, to string) error {
+		_, err := account.NewBankClient(edge.Load()).Pay(ctx, &account.PayRequest{InvoiceId: from, AccountId: to})
+		return err
+	}
+	if accounts < 100_000 {
+		run("instance", "job", "start", "bonus", "--dry-run", "--rate", "100000").want(t, 3,
+			fmt.Sprintf("%d applied, 1 failed", accounts), `"frozen": FAILED_PRECONDITION`)
+		run("instance", "job", "start", "check").want(t, 3, "0 applied, 1 failed")
+		run("instance", "job", "list").want(t, 0, "bonus: not started", "check: done")
+	}
+
+	ctx, stop := context.WithCancel(t.Context())
+	var traffic sync.WaitGroup
+	defer traffic.Wait()
+	defer stop()
+	var paid atomic.Int64
+	traffic.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+			if pay(ctx, fmt.Sprint("a", 1+rand.IntN(accounts)), fmt.Sprint("a", 1+rand.IntN(accounts))) == nil {
+				paid.Add(1)
+			}
+		}
+	})
+
+	began := time.Now()
+	start := []string{"instance", "job", "start", "bonus", "--rate", fmt.Sprint(rate), "--batch", fmt.Sprint(min(rate/10, 500))}
+	operators := []*process{background(start...), background(start...)}
+	// advance waits until the table shows that the job has passed a number of accounts.
+	advance := func(to int) (scanned int) {
+		for scanned < to {
+			before := scanned
+			testkit.Eventually(t, "the job advances", func() error {
+				err := db.QueryRow(t.Context(), "SELECT (job->>'scanned')::int FROM rkcy_job WHERE id = 'bonus'").Scan(&scanned)
+				if err == nil && scanned == before {
+					return fmt.Errorf("it is still at %d", scanned)
+				}
+				return err
+			})
+		}
+		return scanned
+	}
+	killed := func(at int, processes ...*process) {
+		for _, p := range processes {
+			p.kill()
+		}
+		t.Logf("killed after %d accounts and %v", at, time.Since(began))
+		if at >= accounts {
+			t.Fatal("the job had already ended")
+		}
+	}
+	killed(advance(accounts/10), drivers[0], drivers[1], operators[0])
+	store()
+	store()
+	killed(advance(accounts/2), processor)
+	serve()
+	advance(accounts)
+	if code := operators[1].exit(); code != 3 {
+		t.Errorf("the exit code is %d, want 3 for the failed account:\n%s", code, operators[1].log())
+	}
+	stop()
+	t.Logf("%d accounts and %d payments in %v", accounts, paid.Load(), time.Since(began))
+
+	run("instance", "job", "list").want(t, 0, fmt.Sprintf("bonus: done, %[1]d of %[1]d scanned, %[2]d applied, 1 failed",
+		accounts+1, accounts))
+	run("instance", "job", "failures", "bonus", "--json").want(t, 0, `"key":"frozen"`, "the account is frozen")
+	run("instance", "job", "start", "bonus").want(t, 3, "--run 2")
+	if err := pay(t.Context(), "a1", "frozen"); err != nil {
+		t.Fatal(err)
+	}
+	run("instance", "job", "retry", "bonus", "--reason", "thawed").want(t, 0, fmt.Sprintf("%d applied, 0 failed", accounts+1))
+	run("platform", "audit").want(t, 0, "retry job", "thawed")
+	testkit.Eventually(t, "each account has one bonus", func() error {
+		var once, sum int
+		err := db.QueryRow(t.Context(),
+			"SELECT count(*) FILTER (WHERE balance % 1000 = 1), sum(balance)::bigint FROM account").Scan(&once, &sum)
+		if want := accounts*1_000_000_001 + 1; err == nil && (once != accounts+1 || sum != want) {
+			return fmt.Errorf("%d accounts have one bonus, and the sum is off by %d", once, sum-want)
+		}
+		return err
+	})
+	if paid.Load() == 0 {
+		t.Error("no payment succeeded during the job")
+	}
+}

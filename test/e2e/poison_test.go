@@ -1,0 +1,76 @@
+package e2e
+
+import (
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Undecodable records are dead-lettered with the reason and do not block the partition, even after
+// a restart.
+func TestServersUndecodableRecord(t *testing.T) {
+	t.Parallel()
+	s := newServers(t)
+	p := s.start()
+	producer, err := kafka.NewProducer(s.stream())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	empty, err := proto.Marshal(&rkcyv1.ProcessRecord{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	stepless, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	marker, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("short")}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	bad := [][]byte{{0xff, 0xff, 0xff}, empty, stepless, marker, nil}
+	const key = "p1"
+	at := record.PartitionFor([]byte(key), partitions)
+	put := func(value []byte) {
+		t.Helper()
+		if err := producer.Send(t.Context(), s.names().ProcessTopic("player"), at, []byte(key), value); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, value := range bad {
+		put(value)
+	}
+	create(t, p.client(), key) // this goes to the same partition, and may overtake the bad records
+	await := func(want int) {
+		t.Helper()
+		testkit.Eventually(t, "records are dead-lettered", func() error {
+			if found := deadLettersOf(s, "player"); len(found) != want {
+				return fmt.Errorf("%d records in the dead-letter topic, want %d: %v", len(found), want, found)
+			}
+			return nil
+		})
+	}
+	await(len(bad))
+	for i, q := range deadLettersOf(s, "player") {
+		if q.GetReason() == "" || q.GetTopic() != s.names().ProcessTopic("player") || q.GetPartition() != at || q.GetOffset() != int64(i) ||
+			string(q.GetKey()) != key || string(q.GetValue()) != string(bad[i]) {
+			t.Errorf("record %d is dead-lettered as %v", i, q)
+		}
+	}
+	put([]byte{0xff})
+	p.kill()
+	p = s.start()
+	for i := range 10 {
+		revise(t, p.client(), key, fmt.Sprint("again", i))
+	}
+	await(len(bad) + 1)
+	s.awaitPlayer(key, "again9", 11)
+	p.stop()
+}

@@ -1,0 +1,73 @@
+package inprocess
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// A client that reads directly from partition owners sees its own writes. After the owner stops,
+// the client falls back to its edge.
+func TestClientReadsDirectlyFromOwners(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, allActive)
+	_, stopOwner := w.start(t, node.AllRoles())
+	defer stopOwner()
+	near, stopNear := w.start(t, node.Roles{Edge: true})
+	defer stopNear()
+	w.characters(t, client(t, near), 100, "c1", "c2")
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	c, err := edgeclient.New(edgeclient.Config{Addrs: []string{near.GRPCAddr()}, AskOwners: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	// Wait until the client reads from the owner directly. The result then has an empty Node field,
+	// because the read was not forwarded.
+	becomes(t, func(ctx context.Context) string {
+		out, err := c.Read(ctx, "character", "c1")
+		if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() {
+			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
+		}
+		return ""
+	})
+	var header metadata.MD
+	if _, err := client(t, near).Trade(ctx, tradeOf(1), grpc.Header(&header)); err != nil {
+		t.Fatal(err)
+	}
+	const gold = 99
+	c.Join(header.Get("rkcy-txn-id")...)
+	out, err := c.Read(ctx, "character", "c1", "c2", "nobody")
+	if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() || out[2].GetVersion() != 0 || out[2].GetError() != nil {
+		t.Fatalf("%v, %v", out, err)
+	}
+	if got := goldIn(t, out[0]); got != gold {
+		t.Errorf("c1 has %d, want %d", got, gold)
+	}
+	_, stopOther := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopOther()
+	stopOwner()
+	out, err = c.Read(ctx, "character", "c1")
+	if err != nil || out[0].GetError() != nil || goldIn(t, out[0]) != gold {
+		t.Errorf("after the owner stopped: %v, %v", out, err)
+	}
+}
+
+func goldIn(t *testing.T, a *edgev1.ReadResult) int64 {
+	t.Helper()
+	c := &rpgv1.Character{}
+	if err := a.GetInstance().UnmarshalTo(c); err != nil {
+		t.Fatalf("%v: %v", a, err)
+	}
+	return c.GetCurrency().GetGold()
+}

@@ -1,0 +1,322 @@
+package inprocess
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// people creates a player, and characters with 100 gold each.
+func people(t *testing.T, c rpgv1.RpgServiceClient, ids ...string) {
+	t.Helper()
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range ids {
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
+		}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// give transfers one gold and returns the transaction ID.
+func give(ctx context.Context, c rpgv1.RpgServiceClient, from, to string) (string, error) {
+	var header metadata.MD
+	_, err := c.Trade(ctx, &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: from, Currency: &rpgv1.Currency{Gold: 1}}, Rhs: &rpgv1.TradeSide{CharacterId: to},
+	}, grpc.Header(&header))
+	if err != nil || len(header.Get("rkcy-txn-id")) != 1 {
+		return "", fmt.Errorf("%v, %w", header, err)
+	}
+	return header.Get("rkcy-txn-id")[0], nil
+}
+
+// goldOf sends a read request for characters, and returns their gold and the response.
+func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequest) (gold []int64, out *edgev1.ReadResponse, err error) {
+	if out, err = c.Read(ctx, in); err != nil {
+		return nil, nil, err
+	}
+	for _, a := range out.GetResults() {
+		character := &rpgv1.Character{}
+		if a.GetError() != nil {
+			return nil, out, fmt.Errorf("%v", a.GetError())
+		}
+		if err := a.GetInstance().UnmarshalTo(character); err != nil {
+			return nil, out, err
+		}
+		gold = append(gold, character.GetCurrency().GetGold())
+	}
+	return gold, out, nil
+}
+
+// readInOneFrame calls ReadCharacter for each ID, in one frame of a new stream, and waits for the responses.
+func readInOneFrame(ctx context.Context, conn *grpc.ClientConn, ids []string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	f := &edgev1.ClientFrame{}
+	for i, id := range ids {
+		body, _ := proto.Marshal(&rpgv1.ReadCharacterRequest{Id: id}) // cannot fail
+		f.Requests = append(f.Requests, &edgev1.Envelope{
+			RequestId: strconv.Itoa(i), Method: rpgv1.RpgService_ReadCharacter_FullMethodName, Body: body,
+		})
+	}
+	stream, err := edgev1.NewCallServiceClient(conn).Stream(ctx)
+	if err == nil {
+		err = stream.Send(f)
+	}
+	for left := len(ids); left > 0 && err == nil; {
+		var got *edgev1.ServerFrame
+		got, err = stream.Recv()
+		for _, r := range got.GetResponses() {
+			left, err = left-1, cmp.Or(err, status.ErrorProto(r.GetError()))
+		}
+	}
+	return err
+}
+
+// An edge without a processor reads from the owner's cache and sees the session's writes. If the
+// advertised owner is stale or unreachable, it gets the correct value through the log.
+func TestRemoteReadsFallBackToLog(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	owner, stopOwner := w.start(t, node.AllRoles())
+	defer stopOwner()
+	edge, stopEdge := w.start(t, node.Roles{Edge: true})
+	defer stopEdge()
+	c, reads := client(t, edge), readClient(t, edge)
+	people(t, c, "c1", "c2")
+	in := &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL}
+	becomes(t, func(ctx context.Context) string {
+		_, out, err := goldOf(ctx, reads, in)
+		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() || out.GetResults()[0].GetThroughLog() {
+			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
+		}
+		return ""
+	})
+	// The calls of a frame reach the owner in one tunnel call, whatever their partitions.
+	becomes(t, func(ctx context.Context) string {
+		before := owner.Probe().TunnelSubmits()
+		err := readInOneFrame(ctx, dialEdge(t, edge), slices.Repeat([]string{"c1", "c2"}, 50))
+		if calls := owner.Probe().TunnelSubmits() - before; err != nil || calls != 1 {
+			return fmt.Sprintf("a frame took %d tunnel calls: %v", calls, err)
+		}
+		return ""
+	})
+	remote, traded := 0, 0
+	trade := func() {
+		t.Helper()
+		id, err := give(t.Context(), c, "c1", "c2")
+		if err != nil {
+			t.Fatal(err)
+		}
+		traded++
+		gold, out, err := goldOf(t.Context(), reads, &edgev1.ReadRequest{
+			Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: []string{id},
+		})
+		if err != nil || gold[0] != int64(100-traded) || gold[1] != int64(100+traded) {
+			t.Fatalf("after trade %d: %v, %v", traded, gold, err)
+		}
+		for _, a := range out.GetResults() {
+			if a.GetNode() == owner.Probe().ID() && !a.GetThroughLog() {
+				remote++
+			}
+		}
+	}
+	for range 20 {
+		trade()
+	}
+	if remote == 0 {
+		t.Error("no read of a session was remote")
+	}
+	if spared := edge.Probe().DirectReads(); spared < uint64(remote) {
+		t.Errorf("%d reads are counted", spared)
+	}
+	// A client can request a redirect to the owner.
+	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{
+		Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true,
+	})
+	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.Probe().ID() ||
+		d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
+		t.Errorf("%v, %v", out, err)
+	}
+	// Make a node advertise partitions that it does not own, as a former owner might.
+	liar, stopLiar := w.start(t, node.Roles{Edge: true})
+	defer stopLiar()
+	topic := w.cfg.Names().ProcessTopic("character")
+	liar.Probe().Advertise(map[string][]int32{topic: {0, 1}})
+	who := clusterClient(t, edge)
+	becomes(t, func(ctx context.Context) string {
+		out, err := who.ListOwners(ctx, &adminv1.ListOwnersRequest{Concern: "character"})
+		if err != nil || out.GetPartitions()[0].GetOwner().GetId() != liar.Probe().ID() {
+			return "the lie does not spread"
+		}
+		return ""
+	})
+	before := remote
+	for range 3 {
+		trade()
+	}
+	if remote != before {
+		t.Error("an edge without peers read from the owner")
+	}
+	liar.Probe().Advertise(nil)
+	becomes(t, func(ctx context.Context) string {
+		_, out, err := goldOf(ctx, reads, in)
+		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() {
+			return "the owner is not found again"
+		}
+		return ""
+	})
+	// Close the owner's tunnel while gossip still advertises it. Reads must fall back to the log.
+	owner.Probe().CloseTunnel()
+	before = remote
+	for range 3 {
+		trade()
+	}
+	if remote != before {
+		t.Error("a dead tunnel answered")
+	}
+}
+
+// While partitions move between processors, no read fails or returns an older value, and reads
+// reach the new owners.
+func TestRemoteReadsWhileOwnersMove(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, allActive)
+	first, stopFirst := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopFirst()
+	edge, stopEdge := w.start(t, node.Roles{Edge: true})
+	defer stopEdge()
+	c, reads := client(t, edge), readClient(t, edge)
+	people(t, c, "c1", "c2")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var busy sync.WaitGroup
+	nodes, errs := map[string]int{}, make(chan error, 1)
+	var mu sync.Mutex
+	busy.Go(func() {
+		for n := int64(1); ctx.Err() == nil; n++ {
+			pace()
+			call, done := context.WithTimeout(t.Context(), time.Minute)
+			id, err := give(call, c, "c1", "c2")
+			var gold []int64
+			var out *edgev1.ReadResponse
+			if err == nil {
+				gold, out, err = goldOf(call, reads, &edgev1.ReadRequest{
+					Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION,
+					After: []string{id},
+				})
+			}
+			if err == nil && (gold[0] != 100-n || gold[1] != 100+n) {
+				err = fmt.Errorf("after trade %d: %v", n, gold)
+			}
+			done()
+			if n == 99 { // give the gold back before c1 runs out
+				n = -100
+				_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
+					Lhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: 199}},
+					Rhs: &rpgv1.TradeSide{CharacterId: "c1"},
+				})
+			}
+			if err != nil {
+				errs <- err
+				return
+			}
+			mu.Lock()
+			for _, a := range out.GetResults() {
+				nodes[a.GetNode()]++
+			}
+			mu.Unlock()
+		}
+	})
+	asked := func(what string, n *node.Node) {
+		t.Helper()
+		mu.Lock()
+		before := nodes[n.Probe().ID()]
+		mu.Unlock()
+		becomes(t, func(context.Context) string {
+			select {
+			case err := <-errs:
+				t.Fatal(err)
+			default:
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if nodes[n.Probe().ID()] > before+3 {
+				return ""
+			}
+			return what
+		})
+	}
+	asked("the first owner is not asked", first)
+	second, stopSecond := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopSecond()
+	stopFirst()
+	asked("the new owner is not asked", second)
+	cancel()
+	busy.Wait()
+}
+
+// A client asks one edge for the outcome of a transaction that another edge submitted.
+func TestAnyEdgeReportsOutcome(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopOwner()
+	one, stopOne := w.start(t, node.Roles{Edge: true})
+	defer stopOne()
+	two, stopTwo := w.start(t, node.Roles{Edge: true})
+	defer stopTwo()
+	c := client(t, one)
+	people(t, c, "c1", "c2")
+	conn, err := grpc.NewClient(two.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	asked := adminv1.NewTransactionServiceClient(conn)
+	id, err := give(t.Context(), c, "c1", "c2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	seen, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+	if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !seen.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
+		t.Errorf("%v, %v", seen, err)
+	}
+	again, err := asked.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
+	if err != nil || again.String() != seen.String() {
+		t.Errorf("%v, %v", again, err)
+	}
+	_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: "c1", Currency: &rpgv1.Currency{Gold: 1000}}, Rhs: &rpgv1.TradeSide{CharacterId: "c2"},
+	})
+	for _, d := range status.Convert(err).Details() {
+		if info, ok := d.(*errdetails.ErrorInfo); ok {
+			id = info.GetMetadata()[errdetail.TxnID]
+		}
+	}
+	refused, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+	if err != nil || refused.GetState() != adminv1.TransactionStatus_STATE_ABORTED || refused.GetError() == nil {
+		t.Errorf("%v, %v", refused, err)
+	}
+}

@@ -1,0 +1,88 @@
+package inprocess
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/health/monitor"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+)
+
+func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	names := w.cfg.Names()
+	version, err := registry.Current(t.Context(), w.stream, names)
+	if err != nil {
+		t.Fatal(err)
+	}
+	admin, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	producer, err := kafka.NewProducer(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	send := func(concern string, partition int32) {
+		t.Helper()
+		if err := producer.Send(t.Context(), names.ProcessTopic(concern), partition, []byte("k"), []byte{0xff}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := w.admin(version.GetConfig()).Pause(t.Context(),
+		&adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "player"}, Reason: "test"}); err != nil {
+		t.Fatal(err)
+	}
+	state, err := registry.Read(t.Context(), w.stream, names)
+	if err != nil {
+		t.Fatal(err)
+	}
+	observer, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	watch, closeObserver := observer.Probe().ProgressWatch(topology.NewRouter(version.GetConfig()), state)
+	defer closeObserver()
+	sample := func() (stalled string) {
+		for _, s := range watch(t.Context(), admin) {
+			stalled += fmt.Sprint(s.GetConcern(), s.GetPartitions())
+		}
+		return stalled
+	}
+
+	// Partition 0 of character is idle, and partition 1 has a backlog. Partition 0 of player also
+	// has a backlog, but is paused.
+	send("character", 1)
+	send("player", 0)
+	for i := range monitor.ProgressSamples {
+		if got := sample(); got != "" {
+			t.Fatalf("sample %d reports %s too early", i, got)
+		}
+	}
+	if got := sample(); got != "character[1]" {
+		t.Fatalf("stalled: %q, want character[1]", got)
+	}
+
+	// A partition whose offset has advanced is not reported as stalled, even if it has a new
+	// backlog.
+	_, stop := w.start(t, node.Roles{Processor: true})
+	tp := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
+	testkit.Until(t, "the record is processed", func() bool {
+		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), []record.TopicPartition{tp})
+		return err == nil && at[tp] > 0
+	})
+	stop()
+	send("character", 1)
+	if got := sample(); got != "" {
+		t.Fatalf("stalled after progress: %s", got)
+	}
+}

@@ -1,0 +1,167 @@
+package inprocess
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/structpb"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// payOnce moves the gold of a trade's left side to its right side. It fails if the amount is odd, once it has locked both.
+var payOnce = txn.NewFunction("test.PayOnce", func(tx txn.Tx, in *rpgv1.TradeRequest) (*rpgv1.Character, error) {
+	funds, characters := &rpgv1.Funds{Currency: in.GetLhs().GetCurrency()}, rpgv1.Characters(tx)
+	debit := characters.DebitFunds(in.GetLhs().GetCharacterId(), funds)
+	payee, err := characters.CreditFunds(in.GetRhs().GetCharacterId(), funds).Get()
+	if _, failure := debit.Get(); err == nil && (failure != nil || funds.GetCurrency().GetGold()%2 == 1) {
+		err = txn.Errorf(errcode.FailedPrecondition, "the payment is not possible")
+	}
+	return payee, err
+})
+
+// payInSteps calls payOnce for each amount in a list, and ignores its failures. It sleeps at an amount of 0,
+// and a string in the list names the payer of the amounts that follow it.
+var payInSteps = txn.NewSaga("test.PayInSteps", func(saga txn.Saga, in *structpb.ListValue) (*rkcyv1.Empty, error) {
+	payer := keyInPartition("a", 0)
+	for _, amount := range in.GetValues() {
+		if id := amount.GetStringValue(); id != "" {
+			payer = id
+			continue
+		}
+		if amount.GetNumberValue() == 0 {
+			_ = saga.Sleep(1000 * time.Hour)
+			continue
+		}
+		_, _ = txn.Call(saga, txn.Invoke[*rpgv1.Character](payOnce, &rpgv1.TradeRequest{
+			Lhs: &rpgv1.TradeSide{CharacterId: payer, Currency: &rpgv1.Currency{Gold: int64(amount.GetNumberValue())}},
+			Rhs: &rpgv1.TradeSide{CharacterId: keyInPartition("b", 1)},
+		}).WithoutCompensation()).Get()
+	}
+	return &rkcyv1.Empty{}, nil
+})
+
+// loseInSaga runs payInSteps while dropping the matching messages, and returns the saga's ID once it has lost one.
+func (w *lossyWorld) loseInSaga(match func(*rkcyv1.ProcessRecord) bool, amounts ...any) string {
+	w.t.Helper()
+	return w.lose("character", match, func() { w.submitSaga(amounts...) })
+}
+
+// submitSaga starts payInSteps and does not wait for its response.
+func (w *lossyWorld) submitSaga(amounts ...any) {
+	w.t.Helper()
+	producer, err := kafka.NewProducer(w.stream)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	defer producer.Close()
+	client, err := txnclient.New(txnclient.Config{Router: w.operator.Router, Sender: producer})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	in, _ := structpb.NewList(amounts)
+	if _, err := client.Submit(w.t.Context(), txn.Invoke[*rkcyv1.Empty](payInSteps, in).Step); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// The outcome of a saga says nothing about the step whose marker was lost. That step is resolved as it ended, whether
+// the saga is asleep or has succeeded.
+func TestResolveFollowsEachStepOfSaga(t *testing.T) {
+	t.Parallel()
+	w := newLossyWorld(t)
+	paid := int64(0)
+	for _, c := range []struct {
+		amounts          []any
+		result, opposite string
+		paid             int64
+	}{
+		{[]any{10, 0}, "committed", "abort", 10}, {[]any{11, 0}, "aborted", "commit", 0},
+		{[]any{10}, "committed", "abort", 10}, {[]any{11}, "aborted", "commit", 0},
+	} {
+		id := w.loseInSaga(isMarker, c.amounts...)
+		testkit.Until(t, "the outcome of the step is proven", func() bool {
+			out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
+			return err == nil && out.GetResult() != "no outcome is recorded" && (len(c.amounts) == 1 || len(out.GetAt()) == 2)
+		})
+		w.resolve(id, c.opposite, "has a recorded outcome that contradicts")
+		if len(c.amounts) == 1 {
+			w.resolve(id, "", c.result)
+		} else if err := w.operator.ResolveLocks(t.Context(), record.Partitions(w.cfg.Names().ProcessTopic("character"), 2)); err != nil {
+			t.Fatal(err)
+		}
+		paid += c.paid
+		w.wantBalances(100-paid, 100+paid)
+		testkit.Until(t, "the lock is released", func() bool { return len(w.lockHolders()) == 0 })
+	}
+}
+
+func isSecondStepWithLock(r *rkcyv1.ProcessRecord) bool {
+	return r.GetVisit().GetSaga().GetPosition() == 1 && len(r.GetVisit().GetParticipants()) > 0
+}
+
+// The changes of a saga's first step are no evidence that its second step has committed.
+func TestResolveAbortsLostStepOfSaga(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform for one rare case")
+	}
+	t.Parallel()
+	w := newLossyWorld(t)
+	id := w.loseInSaga(isSecondStepWithLock, 10, 20)
+	// The state topic shows the first step's lock until the next checkpoint, and resolve would release that lock first.
+	testkit.Until(t, "only the second step holds a lock", func() bool {
+		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
+		return err == nil && out.GetResult() == "no outcome is recorded"
+	})
+	w.resolve(id, "", "has no recorded outcome")
+	w.resolve(id, "commit", "has not committed")
+	w.resolve(id, "abort", "aborted")
+	w.wantBalances(90, 110)
+}
+
+// A resolution releases only the locks of proven steps, so it must tell the operator about the others.
+func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform for one rare case")
+	}
+	t.Parallel()
+	w := newLossyWorld(t)
+	secondPayer := keyInPartition("c", 0)
+	w.createCharacter(secondPayer)
+	// The step may lock its payer or its payee first, depending on the partition where the saga starts.
+	var lostAttempt atomic.Uint32
+	id := w.lose("character", func(r *rkcyv1.ProcessRecord) bool {
+		if isSecondStepWithLock(r) {
+			lostAttempt.Store(r.GetVisit().GetAttempt())
+			return true
+		}
+		return isMarker(r)
+	}, func() {
+		w.submitSaga(10, secondPayer, 100)
+		testkit.Until(t, "the second step is lost", func() bool { return lostAttempt.Load() != 0 })
+	})
+	hint := fmt.Sprintf("attempts [%d] also hold locks", lostAttempt.Load())
+	testkit.Until(t, "the evidence names the second step", func() bool {
+		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
+		return err == nil && out.GetResult() == "would be committed" && strings.Contains(strings.Join(out.GetEvidence(), "\n"), hint)
+	})
+	w.resolve(id, "abort", "has a recorded outcome that contradicts")
+	w.resolve(id, "", "committed")
+	testkit.Until(t, "only the second step holds a lock", func() bool { return len(w.lockHolders()) == 1 })
+	w.resolve(id, "abort", "aborted")
+	w.wantBalances(90, 110)
+	if got := gold(t, w.client, secondPayer); got != 100 {
+		t.Errorf("the payer of the aborted step has %d gold, want 100", got)
+	}
+}

@@ -1,0 +1,212 @@
+package inprocess
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+)
+
+func trade(lhs, rhs int64) *rpgv1.TradeRequest {
+	return &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: "c1", Currency: &rpgv1.Currency{Gold: lhs}},
+		Rhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: rhs}},
+	}
+}
+
+func TestSagaIsUndone(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	if _, err := p.TradeSaga(t.Context(), trade(30, 10)); err != nil {
+		t.Fatal(err)
+	}
+	w.wantGold(p, 80, 120)
+	for range 5 { // c1 pays first, and is refunded because c2 has too little gold
+		_, err := p.TradeSaga(t.Context(), trade(20, 1000))
+		wantCode(t, err, codes.FailedPrecondition)
+		if !strings.Contains(err.Error(), `"c2" has 120 gold`) {
+			t.Errorf("the refusal is %v", err)
+		}
+	}
+	w.wantGold(p, 80, 120)
+	p.stop()
+	w.wantGold(w.start(node.AllRoles()), 80, 120)
+}
+
+// A saga whose compensation keeps failing is reported as stuck until an operator retries it.
+func TestStuckSagaIsRetried(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	w.closed.Store(true)
+	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}}
+	b := function.SagaList(rpgv1.CharacterDebitFunds("c1", funds).CompensatedBy("CreditFunds").Step,
+		rpgv1.CharacterCreditFunds("c2", funds).Step).Step
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	_, err := p.runner.Run(ctx, b)
+	e := txn.AsError(err)
+	if e == nil || e.Details[errdetail.Saga] != errdetail.SagaStuck {
+		t.Fatalf("the saga is not stuck: %v", err)
+	}
+	id := e.Details[errdetail.TxnID]
+	// Retry immediately: the request must work even if the saga has not yet been written to the
+	// state topic.
+	if at, err := p.txns.RetryTransaction(ctx,
+		&adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+		t.Fatalf("a retry at once: %v, %v", at, err)
+	}
+	w.wantGold(p, 60, 100)
+	p.stop()
+	p = w.start(node.AllRoles())
+	at, err := p.txns.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+	if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_STUCK || len(at.GetAt()) != 1 || at.GetAt()[0].GetKey() != "c1" {
+		t.Fatalf("%v, %v", at, err)
+	}
+	// A saga that is stuck in a compensation cannot be cancelled.
+	if at, err = p.txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: id}); err != nil ||
+		at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+		t.Errorf("%v, %v", at, err)
+	}
+	w.closed.Store(false)
+	code, answer := p.ask(t, "POST", "/v1/transactions/"+id+":retry")
+	if code != 200 || answer["state"] != "STATE_ABORTED" {
+		t.Errorf("retry: %d %v", code, answer)
+	}
+	w.wantGold(p, 100, 100)
+	_, err = p.txns.RetryTransaction(t.Context(), &adminv1.RetryTransactionRequest{Id: id})
+	wantCode(t, err, codes.FailedPrecondition)
+}
+
+// Undoing the debit of a cancelled saga would create money, because its credit cannot be undone.
+func TestCancelledSagaIsStuckAfterIrreversibleStep(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	o, ctx := p.operator(t), t.Context()
+	give := txn.Invoke[*rpgv1.Funds](gift, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}})
+	once := func() context.Context {
+		keyed, err := txn.WithIdempotency(ctx, "gift", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return keyed
+	}
+	submitted, err := txn.Submit(once(), p.runner, give)
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := submitted.String()
+	testkit.Until(t, "the saga sleeps", func() bool {
+		at, _ := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id})
+		return at.GetState() == adminv1.TransactionStatus_STATE_SLEEPING
+	})
+	_, err = p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Force: true})
+	wantCode(t, err, codes.FailedPrecondition)
+	for range 2 {
+		at, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id})
+		if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+			t.Fatalf("%v, %v", at, err)
+		}
+	}
+	w.wantGold(p, 60, 140)
+	testkit.Until(t, "the status reports the saga", func() bool {
+		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
+		return err == nil &&
+			strings.Contains(strings.Join(health.Failures(s.GetProblems()), "\n"), "1 saga can neither finish nor be undone")
+	})
+	_, err = txn.Do(once(), p.runner, give)
+	repeat := txn.AsError(err).Details[errdetail.TxnID]
+	if txn.AsError(err).Details[errdetail.Saga] != errdetail.SagaStuck || repeat == id {
+		t.Fatalf("the repeat of the request got %v", err)
+	}
+	at, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Force: true})
+	if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_ABORTED || at.GetError().GetDetails()[errdetail.Kept] != "2" {
+		t.Errorf("%v, %v", at, err)
+	}
+	at, err = p.txns.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: repeat})
+	if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_ABORTED {
+		t.Errorf("the repeat is %v, %v", at, err)
+	}
+	w.wantGold(p, 100, 140)
+}
+
+// gift moves funds from c1 to c2 for good, and then sleeps for a year.
+var gift = txn.NewSaga("test.Gift", func(s txn.Saga, in *rpgv1.Funds) (*rpgv1.Funds, error) {
+	rpgv1.Characters(s).DebitFunds("c1", in)
+	txn.Call(s, rpgv1.CharacterCreditFunds("c2", in).WithoutCompensation())
+	return in, s.Sleep(365 * 24 * time.Hour)
+})
+
+// The players coordinate all idempotency keys. Pausing them stops the other tables only while an isolated transaction
+// is under way, and the operator is then told so.
+func TestPauseOfCoordinator(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	o, ctx := p.operator(t), t.Context()
+	pause := func(concern string) string {
+		paused, err := o.Pause(ctx, &adminv1.PauseRequest{Scope: onConcern(concern), Reason: "test"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return paused.GetWarning()
+	}
+	// try runs a step with a key, and stops waiting for it soon.
+	try := func(key, fingerprint string, step txn.Step) error {
+		brief, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		keyed, err := txn.WithIdempotency(brief, key, []byte(fingerprint))
+		if err == nil {
+			_, err = p.runner.Run(keyed, step)
+		}
+		return err
+	}
+	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}}
+	testkit.Until(t, "the saga sleeps", func() bool {
+		_ = try("sleeper", "gift", txn.Invoke[*rpgv1.Funds](gift, funds).Step)
+		list, _ := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{States: []string{"sleeping"}})
+		return list.GetTotal() > 0
+	})
+	w.wantGold(p, 60, 140)
+	if warning := pause("player"); strings.Contains(warning, "resume it and pause it again") {
+		t.Errorf("a sleeping saga causes the warning %q", warning)
+	}
+	if _, err := txn.Do(ctx, p.runner, rpgv1.CharacterCreditFunds("c1", funds)); err != nil {
+		t.Fatal(err)
+	}
+	testkit.Until(t, "the database has the change", func() bool {
+		v, err := o.ShowInstance(ctx, &adminv1.ShowInstanceRequest{Concern: "character", Key: "c1"})
+		return err == nil && v.GetVersion() == 3 && v.GetDatabases()[0].GetVersion() == 3
+	})
+
+	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("player"), Reason: "test"}); err != nil {
+		t.Fatal(err)
+	}
+	pause("character")
+	credit := rpgv1.CharacterCreditFunds("c1", funds).Step
+	testkit.Until(t, "a transaction with a key waits for the characters", func() bool {
+		key := txn.NewID().String()
+		return try(key, "one", credit) != nil && txn.CodeOf(try(key, "another", credit)) == errcode.InvalidArgument
+	})
+	if warning := pause("player"); !strings.Contains(warning, "no database advances") {
+		t.Errorf("the warning is %q", warning)
+	}
+}

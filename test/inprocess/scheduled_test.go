@@ -1,0 +1,229 @@
+package inprocess
+
+import (
+	"path/filepath"
+	"strconv"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+)
+
+// tally implements the commands of an account, which may be overdrawn.
+type tally struct{}
+
+func (tally) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
+	a.Balance += in.GetValue()
+	return a, nil
+}
+
+func (t tally) Debit(ctx concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
+	return t.Credit(ctx, a, &account.Amount{Value: -in.GetValue()})
+}
+
+// holds is the number of accounts that schedule a call.
+const holds = 40
+
+const month = 30 * 24 * time.Hour
+
+// setHolds promises an amount to the account "total" for every account whose number is a multiple of in.Id. The amount
+// is due after a month, and replaces the account's earlier promise. An amount of 0 cancels that.
+var setHolds = txn.NewFunction("test.SetHolds", func(tx txn.Tx, in *account.Account) (*account.Account, error) {
+	accounts := account.Accounts(tx)
+	step, err := strconv.Atoi(in.GetId())
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; i < holds; i += step {
+		if credit := account.AccountCredit("total", &account.Amount{Value: in.GetBalance()}); in.GetBalance() > 0 {
+			accounts.ScheduleCall(strconv.Itoa(i), "hold", credit.At(tx.Now().Add(month)))
+		} else {
+			accounts.CancelCall(strconv.Itoa(i), "hold")
+		}
+	}
+	return accounts.Ensure(&account.Account{Id: "total"}).Get()
+})
+
+func holdApplication() platform.Application {
+	app := platform.Application{
+		Name: "holds", Concerns: []concern.Definition{account.NewAccount(tally{})}, Functions: []txn.Function{setHolds},
+	}
+	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(app.Mappings()[0]))}}
+	return app
+}
+
+func promise(t *testing.T, runner txn.Runner, step int, amount int64) {
+	t.Helper()
+	retry(t, func() error {
+		_, err := txn.Do(t.Context(), runner, txn.Invoke[*account.Account](setHolds,
+			&account.Account{Id: strconv.Itoa(step), Balance: amount}))
+		return err
+	})
+}
+
+// awaitTotal waits until the account "total" has reached a balance, and fails if it exceeds that.
+func awaitTotal(t *testing.T, runner txn.Runner, want int64) {
+	t.Helper()
+	got := poll(t, func() (int64, bool) {
+		total, _ := txn.Do(t.Context(), runner, account.AccountRead("total"))
+		return total.GetBalance(), total.GetBalance() >= want
+	})
+	if got != want {
+		t.Errorf("the total is %d, want %d", got, want)
+	}
+}
+
+// Calls are replaced and cancelled after one processor has died, and run while the next one dies.
+func TestScheduledCallsSurviveTakeovers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for two session timeouts")
+	}
+	t.Parallel()
+	clock := platformtest.NewClock(time.Now())
+	p := platformtest.Start(t, platformtest.Config{
+		Application: holdApplication(), Partitions: 6, Processors: 3, ActiveProcessors: 3, Clock: clock,
+	})
+	promise(t, p, 1, 1)
+	p.Processors[0].Kill()
+	promise(t, p, 2, 100)
+	promise(t, p, 4, 0)
+	clock.Advance(month + time.Hour)
+	p.Processors[1].Kill()
+	const want = holds/2 + 100*holds/4
+	awaitTotal(t, p, want)
+	testkit.Until(t, "no call is left", func() bool { return len(p.Waiting()) == 0 })
+	awaitTotal(t, p, want)
+}
+
+func TestIdleWaitsForStoredCallsThatAreDue(t *testing.T) {
+	t.Parallel()
+	clock := platformtest.NewClock(time.Now())
+	p := platformtest.Start(t, platformtest.Config{Application: holdApplication(), Clock: clock})
+	promise(t, p, 1, 1)
+	p.Idle()
+	time.Sleep(4 * time.Second) // the calls leave memory, and the worker's ticks slow down
+	clock.Advance(month)
+	p.Idle()
+	if got := platformtest.Sum(p, "account", (*account.Account).GetBalance); got != holds {
+		t.Errorf("the total is %d, want %d", got, holds)
+	}
+}
+
+// A new log starts from a backup. It has the calls that were scheduled then, under their names.
+func TestScheduledCallsAreInBackups(t *testing.T) {
+	if testing.Short() {
+		t.Skip("restores and recovers a platform")
+	}
+	app := holdApplication()
+	w := newDepot(t, app, partitioned("account", 3))
+	p := w.start(app, node.AllRoles())
+	promise(t, p, 1, 1)
+	promise(t, p, 2, 100)
+	dir := filepath.Join(t.TempDir(), "backup")
+	w.command(app, "db", "backup", dir)
+	p.stop()
+
+	w.replaceDatabase()
+	w.wantOutput(app, "log recover --dry-run --backup "+dir, false, "keep: scheduled calls: 40")
+	w.command(app, "db", "restore", dir)
+	w.command(app, "log", "recover", "--yes")
+	p = w.start(app, node.AllRoles())
+	promise(t, p, 4, 0)
+	p.stop()
+
+	w.ahead = month + time.Hour
+	p = w.start(app, node.AllRoles())
+	const want = holds/2 + 100*holds/4
+	awaitTotal(t, p, want)
+	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
+	w.exec("DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM rkcy_pending UNION ALL SELECT FROM rkcy_scheduled); END $$")
+	awaitTotal(t, p, want)
+}
+
+// Calls that are due in a month are only in the database, but operators see them like any other.
+func TestStoredCallsAreListedShownAndCancelled(t *testing.T) {
+	app := holdApplication()
+	w := newDepot(t, app, partitioned("account", 2))
+	p := w.start(app, node.AllRoles())
+	ctx := t.Context()
+	version, err := registry.Current(ctx, w.log, w.file.Names())
+	w.must(err)
+	db, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: app.Mappings()})
+	w.must(err)
+	defer db.Close()
+	cfg := admin.Config{Log: w.log, Router: topology.NewRouter(version.GetConfig()), Primary: w.file.Primary().GetName()}
+	blind := admin.New(cfg) // it has no database, and so sees only the calls in the state topics
+	cfg.Calls = db
+	o := admin.New(cfg)
+
+	promise(t, p, 1, 1)
+	awaitCount := func(want int64) {
+		t.Helper()
+		testkit.Until(t, "the status counts the calls", func() bool {
+			s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
+			return err == nil && s.GetScheduledCalls() == want && len(s.GetWaiting()) == 0
+		})
+	}
+	awaitCount(holds)
+	testkit.Until(t, "the calls have left the state topics", func() bool {
+		out, err := blind.ListTransactions(ctx, &adminv1.ListTransactionsRequest{})
+		return err == nil && len(out.GetTransactions()) == 0 && out.GetWarning() != ""
+	})
+
+	// list returns the IDs of the calls by the key of their instance.
+	list := func() map[string]string {
+		t.Helper()
+		ids := map[string]string{}
+		for in := (&adminv1.ListTransactionsRequest{PageSize: 7, ScheduledCall: "hold"}); ; {
+			out, err := o.ListTransactions(ctx, in)
+			w.must(err)
+			for _, call := range out.GetTransactions() {
+				if ids[call.GetKey()] != "" {
+					t.Errorf("instance %s appears twice", call.GetKey())
+				}
+				ids[call.GetKey()] = call.GetTxnId()
+			}
+			in.PageToken = out.GetNextPageToken()
+			if in.GetPageToken() == "" {
+				return ids
+			}
+		}
+	}
+	ids := list()
+	if len(ids) != holds {
+		t.Fatalf("the list has %d calls, want %d", len(ids), holds)
+	}
+	w.wantOutput(app, "instance locks account 1", false, ids["1"], "hold")
+	w.wantOutput(app, "txn show "+ids["1"], false, "delayed", "Credit")
+	w.wantOutput(app, "status", false, "open transactions: 40 scheduled calls")
+	w.wantOutput(app, "txn cancel-all --dry-run", false, "left 40 scheduled calls alone")
+	if _, err := blind.TraceTransaction(ctx, &adminv1.TraceTransactionRequest{Id: ids["1"]}); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("without a database, got %v, want UNAVAILABLE", err)
+	}
+
+	w.wantOutput(app, "txn cancel-all --scheduled-call hold --concern account --key 1 --reason test", false, ids["1"], "aborted")
+	awaitCount(holds - 1)
+	// The database keeps the rows of the calls that are cancelled next.
+	w.command(app, "platform", "pause", "--target", cfg.Primary, "--reason", "test")
+	promise(t, p, 2, 0)
+	testkit.Until(t, "the cancelled calls are not listed", func() bool { return len(list()) == holds/2-1 })
+	w.wantOutput(app, "txn show "+ids["2"], false, "unknown")
+	w.exec("DO $$ BEGIN ASSERT (SELECT count(*) FROM rkcy_scheduled) = 39; END $$")
+
+	p.stop()
+	w.wantOutput(app, "log recover --dry-run", false, "keep: scheduled calls: 39", "cancellations of scheduled calls")
+	w.wantOutput(app, "log recover --dry-run --discard-pending --json", false, "will not run: 39", ids["3"])
+}

@@ -1,0 +1,43 @@
+package inprocess
+
+import (
+	"context"
+	"log/slog"
+	"runtime/debug"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/node"
+)
+
+// A takeover waits for the node's watch of the platform topic, which must therefore outlive the processor.
+func TestStopDuringTakeoverFinishesIt(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	publish(t, w.stream, w.cfg)
+	limited, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	ctx, stop := context.WithCancel(limited)
+	defer stop()
+	var log strings.Builder
+	cfg := node.Config{
+		Roles: node.Roles{Processor: true}, Application: w.application(nil), Platform: w.cfg,
+		Logger: slog.New(slog.NewTextHandler(&log, nil)),
+		Now: func() time.Time {
+			// The worker reads the clock between its bids and that wait. A failpoint would also stop other tests' nodes.
+			if strings.Contains(string(debug.Stack()), ".bidFor(") {
+				stop()
+				time.Sleep(time.Second)
+			}
+			return time.Now()
+		},
+	}
+	n, err := node.New(cfg.WithTestTimeouts())
+	if err == nil {
+		err = n.Run(ctx)
+	}
+	if err != nil || limited.Err() != nil || strings.Contains(log.String(), "has not read the platform topic") {
+		t.Errorf("Run: %v; time limit: %v\n%s", err, limited.Err(), &log)
+	}
+}

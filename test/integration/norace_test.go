@@ -1,6 +1,0 @@
-//go:build !race
-
-package integration
-
-// raceEnabled is described in race_test.go.
-const raceEnabled = false
