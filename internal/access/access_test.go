@@ -151,7 +151,7 @@ func TestOnlyTheSubmitterSeesATransaction(t *testing.T) {
 
 func BenchmarkFilter(b *testing.B) {
 	rules, hero := &access.Rules{}, &guarded.Hero{Id: "h", Owner: "alice", Name: "Thora", Gold: 900}
-	for name, c := range map[string]txn.Caller{"staff": {}, "owner": user("alice", ""), "stranger": user("bob", "")} {
+	for name, c := range map[string]txn.Caller{"staff": {}, "owner": user("alice", ""), "outsider": user("bob", "")} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {

@@ -14,8 +14,8 @@ import (
 // auth.WithPrincipal sets the caller, so it cannot differ from the request's principal.
 func CallerFrom(ctx context.Context) txn.Caller { return txn.Caller(txnctx.CallerOf(ctx)) }
 
-// IsVisitor reports whether c is an end user who has not signed in.
-func IsVisitor(c txn.Caller) bool { return c.ID == txnctx.VisitorID }
+// IsAnonymous reports whether c is an end user who has not signed in.
+func IsAnonymous(c txn.Caller) bool { return c.ID == txnctx.AnonymousID }
 
 // SeesTransaction reports whether c may learn about t, which may be nil. An end user sees only the transactions
 // that it has submitted.

@@ -28,8 +28,8 @@ const (
 type Rule struct {
 	// Public is true if end users see the instances that they do not own.
 	Public bool
-	// Visitors is true if those who have not signed in see them too.
-	Visitors bool
+	// Anonymous is true if those who have not signed in see them too.
+	Anonymous bool
 	// Owner lists the string fields that hold the names of an instance's owners.
 	Owner []protoreflect.FieldDescriptor
 	// Tenant is the string field that holds an instance's tenant, or nil.
@@ -84,7 +84,7 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	}
 	p := parser{message: message}
 	r := &Rule{
-		Public: v.GetPublic(), Visitors: v.GetVisitors(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
+		Public: v.GetPublic(), Anonymous: v.GetAnonymous(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
 		Private: p.fields("private", v.GetPrivate()), key: keyOf(message),
 	}
 	if v.GetTenant() != "" {
@@ -98,8 +98,8 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	if len(p.errs) == 0 && !r.Declared() {
 		p.errorf("visibility shows no instance to any end user; set public, owner, tenant or custom, or remove the option")
 	}
-	if r.Visitors && (!r.Public || r.Tenant != nil) {
-		p.errorf("visibility.visitors shows nothing, because a visitor owns no instance and has no tenant; set public without tenant")
+	if r.Anonymous && (!r.Public || r.Tenant != nil) {
+		p.errorf("visibility.anonymous shows nothing, because an anonymous user owns no instance and has no tenant; set public without tenant")
 	}
 	if slices.Contains(r.Owner, r.Tenant) {
 		p.errorf("visibility names %q as both owner and tenant; use separate fields", r.Tenant.Name())
@@ -205,7 +205,7 @@ func (r *Rule) SeesList(c txn.Caller, inputs []concern.IndexInput) bool {
 // declaredLevel returns the highest level that the declared fields allow.
 func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
 	switch {
-	case IsVisitor(c) && !r.Visitors: // the instance is nested in one that visitors see
+	case IsAnonymous(c) && !r.Anonymous: // the instance is nested in one that anonymous users see
 		return None
 	case r.Tenant != nil && (c.Tenant == "" || m.Get(r.Tenant).String() != c.Tenant):
 		return None

@@ -25,7 +25,7 @@ const (
 type Rules struct {
 	byConcern map[string]*Rule
 	byMessage map[protoreflect.FullName]*Rule
-	visitors  bool
+	anonymous bool
 	// plans caches the *plan of each protoreflect.MessageDescriptor.
 	plans sync.Map
 }
@@ -42,8 +42,8 @@ func NewRules(defs ...concern.Definition) (*Rules, error) {
 		errs = append(errs, err)
 		name := def.New().ProtoReflect().Descriptor().FullName()
 		rs.byConcern[def.Name] = r
-		if err == nil && r.Visitors {
-			rs.visitors = true
+		if err == nil && r.Anonymous {
+			rs.anonymous = true
 		}
 		if rs.byMessage[name] != nil { // such a message does not identify its Concern
 			r = &Rule{}
@@ -64,8 +64,8 @@ func (rs *Rules) Concern(name string) *Rule {
 	return rs.byConcern[name]
 }
 
-// AdmitVisitors reports whether any Concern is open to visitors.
-func (rs *Rules) AdmitVisitors() bool { return rs != nil && rs.visitors }
+// AdmitAnonymous reports whether any Concern is open to anonymous users.
+func (rs *Rules) AdmitAnonymous() bool { return rs != nil && rs.anonymous }
 
 // Message returns the rule of the Concern whose instances have the named type, or nil if there is no such Concern.
 func (rs *Rules) Message(name protoreflect.FullName) *Rule {

@@ -10,12 +10,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// CheckOpen returns an error if c is an end user and the named Concern has no rule, or if c is a visitor and the
+// CheckOpen returns an error if c is an end user and the named Concern has no rule, or if c is an anonymous user and the
 // rule admits none. The error does not reveal whether the Concern exists.
 func (rs *Rules) CheckOpen(c txn.Caller, concern string) error {
-	if IsVisitor(c) && !rs.Concern(concern).Visitors {
+	if IsAnonymous(c) && !rs.Concern(concern).Anonymous {
 		return txn.Errorf(errcode.Unauthenticated,
-			"credentials are missing, and no Concern named %q is open to visitors; sign in, or set visibility.visitors", concern)
+			"credentials are missing, and no Concern named %q is open to anonymous users; sign in, or set visibility.anonymous", concern)
 	}
 	if !c.EndUser || rs.Concern(concern).Declared() {
 		return nil

@@ -20,7 +20,7 @@ func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
 	}
 	add(!r.Declared(), hidden)
 	add(r.Public, "+public")
-	add(r.Visitors, "+visitors")
+	add(r.Anonymous, "+anonymous")
 	add(r.Declared() && !r.Public && len(r.Owner) == 0, "+unowned")
 	add(r.Custom, "-custom")
 	for i := range message.Fields().Len() {

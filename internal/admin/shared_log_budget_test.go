@@ -17,7 +17,7 @@ func (oneBatchLog) Read(_ context.Context, _, _ txnlog.Offsets, fn func([]record
 	return fn(nil)
 }
 
-func TestCostlyLookupsSlowDownWithoutDebt(t *testing.T) {
+func TestCostlyLookupsSlowDownWithinBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		account := budget.NewLedger().Account(budget.User, "mallory", "")
 		ctx, cancel := context.WithTimeout(budget.With(t.Context(), account), time.Minute)

@@ -39,19 +39,19 @@ func (a Account) charge(cost, limit time.Duration) time.Duration {
 	return b.fullAt - now
 }
 
-// Charge takes cost from the budget, even if that leaves a debt. It takes at most a full budget, so that a query that
+// Charge takes cost from the budget, even if that overdraws it. It takes at most a full budget, so that a query that
 // hangs in an outage does not lock its caller out.
 func (a Account) Charge(cost time.Duration) { a.charge(cost, window) }
 
-// Used returns the percentage of the budget that is spent. Above 100, the caller is in debt.
+// Used returns the percentage of the budget that is spent. Above 100, the caller is over budget.
 func (a Account) Used() int { return int(100 * a.charge(0, 0) / window) }
 
-// Debt returns the time until the caller is out of debt, or 0.
-func (a Account) Debt() time.Duration { return max(a.charge(0, 0)-window, 0) }
+// ThrottleTime returns the time until the caller is within its budget again, or 0.
+func (a Account) ThrottleTime() time.Duration { return max(a.charge(0, 0)-window, 0) }
 
-// Check returns the error Exhausted if the caller is in debt.
+// Check returns the error Exhausted if the caller is over budget.
 func (a Account) Check() error {
-	if wait := a.Debt(); wait > 0 {
+	if wait := a.ThrottleTime(); wait > 0 {
 		return Exhausted(wait)
 	}
 	return nil
@@ -72,7 +72,7 @@ func (a Account) Spend(ctx context.Context, cost time.Duration) error {
 }
 
 // ForLookups returns a second budget of the same size, for searches of the log. Their cost depends on the traffic of
-// others, so it must not put the caller in debt.
+// others, so it must not overdraw the budget.
 func (a Account) ForLookups() Account {
 	a.key = ^a.key
 	return a
@@ -92,7 +92,7 @@ type requestKey struct{}
 
 type request struct {
 	Account
-	hasTurn atomic.Bool
+	querying atomic.Bool
 }
 
 // With returns the context of a request that is charged to a.
@@ -111,15 +111,15 @@ func From(ctx context.Context) Account {
 	return Account{}
 }
 
-// Turn waits until no other request of the caller is querying the database, and then fails if the caller is in debt.
-// Nobody knows the cost of a query in advance, so each must be paid for before the next one starts. If Turn succeeds,
+// BeginQuery waits until no other request of the caller is querying the database, and then fails if the caller is over budget.
+// Nobody knows the cost of a query in advance, so each must be paid for before the next one starts. If BeginQuery succeeds,
 // the caller must call done.
-func Turn(ctx context.Context) (done func(), err error) {
+func BeginQuery(ctx context.Context) (done func(), err error) {
 	r, ok := ctx.Value(requestKey{}).(*request)
-	if !ok || r.hasTurn.Load() { // a nested query would wait for its own request
+	if !ok || r.querying.Load() { // a nested query would wait for its own request
 		return func() {}, nil
 	}
-	release, err := r.ledger.turns.Acquire(ctx, r.key)
+	release, err := r.ledger.queries.Acquire(ctx, r.key)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "the request ended while it waited for the caller's other queries; try again")
 	}
@@ -127,9 +127,9 @@ func Turn(ctx context.Context) (done func(), err error) {
 		release()
 		return nil, err
 	}
-	r.hasTurn.Store(true)
+	r.querying.Store(true)
 	return func() {
-		r.hasTurn.Store(false)
+		r.querying.Store(false)
 		release()
 	}, nil
 }

@@ -36,14 +36,14 @@ func transaction() *rkcyv1.Transaction {
 	return &rkcyv1.Transaction{Id: id[:], CallerName: "ann"}
 }
 
-func TestDebtBelongsToOneCallerAndEndsOnTime(t *testing.T) {
+func TestThrottlingAffectsOneCallerAndEndsOnTime(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, ann Account) {
 		ann.Charge(time.Hour) // an outage
 		wantWait(t, ann, 0)
 		ann.Charge(time.Second)
 		wantWait(t, ann, 10*time.Second)
 		wantWait(t, l.Account(User, "ann", "acme"), 0)
-		wantWait(t, l.Account(Visitor, "ann", ""), 0)
+		wantWait(t, l.Account(Anonymous, "ann", ""), 0)
 		for i := range 9000 {
 			l.Account(User, strconv.Itoa(i), "").Charge(time.Millisecond)
 			time.Sleep(time.Millisecond)
@@ -64,7 +64,7 @@ func TestMostSpecificLimitApplies(t *testing.T) {
 			{Caller: new("user:bob"), Rate: new(int32(5))},
 		})
 		for e, want := range map[entry]int{
-			{User, "ann"}: 5, {User, "robot"}: 0, {User, "bob"}: 50, {Visitor, "::1"}: 50, {"key", "ci"}: 0,
+			{User, "ann"}: 5, {User, "robot"}: 0, {User, "bob"}: 50, {Anonymous, "::1"}: 50, {"key", "ci"}: 0,
 		} {
 			a := l.Account(e.kind, e.name, "")
 			a.Charge(time.Second)
@@ -105,7 +105,7 @@ func TestBurstOfQueriesOverdrawsByOne(t *testing.T) {
 			all.Go(func() {
 				ctx := With(t.Context(), ann)
 				for range 2 { // the second is nested
-					done, err := Turn(ctx)
+					done, err := BeginQuery(ctx)
 					if err != nil {
 						return
 					}
@@ -123,7 +123,7 @@ func TestBurstOfQueriesOverdrawsByOne(t *testing.T) {
 	})
 }
 
-func TestStreamSlowsDownWithoutDebt(t *testing.T) {
+func TestStreamSlowsDownWithinBudget(t *testing.T) {
 	run(t, func(t *testing.T, _ *Ledger, ann Account) {
 		began := time.Now()
 		for range 100 {
@@ -139,9 +139,9 @@ func TestStreamSlowsDownWithoutDebt(t *testing.T) {
 
 func TestAdoptIsIdempotent(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, ann Account) {
-		debt := &rkcyv1.Debt{CallerName: "ann", UntilMs: time.Now().UnixMilli() + 3000}
+		throttle := &rkcyv1.Throttle{CallerName: "ann", UntilMs: time.Now().UnixMilli() + 3000}
 		for left := 3 * time.Second; left >= 0; left -= time.Second {
-			l.Adopt(debt)
+			l.Adopt(throttle)
 			wantWait(t, ann, left)
 			time.Sleep(time.Second)
 		}

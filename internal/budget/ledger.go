@@ -1,4 +1,4 @@
-// Package budget charges end users and visitors for the time that their requests take. Each edge and each processor
+// Package budget charges end users, including anonymous ones, for the time that their requests take. Each edge and each processor
 // has a Ledger. See docs/design/limits.md#budgets.
 //
 // The package must not depend on the edge, the engine or the database driver, which all use it.
@@ -20,8 +20,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// User and Visitor are the kinds of callers that have a budget.
-const User, Visitor = "user", "visitor"
+// User and Anonymous are the kinds of callers that have a budget.
+const User, Anonymous = "user", "anonymous"
 
 // These are the prices of what is not measured with a clock.
 const (
@@ -48,9 +48,9 @@ const (
 
 // Ledger holds the budgets of all callers. It is safe for concurrent use.
 type Ledger struct {
-	seed  maphash.Seed
-	start time.Time
-	turns semaphore.Keyed[uint64]
+	seed    maphash.Seed
+	start   time.Time
+	queries semaphore.Keyed[uint64]
 
 	mu sync.Mutex
 	// rates holds CallerLimit.budget_ms by entry.
@@ -64,7 +64,7 @@ type Ledger struct {
 type entry struct{ kind, name string }
 
 type balance struct {
-	// fullAt is the time, since Ledger.start, at which the budget will have refilled. The caller is in debt while that
+	// fullAt is the time, since Ledger.start, at which the budget will have refilled. The caller is over budget while that
 	// is more than a window away.
 	fullAt time.Duration
 	// last is the transaction that BeginRun has admitted last.
@@ -74,7 +74,7 @@ type balance struct {
 // NewLedger returns a ledger in which every caller has the default budget.
 func NewLedger() *Ledger {
 	return &Ledger{
-		seed: maphash.MakeSeed(), start: time.Now(), turns: semaphore.Keyed[uint64]{Permits: 1}, balances: map[uint64]balance{},
+		seed: maphash.MakeSeed(), start: time.Now(), queries: semaphore.Keyed[uint64]{Permits: 1}, balances: map[uint64]balance{},
 	}
 }
 
@@ -89,9 +89,9 @@ func (l *Ledger) SetLimits(limits []*platformv1.CallerLimit) {
 	}
 }
 
-// Account returns the account of a caller. It is the zero Account unless kind is User or Visitor.
+// Account returns the account of a caller. It is the zero Account unless kind is User or Anonymous.
 func (l *Ledger) Account(kind, name, tenant string) Account {
-	if kind != User && kind != Visitor {
+	if kind != User && kind != Anonymous {
 		return Account{}
 	}
 	var key uint64 // a hash, so that the ledger keeps no part of a request alive
@@ -145,8 +145,8 @@ func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
 	l.Account(User, t.GetCallerName(), t.GetCallerTenant()).charge(time.Since(began)+Bytes(bytes), maxRun)
 }
 
-// Adopt makes a debt at a processor a debt in this ledger too. It is idempotent.
-func (l *Ledger) Adopt(d *rkcyv1.Debt) {
+// Adopt throttles a caller whom a processor has throttled. It is idempotent.
+func (l *Ledger) Adopt(d *rkcyv1.Throttle) {
 	wait := time.Until(time.UnixMilli(d.GetUntilMs()))
 	if wait <= 0 { // a takeover has sent it again
 		return
@@ -159,7 +159,7 @@ func (l *Ledger) Adopt(d *rkcyv1.Debt) {
 	l.store(a.key, b)
 }
 
-// Exhausted returns the error for a caller whose debt lasts for the given time.
+// Exhausted returns the error for a caller who stays over budget for the given time.
 func Exhausted(wait time.Duration) *txn.Error {
 	wait = (wait + time.Millisecond - 1).Truncate(time.Millisecond)
 	return txn.Errorf(errcode.ResourceExhausted,

@@ -38,7 +38,7 @@ func (c caller) within(limit time.Duration) caller {
 
 // call runs the callback with a caller for the admin services. If --edge is set, the caller sends
 // requests to that edge; otherwise it invokes the services in this process.
-func (f *opsFlags) call(
+func (f *platformFlags) call(
 	cmd *cobra.Command, app node.Application, m protoreflect.MethodDescriptor, do func(context.Context, caller) error,
 ) error {
 	if f.edge != "" {
@@ -59,7 +59,7 @@ func (f *opsFlags) call(
 }
 
 // atEdge runs the callback with a caller that sends requests to an edge.
-func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(context.Context, caller) error) error {
+func (f *platformFlags) atEdge(cmd *cobra.Command, app node.Application, do func(context.Context, caller) error) error {
 	return edgecmd.Ask(cmd, edgeConfig(app), func(ctx context.Context, conn grpc.ClientConnInterface, asked edgecmd.Asked) error {
 		f.json = asked.JSON
 		return do(ctx, func(

@@ -29,10 +29,10 @@ const (
 	bulkTable     = "TRANSACTION: txn_id, STATE: state, ERROR: error"
 )
 
-// operations returns the commands with which an application inspects and manages its platform.
-func operations() []operation {
+// adminCommands returns the commands with which an application inspects and manages its platform.
+func adminCommands() []adminCommand {
 	const short, long = 15 * time.Second, 30 * time.Second
-	return []operation{
+	return []adminCommand{
 		{
 			use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch", "--deep"}, timeout: long,
 			databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure,
@@ -197,11 +197,11 @@ func operations() []operation {
 	}
 }
 
-// platformOperations returns the commands that manage the published configuration. The rkcy tool
+// platformCommands returns the commands that manage the published configuration. The rkcy tool
 // has them as well.
-func platformOperations() []operation {
+func platformCommands() []adminCommand {
 	const short = 15 * time.Second
-	return []operation{
+	return []adminCommand{
 		{
 			use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"},
 			timeout: short, text: printerFor(printPlatform),
@@ -229,9 +229,9 @@ func platformOperations() []operation {
 	}
 }
 
-// clusterOperations returns the commands that show an edge's view of the cluster.
-func clusterOperations() []operation {
-	return []operation{
+// clusterCommands returns the commands that show an edge's view of the cluster.
+func clusterCommands() []adminCommand {
+	return []adminCommand{
 		{
 			use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"},
 			edge: true, watch: true, text: printerFor(printNodes),
@@ -250,7 +250,7 @@ func clusterOperations() []operation {
 
 // withFile sets the request's file field to the platform file, unless the request compares published versions. It
 // applies only the overrides that get published, since the others may hold secrets.
-func withFile(app node.Application, f *opsFlags, in proto.Message) error {
+func withFile(app node.Application, f *platformFlags, in proto.Message) error {
 	if from, ok := in.(interface{ GetFrom() uint64 }); ok && from.GetFrom() != 0 {
 		return nil
 	}
@@ -280,7 +280,7 @@ func withFile(app node.Application, f *opsFlags, in proto.Message) error {
 
 // routingNote explains why a watch shows few visits, unless the platform routes them through the log.
 func routingNote(ctx context.Context, c caller) (note string) {
-	get := (&operation{method: "PlatformService.GetPlatform"}).descriptor()
+	get := (&adminCommand{method: "PlatformService.GetPlatform"}).descriptor()
 	_ = c(ctx, get, &adminv1.GetPlatformRequest{}, nil, func(out proto.Message) error { // the watch reports any error itself
 		if v, ok := out.(*rkcyv1.PlatformVersion); ok && !v.GetConfig().GetLogRouting() {
 			note = "most visits bypass the process topics; " +

@@ -24,12 +24,12 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// operation exposes a method of the rkcy.admin.v1 services as a command. The request's fields
+// adminCommand exposes a method of the rkcy.admin.v1 services as a command. The request's fields
 // become its arguments and flags, and the .proto comments become its help.
-type operation struct {
+type adminCommand struct {
 	// use is the command's path and arguments, such as "dead-letters show CONCERN OFFSET".
 	use string
-	// mode, if not empty, is the flag that selects this operation instead of the previous one with the same use.
+	// mode, if not empty, is the flag that selects this adminCommand instead of the previous one with the same use.
 	mode string
 	// method is the method's name, as Service.Method.
 	method string
@@ -50,7 +50,7 @@ type operation struct {
 	// publishes marks a command that publishes the platform file, possibly as the first version.
 	publishes bool
 	// prepare, if not nil, completes the request before it is sent.
-	prepare func(app node.Application, f *opsFlags, in proto.Message) error
+	prepare func(app node.Application, f *platformFlags, in proto.Message) error
 	// note, if not nil, returns a remark to print on standard error before the call, or "". It is not used with --json.
 	note func(ctx context.Context, c caller) string
 	// table defines the columns for the list in the response.
@@ -63,8 +63,8 @@ type operation struct {
 	failure func(out proto.Message) error
 }
 
-// descriptor returns the descriptor of the operation's method.
-func (o *operation) descriptor() protoreflect.MethodDescriptor {
+// descriptor returns the descriptor of the command's method.
+func (o *adminCommand) descriptor() protoreflect.MethodDescriptor {
 	service, method, _ := strings.Cut(o.method, ".")
 	for _, file := range []protoreflect.FileDescriptor{
 		adminv1.File_rkcy_admin_v1_admin_proto, adminv1.File_rkcy_admin_v1_platform_proto,
@@ -81,10 +81,10 @@ func (o *operation) descriptor() protoreflect.MethodDescriptor {
 // reference documentation is generated from it.
 const responseAnnotation = "response"
 
-// command builds the operation's command for app.
-func (o operation) command(app node.Application, comments edgecmd.Comments) *cobra.Command {
+// command builds the cobra command for app.
+func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *cobra.Command {
 	m := o.descriptor()
-	f := opsFlags{publishes: o.publishes, databases: o.databases}
+	f := platformFlags{publishes: o.publishes, databases: o.databases}
 	summary, more := comments.Method(m)
 	path := strings.Fields(o.use)
 	words := slices.IndexFunc(path, func(w string) bool { return w != strings.ToLower(w) })
@@ -187,7 +187,7 @@ func knownConcern(app node.Application, name string) error {
 const watchPause = time.Second
 
 // run calls the method and prints its responses.
-func (o *operation) run(
+func (o *adminCommand) run(
 	ctx context.Context, cmd *cobra.Command, c caller, m protoreflect.MethodDescriptor, in proto.Message, asJSON, watch bool,
 ) error {
 	out, width := cmd.OutOrStdout(), 0
@@ -310,7 +310,7 @@ func callAllPages(
 }
 
 // write prints one response.
-func (o *operation) write(out io.Writer, response proto.Message, asJSON bool) error {
+func (o *adminCommand) write(out io.Writer, response proto.Message, asJSON bool) error {
 	if asJSON {
 		raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(response)
 		if err != nil {
@@ -331,7 +331,7 @@ func (o *operation) write(out io.Writer, response proto.Message, asJSON bool) er
 	return w.Flush()
 }
 
-// printSummary prints the closing lines of an operation that changes the platform.
+// printSummary prints the closing lines of a command that changes the platform.
 func printSummary(out io.Writer, in, response proto.Message) {
 	dry, ok := in.(interface{ GetDryRun() bool })
 	audited, changes := response.(interface{ GetAuditId() string })
@@ -372,9 +372,9 @@ var adminComments = sync.OnceValue(func() edgecmd.Comments {
 	return edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ClusterOpenAPI)
 })
 
-// addOperations adds each operation to root, or to the command group named by the first word of
-// operation.use. An existing command with the same name takes precedence.
-func addOperations(root *cobra.Command, app node.Application, list []operation) {
+// addAdminCommands adds each command to root, or to the command group named by the first word of
+// adminCommand.use. An existing command with the same name takes precedence.
+func addAdminCommands(root *cobra.Command, app node.Application, list []adminCommand) {
 	for len(list) > 0 {
 		o := list[0]
 		var modes []mode

@@ -20,7 +20,7 @@ import (
 func TestTransactionCommandsFailByState(t *testing.T) {
 	const late, stuck = errcode.DeadlineExceeded, errcode.FailedPrecondition
 	commands := [...]string{"txn show ID wait", "txn cancel ID", "txn retry ID"}
-	all := operations()
+	all := adminCommands()
 	for state, want := range map[adminv1.TransactionStatus_State][len(commands)]errcode.Code{
 		adminv1.TransactionStatus_STATE_COMMITTED: {0, 0, 0},
 		adminv1.TransactionStatus_STATE_ABORTED:   {0, 0, 0},
@@ -32,7 +32,7 @@ func TestTransactionCommandsFailByState(t *testing.T) {
 		adminv1.TransactionStatus_STATE_AWAITING:  {late, late, 0},
 	} {
 		for i, use := range commands {
-			op := all[slices.IndexFunc(all, func(o operation) bool { return strings.TrimSpace(o.use+" "+o.mode) == use })]
+			op := all[slices.IndexFunc(all, func(o adminCommand) bool { return strings.TrimSpace(o.use+" "+o.mode) == use })]
 			if err := op.failure(&adminv1.TransactionStatus{Id: exampleID, State: state}); txn.CodeOf(err) != want[i] {
 				t.Errorf("%s in %v: got %v, want %v", use, state, err, want[i])
 			}
@@ -68,7 +68,7 @@ func TestWatchFlagOutlastsOutage(t *testing.T) {
 			}
 			return each(&adminv1.TransactionStatus{})
 		}
-		o := operation{method: "TransactionService.WaitTransaction"}
+		o := adminCommand{method: "TransactionService.WaitTransaction"}
 		err := o.run(ctx, cmd, call, o.descriptor(), &adminv1.WaitTransactionRequest{}, true, true)
 		if err != nil || strings.Count(out.String(), `"state"`) != 2 || strings.Count(warnings.String(), "the edge is down") != 1 {
 			t.Errorf("got %v, %q and %q; want a result before and after the outage, and one warning", err, &out, &warnings)

@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// printerFor adapts a function that prints one message type to the signature of operation.text.
+// printerFor adapts a function that prints one message type to the signature of adminCommand.text.
 func printerFor[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.Message) {
 	return func(w io.Writer, m proto.Message) { show(w, m.(M)) } //nolint:forcetypeassert // M is the method's response type
 }

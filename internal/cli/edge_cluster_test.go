@@ -91,12 +91,12 @@ func TestEdgeCluster(t *testing.T) {
 	if err := os.WriteFile(key, []byte(cluster.NewKey()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	stranger := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0",
+	outsider := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0",
 		"--set", "edge.grpc=127.0.0.1:0", "--gossip-key-file", key, "--set", "edge.admin_api=true").awaitReady()
-	if err := stranger.create("anna"); err != nil {
+	if err := outsider.create("anna"); err != nil {
 		t.Error(err)
 	}
-	if seen, err := stranger.nodes(); err != nil || len(seen.Nodes) != 1 {
+	if seen, err := outsider.nodes(); err != nil || len(seen.Nodes) != 1 {
 		t.Errorf("%+v, %v", seen, err)
 	}
 	if seen, err := two.nodes(); err != nil || len(seen.Nodes) != 2 {

@@ -22,7 +22,7 @@ import (
 
 // eraseFlags holds the flags of "instance erase".
 type eraseFlags struct {
-	ops     opsFlags
+	ops     platformFlags
 	request erasure.Request
 	check   string
 	wait    time.Duration

@@ -69,7 +69,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 	shows := map[string]func(io.Writer, string){
 		"config show": func(w io.Writer, s string) { _ = printSets(w, filled[[]configSet](s)) },
 	}
-	for _, o := range slices.Concat(platformOperations(), operations(), clusterOperations()) {
+	for _, o := range slices.Concat(platformCommands(), adminCommands(), clusterCommands()) {
 		shows[o.use] = func(w io.Writer, s string) {
 			m := edgecmd.NewMessage(o.descriptor().Output())
 			fill(reflect.ValueOf(m).Elem(), s, 0)

@@ -30,7 +30,7 @@ import (
 
 // jobCommand is one of the "instance job" commands. They need access to the brokers: edges have no API for jobs.
 type jobCommand struct {
-	opsFlags
+	platformFlags
 	app     node.Application
 	cmd     *cobra.Command
 	request jobv1.Control
@@ -114,7 +114,7 @@ func (c *jobCommand) run(args, names []string) error {
 				case c.cmd.Name() == "failures":
 					return c.failures(ctx, client, jobs[0])
 				case c.dryRun:
-					return c.rehearse(ctx, l, client, jobs[0])
+					return c.runDry(ctx, l, client, jobs[0])
 				}
 				return c.control(ctx, l, client, jobs[0])
 			})
@@ -177,8 +177,8 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 	})
 }
 
-// rehearse makes a dry run.
-func (c *jobCommand) rehearse(ctx context.Context, l *platformAccess, client *txnclient.Client, j *jobrun.Job) error {
+// runDry makes a dry run.
+func (c *jobCommand) runDry(ctx context.Context, l *platformAccess, client *txnclient.Client, j *jobrun.Job) error {
 	if l.cfg.Primary().GetDsn() == "" {
 		return usagef("--dry-run reads the primary database; set its dsn in the platform file, or override it with --set")
 	}

@@ -44,7 +44,7 @@ func NewTool(commands ...*cobra.Command) *cobra.Command {
   rkcy platform show -f FILE     show the published configuration`)
 	tool := node.Application{Name: "rkcy"}
 	root.AddCommand(newPlatform(tool), newEject(tool))
-	addOperations(root, tool, platformOperations())
+	addAdminCommands(root, tool, platformCommands())
 	root.AddCommand(commands...)
 	return root
 }
@@ -95,7 +95,7 @@ func New(app node.Application) *cobra.Command {
 	log.AddCommand(newRecover(app))
 	root.AddCommand(newRun(app), platform, db, newTransactions(app), instance, log,
 		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List, run and pause schedules"))
-	addOperations(root, app, slices.Concat(platformOperations(), operations()))
+	addAdminCommands(root, app, slices.Concat(platformCommands(), adminCommands()))
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))
 	}
@@ -110,7 +110,7 @@ func New(app node.Application) *cobra.Command {
 		cfg := edgeConfig(app)
 		cfg.Service, cfg.OpenAPI, cfg.Examples = s.Descriptor, s.OpenAPI, app.Examples
 		root.AddCommand(edgecmd.New(cfg))
-		addOperations(root, app, clusterOperations())
+		addAdminCommands(root, app, clusterCommands())
 	}
 	groupByTask(root)
 	root.AddCommand(app.Commands...)

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// mode is one of several operations that share a command, such as "txn list" and "txn list --ended".
+// mode is one of several admin commands that share a command, such as "txn list" and "txn list --ended".
 type mode struct {
 	// flag selects the mode. It is empty for the first one, which is the default.
 	flag string

@@ -26,8 +26,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// opsFlags are the flags of commands that inspect or manage a running platform.
-type opsFlags struct {
+// platformFlags are the flags of commands that inspect or manage a running platform.
+type platformFlags struct {
 	file    fileFlags
 	logs    logFlags
 	edge    string
@@ -40,7 +40,7 @@ type opsFlags struct {
 	publishes bool
 }
 
-func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Duration) {
+func (f *platformFlags) add(cmd *cobra.Command, app node.Application, timeout time.Duration) {
 	f.file.add(cmd, app)
 	f.logs.add(cmd, "error")
 	cmd.Flags().BoolVar(&f.json, "json", false, "print the result as JSON")
@@ -50,13 +50,13 @@ func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Du
 }
 
 // addEdge adds --edge, which sends the request to an edge instead of serving it locally.
-func (f *opsFlags) addEdge(cmd *cobra.Command) {
+func (f *platformFlags) addEdge(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to this gRPC address (host:port) of a portal, "+
 		"or of an edge with edge.admin_api, instead of connecting to the Kafka brokers directly")
 }
 
 // addReveal adds the flag that shows sensitive fields.
-func (f *opsFlags) addReveal(cmd *cobra.Command) {
+func (f *platformFlags) addReveal(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false,
 		"show the values of fields that are marked as sensitive, which are otherwise hidden (not available with --edge)")
 }
@@ -68,7 +68,7 @@ type platformAccess struct {
 	log     kafka.Config
 	version *rkcyv1.PlatformVersion
 	router  *topology.Router
-	flags   *opsFlags
+	flags   *platformFlags
 }
 
 // publishedTimeout limits the initial read of the published version in commands that have no
@@ -77,7 +77,7 @@ const publishedTimeout = 15 * time.Second
 
 // withPlatform reads the published version, and runs the callback with direct access to the
 // platform.
-func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do func(context.Context, *platformAccess) error) error {
+func (f *platformFlags) withPlatform(cmd *cobra.Command, app node.Application, do func(context.Context, *platformAccess) error) error {
 	cfg, log, err := brokersOf(cmd, app, &f.file, &f.logs)
 	if f.publishes {
 		err = checkConcerns(app, cfg, err)

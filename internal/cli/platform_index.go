@@ -28,7 +28,7 @@ import (
 
 // buildIndexFlags holds the flags of "platform build-index".
 type buildIndexFlags struct {
-	opsFlags
+	platformFlags
 	pace   rkcyv1.IndexState_Pace
 	again  bool
 	reason string

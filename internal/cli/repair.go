@@ -29,7 +29,7 @@ type repairResult struct {
 
 // repairFlags holds the flags of "instance repair".
 type repairFlags struct {
-	opsFlags
+	platformFlags
 	from, reason string
 	dryRun       bool
 }

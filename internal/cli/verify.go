@@ -105,7 +105,7 @@ type difference struct {
 }
 
 func newVerify(app node.Application) *cobra.Command {
-	var f opsFlags
+	var f platformFlags
 	var targets []string
 	var limit int
 	var acknowledge string
@@ -155,7 +155,7 @@ repaired and the indexes rebuilt, or a later run finds no difference.`, edgecmd.
 const revealUsage = "show the values of fields that are marked as sensitive, which are otherwise hidden"
 
 // verify runs a request and prints its result.
-func (f *opsFlags) verify(
+func (f *platformFlags) verify(
 	ctx context.Context, cmd *cobra.Command, app node.Application, v *verify.Verifier, r verify.Request, limit int,
 ) error {
 	result, types := verifyResult{Tables: []verifiedTable{}, Differences: []difference{}, Constraints: []verifiedConstraint{}}, f.types(app)
@@ -268,7 +268,7 @@ func stateTree(types admin.Types, concern string, i *rkcyv1.Instance) any {
 }
 
 // types returns the application's types, which mask sensitive fields unless --reveal is set.
-func (f *opsFlags) types(app node.Application) admin.Types {
+func (f *platformFlags) types(app node.Application) admin.Types {
 	if f.reveal {
 		return app.Types().Revealed()
 	}
@@ -296,7 +296,7 @@ func choose(noun string, wanted, known []string) ([]string, error) {
 
 // withVerifier calls do with a Verifier and the names of its storage targets. These are the targets in
 // wanted, or all published targets if wanted is empty.
-func (f *opsFlags) withVerifier(
+func (f *platformFlags) withVerifier(
 	cmd *cobra.Command, app node.Application, wanted []string, do func(context.Context, *verify.Verifier, []string) error,
 ) error {
 	return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {

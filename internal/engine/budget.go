@@ -12,7 +12,7 @@ import (
 // Budgets charges end users for the time of the worker. Like the Watchdog, it has a clock, and its answers are input
 // to the engine. See docs/design/limits.md#budgets.
 type Budgets interface {
-	// BeginRun returns the current time and, if t should not run, the time for which its caller stays in debt.
+	// BeginRun returns the current time and, if t should not run, the time for which its caller stays over budget.
 	BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration)
 	// EndRun charges the caller for the time since began, and for the bytes that t has added to the batch.
 	EndRun(t *rkcyv1.Transaction, began time.Time, bytes int)
@@ -26,8 +26,8 @@ type charge struct {
 	began time.Time
 	// batchBytes is the size that the batch had then.
 	batchBytes int
-	// debt is the time for which the caller stays in debt.
-	debt time.Duration
+	// throttleTime is the time for which the caller stays over budget.
+	throttleTime time.Duration
 }
 
 func (x *executor) beginCharge(v *rkcyv1.Visit) charge {
@@ -35,8 +35,8 @@ func (x *executor) beginCharge(v *rkcyv1.Visit) charge {
 	if budgets == nil || !t.GetEndUser() {
 		return charge{}
 	}
-	began, debt := budgets.BeginRun(t)
-	return charge{txn: t, began: began, batchBytes: x.out.bytes, debt: debt}
+	began, wait := budgets.BeginRun(t)
+	return charge{txn: t, began: began, batchBytes: x.out.bytes, throttleTime: wait}
 }
 
 func (x *executor) endCharge(c charge) {
@@ -46,17 +46,17 @@ func (x *executor) endCharge(c charge) {
 }
 
 // isOwed reports whether v must run regardless of its caller's limits: it is a scheduled call, which has no submitter,
-// or a saga that has begun. Otherwise a user could keep a hold from expiring by staying in debt.
+// or a saga that has begun. Otherwise a user could keep a hold from expiring by staying over budget.
 func isOwed(v *rkcyv1.Visit) bool { return v.GetTxn().GetReplyTo() == nil || protocol.HasEffects(v) }
 
 // throttle asks the edge of v, which is about to fail or be postponed, to reject that end user's requests until a Unix
 // time. It uses a separate reply, because nobody there may be waiting for the transaction.
 func (x *executor) throttle(v *rkcyv1.Visit, untilMs int64) {
 	t := v.GetTxn()
-	debt := &rkcyv1.Debt{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: untilMs}
+	throttle := &rkcyv1.Throttle{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: untilMs}
 	if protocol.IsAccepted(v) {
 		// The edge must accept no more until this one has had its next try, or the backlog would grow without limit.
-		debt.UntilMs = driver.RetryTime(debt.GetUntilMs(), v.GetAttempt())
+		throttle.UntilMs = driver.RetryTime(throttle.GetUntilMs(), v.GetAttempt())
 	}
-	x.out.reply(t.GetReplyTo(), &rkcyv1.Response{TxnId: make([]byte, len(txn.ID{})), Debt: debt}, nil)
+	x.out.reply(t.GetReplyTo(), &rkcyv1.Response{TxnId: make([]byte, len(txn.ID{})), Throttle: throttle}, nil)
 }

@@ -12,22 +12,22 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fixedDebt gives every end user the same debt, and counts the runs that it is charged for.
-type fixedDebt struct {
+// fixedThrottle gives every end user the same throttle time, and counts the runs that it is charged for.
+type fixedThrottle struct {
 	wait time.Duration
 	runs int
 }
 
-func (d *fixedDebt) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration) {
+func (d *fixedThrottle) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration) {
 	return time.Time{}, d.wait
 }
-func (d *fixedDebt) EndRun(*rkcyv1.Transaction, time.Time, int) { d.runs++ }
+func (d *fixedThrottle) EndRun(*rkcyv1.Transaction, time.Time, int) { d.runs++ }
 
-func TestDebtorIsRefusedButAcceptedWorkRuns(t *testing.T) {
-	x, debt := newTable(t), &fixedDebt{}
+func TestCallerOverBudgetIsRefusedButAcceptedWorkRuns(t *testing.T) {
+	x, throttle := newTable(t), &fixedThrottle{}
 	x.cache("alpha/k0", "beta/k0")
 	for _, e := range x.engines {
-		e.engine.env.cfg.Budgets = debt
+		e.engine.env.cfg.Budgets = throttle
 	}
 	user := txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true}
 	saga := x.submitSaga(request{caller: user}, func(s txn.Saga, call func(string) txn.Future[*list]) error {
@@ -46,7 +46,7 @@ func TestDebtorIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	locking := x.submitAs(request{caller: user}, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
 
-	*debt = fixedDebt{wait: time.Second}
+	*throttle = fixedThrottle{wait: time.Second}
 	keyed := x.submitAs(request{caller: user, key: "k"}, "alpha/k1 Append")
 	accepted := x.submitAs(request{caller: user, accepted: true}, "alpha/k1 Append")
 	staff := x.submitAs(request{}, "alpha/k0 Append")
@@ -54,19 +54,19 @@ func TestDebtorIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	wantCode(t, locking, errcode.ResourceExhausted)
 	wantCode(t, keyed, errcode.ResourceExhausted)
 	wantCode(t, staff, 0)
-	if debt.runs != 0 {
-		t.Errorf("%d runs were charged", debt.runs)
+	if throttle.runs != 0 {
+		t.Errorf("%d runs were charged", throttle.runs)
 	}
 
 	x.advance(time.Second)
-	if debt.runs == 0 || x.part("alpha").timers.Holder("k0", "call") != nil {
-		t.Errorf("the scheduled call is late, or free: %d runs", debt.runs)
+	if throttle.runs == 0 || x.part("alpha").timers.Holder("k0", "call") != nil {
+		t.Errorf("the scheduled call is late, or free: %d runs", throttle.runs)
 	}
 	x.advance(time.Minute)
 	wantCode(t, saga, 0)
 	x.wantWaiting(accepted)
 
-	debt.wait = 0
+	throttle.wait = 0
 	retry := x.submitAs(request{caller: user, key: "k"}, "alpha/k1 Append")
 	x.advance(time.Minute)
 	wantCode(t, accepted, 0)

@@ -31,7 +31,7 @@ type Checkpoint struct {
 	Journal         record.TopicPartition
 	From            int64
 	Crashes         uint32
-	suspects        []suspect
+	candidates      []poisonCandidate
 }
 
 // JournalPosition is an offset in the journal of a writer. The zero value means that no journal is needed.
@@ -43,14 +43,14 @@ type JournalPosition struct {
 
 // Record returns the checkpoint as a record of a state partition.
 func (c Checkpoint) Record(state record.TopicPartition) record.Record {
-	suspects := make([]*rkcyv1.Suspect, len(c.suspects))
-	for i, s := range c.suspects {
-		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Attempts: s.attempts, LastMs: s.lastMs}
+	candidates := make([]*rkcyv1.PoisonCandidate, len(c.candidates))
+	for i, s := range c.candidates {
+		candidates[i] = &rkcyv1.PoisonCandidate{TxnId: s.txn[:], Visit: s.visit, Attempts: s.attempts, LastMs: s.lastMs}
 	}
 	value := serialized(proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: &rkcyv1.Checkpoint{
 		Epoch: c.Epoch, Sequence: c.Sequence, Next: c.Next, Changes: c.Changes, StorageEnd: c.StorageEnd, Announcement: c.Announcement,
 		Writer: c.Writer, JournalTopic: c.Journal.Topic, JournalPartition: c.Journal.Partition, JournalOffset: c.From,
-		Crashes: c.Crashes, Suspects: suspects,
+		Crashes: c.Crashes, PoisonCandidates: candidates,
 	}}}))
 	return record.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
 }
@@ -75,10 +75,10 @@ func (c *Checkpoint) Read(r record.Record) error {
 			Writer: m.GetWriter(), Journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()},
 			From: m.GetJournalOffset(), Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(),
 		}
-		for _, s := range m.GetSuspects() {
-			id := suspectID{visit: s.GetVisit()}
+		for _, s := range m.GetPoisonCandidates() {
+			id := candidateID{visit: s.GetVisit()}
 			copy(id.txn[:], s.GetTxnId())
-			c.suspects = append(c.suspects, suspect{suspectID: id, attempts: s.GetAttempts(), lastMs: s.GetLastMs()})
+			c.candidates = append(c.candidates, poisonCandidate{candidateID: id, attempts: s.GetAttempts(), lastMs: s.GetLastMs()})
 		}
 	}
 	return nil
@@ -109,40 +109,40 @@ func (c Checkpoint) Successor(j JournalPosition) Checkpoint {
 	return c
 }
 
-// Bid is an attempt to take ownership of a partition by beginning its next epoch. The order of the
-// state partition acts as a compare-and-set: the bid wins if its checkpoint is the first of that
+// EpochClaim is an attempt to take ownership of a partition by beginning its next epoch. The order of the
+// state partition acts as a compare-and-set: the claim wins if its checkpoint is the first of that
 // epoch in the log.
-type Bid struct {
+type EpochClaim struct {
 	// Partition is the process partition, and State its state partition.
 	Partition record.TopicPartition
 	State     record.TopicPartition
 	// First is the checkpoint that begins the epoch.
 	First Checkpoint
-	// ReadOffset is the offset up to which the bidder has read the state partition.
+	// ReadOffset is the offset up to which the claimant has read the state partition.
 	ReadOffset int64
-	// restorer, if not nil, receives the state records between ReadOffset and the bid.
+	// restorer, if not nil, receives the state records between ReadOffset and the claim.
 	restorer *Restorer
 
 	// The caller sets Offset to the offset at which the First checkpoint was written, and Err to
 	// the error from that write or from Decide.
 	Offset int64
 	Err    error
-	// ReportOffset is the offset of the bid's TakeoverReport in the cut topic.
+	// ReportOffset is the offset of the claim's TakeoverReport in the cut topic.
 	ReportOffset int64
 }
 
-// Decide returns nil if the bid, which was acknowledged at b.Offset, has won. scan reads a range of
-// the state partition; it is called only if other records precede the bid.
-func (b *Bid) Decide(scan func(from, end int64, fn func(record.Record) error) error) error {
-	next := b.ReadOffset
-	if next < b.Offset {
+// Decide returns nil if the claim, which was acknowledged at its Offset, has won. scan reads a range of
+// the state partition; it is called only if other records precede the claim.
+func (claim *EpochClaim) Decide(scan func(from, end int64, fn func(record.Record) error) error) error {
+	next := claim.ReadOffset
+	if next < claim.Offset {
 		var rival Checkpoint
-		err := scan(next, b.Offset, func(r record.Record) error {
+		err := scan(next, claim.Offset, func(r record.Record) error {
 			if r.Offset == next {
 				next++
 			}
-			if b.restorer != nil {
-				if err := b.restorer.AddState(r); err != nil {
+			if claim.restorer != nil {
+				if err := claim.restorer.AddState(r); err != nil {
 					return err
 				}
 			}
@@ -151,14 +151,14 @@ func (b *Bid) Decide(scan func(from, end int64, fn func(record.Record) error) er
 		if err != nil {
 			return err
 		}
-		if rival.Epoch >= b.First.Epoch {
+		if rival.Epoch >= claim.First.Epoch {
 			return fmt.Errorf("%s[%d]: another worker began epoch %d first, so this worker cannot take over the partition",
-				b.State.Topic, b.State.Partition, b.First.Epoch)
+				claim.State.Topic, claim.State.Partition, claim.First.Epoch)
 		}
 	}
-	if next != b.Offset {
+	if next != claim.Offset {
 		return fmt.Errorf("%s[%d] no longer has offset %d, where another worker may have begun epoch %d, "+
-			"so this worker cannot confirm that it owns the partition", b.State.Topic, b.State.Partition, next, b.First.Epoch)
+			"so this worker cannot confirm that it owns the partition", claim.State.Topic, claim.State.Partition, next, claim.First.Epoch)
 	}
 	return nil
 }
@@ -180,20 +180,20 @@ type checkpointState struct {
 	snapshotMs int64
 	// offset is the offset of the last acknowledged checkpoint in the state partition.
 	offset int64
-	// suspectsSequence is the sequence number of the last checkpoint that the crash tracker wrote.
+	// candidatesSequence is the sequence number of the last checkpoint that the crash tracker wrote.
 	// Such checkpoints are written immediately, so they can reach the log before checkpoints with
 	// lower numbers.
-	suspectsSequence uint64
+	candidatesSequence uint64
 	// storageEnd is the offset after the last acknowledged storage record.
 	storageEnd int64
 }
 
-// beginEpoch begins the epoch of a winning bid.
-func (p *partition) beginEpoch(b *Bid) {
-	p.epoch, p.checkpoints.storageEnd = b.First.Epoch, b.First.StorageEnd
-	p.checkpoints.last, p.checkpoints.offset, p.checkpoints.suspectsSequence = b.First, b.Offset, 0
-	p.suspects.crashes, p.suspects.list = b.First.Crashes, slices.Clone(b.First.suspects)
-	p.reports.first, p.reports.last = b.First, nil
+// beginEpoch begins the epoch of a winning claim.
+func (p *partition) beginEpoch(claim *EpochClaim) {
+	p.epoch, p.checkpoints.storageEnd = claim.First.Epoch, claim.First.StorageEnd
+	p.checkpoints.last, p.checkpoints.offset, p.checkpoints.candidatesSequence = claim.First, claim.Offset, 0
+	p.crashHistory.crashes, p.crashHistory.list = claim.First.Crashes, slices.Clone(claim.First.candidates)
+	p.reports.first, p.reports.last = claim.First, nil
 	p.state.CountCheckpoint()
 }
 
@@ -202,7 +202,7 @@ func (p *partition) beginEpoch(b *Bid) {
 func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
 	p.checkpoints.last = Checkpoint{
 		Epoch: p.epoch, Sequence: p.checkpoints.last.Sequence + 1, Next: at.next, Changes: at.changes, StorageEnd: p.checkpoints.storageEnd,
-		Writer: j.Writer, Journal: j.Journal, From: j.From, Crashes: p.suspects.crashes, suspects: slices.Clone(p.suspects.list),
+		Writer: j.Writer, Journal: j.Journal, From: j.From, Crashes: p.crashHistory.crashes, candidates: slices.Clone(p.crashHistory.list),
 		Announcement: p.checkpoints.last.Announcement,
 	}
 	p.state.CountCheckpoint()
@@ -266,7 +266,7 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 				last.Next, last.Changes, at.next, at.changes)
 		}
 		idle := last.Next == at.next && last.Changes == at.changes && !p.checkpoints.failed &&
-			last.Crashes == p.suspects.crashes && slices.Equal(last.suspects, p.suspects.list)
+			last.Crashes == p.crashHistory.crashes && slices.Equal(last.candidates, p.crashHistory.list)
 		recent := e.env.nowMs-p.checkpoints.timeMs < idleCheckpointMs && j.From-last.From < idleCheckpointCommits
 		if idle && (last.TailStart() == j || recent) {
 			p.checkpoints.postponed = last.TailStart() != j
@@ -285,33 +285,33 @@ func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicP
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, tp := range tps {
 		if p := e.env.partitions[tp]; p != nil && e.violation == nil {
-			p.suspects.dropCalls()
+			p.crashHistory.dropCalls()
 			out[tp] = p.nextCheckpoint(p.position(), JournalPosition{})
 		}
 	}
 	return out
 }
 
-// JournalBids returns one bid per partition, each for a new epoch whose commits go to the journal at j. A
+// JournalClaims returns one claim per partition, each for a new epoch whose commits go to the journal at j. A
 // worker uses them to switch journals. The last batch must have been a checkpoint batch, and all its effects
 // must have been delivered.
-func (e *Engine) JournalBids(j JournalPosition) []*Bid {
+func (e *Engine) JournalClaims(j JournalPosition) []*EpochClaim {
 	if e.violation != nil {
 		return nil
 	}
-	bids := make([]*Bid, len(e.env.sorted))
+	claims := make([]*EpochClaim, len(e.env.sorted))
 	for i, p := range e.env.sorted {
-		bids[i] = &Bid{
+		claims[i] = &EpochClaim{
 			Partition: p.tp, State: p.stateTP(), First: p.nextCheckpoint(p.position(), j).Successor(j),
 			ReadOffset: p.checkpoints.offset + 1,
 		}
 	}
-	return bids
+	return claims
 }
 
 // CheckpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
 func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offset int64) {
-	if p := e.env.partitions[tp]; p != nil && p.epoch == c.Epoch && c.Sequence >= p.checkpoints.suspectsSequence {
+	if p := e.env.partitions[tp]; p != nil && p.epoch == c.Epoch && c.Sequence >= p.checkpoints.candidatesSequence {
 		p.checkpoints.offset = max(p.checkpoints.offset, offset)
 	}
 }
@@ -341,9 +341,9 @@ func (e *Engine) CheckpointFailed(tp record.TopicPartition) {
 	}
 }
 
-// SwitchJournal begins the epoch of a winning bid from JournalBids, and returns a checkpoint of that epoch.
-func (e *Engine) SwitchJournal(b *Bid) Checkpoint {
-	p := e.env.partitions[b.Partition]
-	p.beginEpoch(b)
-	return p.nextCheckpoint(p.position(), b.First.TailStart())
+// SwitchJournal begins the epoch of a winning claim from JournalClaims, and returns a checkpoint of that epoch.
+func (e *Engine) SwitchJournal(claim *EpochClaim) Checkpoint {
+	p := e.env.partitions[claim.Partition]
+	p.beginEpoch(claim)
+	return p.nextCheckpoint(p.position(), claim.First.TailStart())
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
+func TestEpochClaimWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
 	state := record.TopicPartition{Topic: "state"}
 	at := func(offset int64, epoch, sequence uint64) record.Record {
 		r := Checkpoint{Epoch: epoch, Sequence: sequence}.Record(state)
@@ -28,7 +28,7 @@ func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
 		"after only records that were deleted": {12, nil, false},
 		"before the end of the read":           {0, nil, false},
 	} {
-		b := &Bid{State: state, First: Checkpoint{Epoch: 5}, ReadOffset: 10, Offset: c.offset}
+		b := &EpochClaim{State: state, First: Checkpoint{Epoch: 5}, ReadOffset: 10, Offset: c.offset}
 		err := b.Decide(func(_, _ int64, fn func(record.Record) error) error {
 			for _, r := range c.gap {
 				if err := fn(r); err != nil {
@@ -47,7 +47,7 @@ func TestLosingCheckpointIsNotCurrent(t *testing.T) {
 	winner := Checkpoint{
 		Epoch: 5, Next: 7, Changes: 3, StorageEnd: 2, Writer: 1,
 		Journal: record.TopicPartition{Topic: "journal", Partition: 1}, From: 9,
-		Announcement: 4, Crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1}, attempts: 2, lastMs: 3}},
+		Announcement: 4, Crashes: 2, candidates: []poisonCandidate{{candidateID: candidateID{txn.NewID(), 1}, attempts: 2, lastMs: 3}},
 	}
 	var got Checkpoint
 	for _, c := range []Checkpoint{{Epoch: 4}, winner, {Epoch: 5, Writer: 2}, {Epoch: 4, Sequence: 9}} {

@@ -252,7 +252,7 @@ func (r *burstRig) start() {
 		for topic, c := range cfg.Concerns {
 			for _, tp := range record.Partitions(topic, benchPartitions) {
 				if r.workerOf(tp) == worker {
-					e.Adopt(engine.NewRestorer(tp, c).Bid(engine.Checkpoint{}))
+					e.Adopt(engine.NewRestorer(tp, c).EpochClaim(engine.Checkpoint{}))
 				}
 			}
 		}

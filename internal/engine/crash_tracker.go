@@ -22,9 +22,9 @@ const (
 	// is one higher than maxVisitAttempts because the first attempt runs concurrently with other calls, any of
 	// which could have caused the crash.
 	maxCallAttempts = 3
-	// maxSuspects limits the number of visits that a partition tracks as possible causes of a crash (see the
-	// suspect type). Checkpoints store these visits, so it also bounds the size of a checkpoint.
-	maxSuspects = 64
+	// maxCandidates limits the number of visits that a partition tracks as possible causes of a crash (see the
+	// type poisonCandidate). Checkpoints store these visits, so it also bounds the size of a checkpoint.
+	maxCandidates = 64
 	// stableAfterMs is the time that an owner must survive after catching up before it is stable, and stops
 	// recording attempts.
 	stableAfterMs = 3000
@@ -34,29 +34,29 @@ const (
 	// inheritedLoadsMs limits how long loads can postpone stability. It allows for a visit's key lookup,
 	// load and reloads, but keeps a long queue of due timers from prolonging the slow recording.
 	inheritedLoadsMs = 15_000
-	// suspectLifeMs is the time after which a suspect is dropped if its visit has not run again.
-	suspectLifeMs = 3_600_000
+	// candidateLifeMs is the time after which a candidate is dropped if its visit has not run again.
+	candidateLifeMs = 3_600_000
 	// attemptsPerBatch limits the number of handler attempts that one batch records in checkpoints. Recording
 	// an attempt waits for a write to the state topic, so the limit keeps commits frequent.
 	attemptsPerBatch = 32
-	// suspectCallPauseMs is the delay before a postponed external call is tried again.
-	suspectCallPauseMs = 100
+	// candidateCallPauseMs is the delay before a postponed external call is tried again.
+	candidateCallPauseMs = 100
 )
 
-// suspectID identifies a visit across owners and wait-die restarts.
-type suspectID struct {
+// candidateID identifies a visit across owners and wait-die restarts.
+type candidateID struct {
 	txn   txn.ID
 	visit uint32
 }
 
-func suspectOf(v *rkcyv1.Visit) suspectID {
-	return suspectID{txn.ID(v.GetTxn().GetId()), v.GetVisit()}
+func candidateOf(v *rkcyv1.Visit) candidateID {
+	return candidateID{txn.ID(v.GetTxn().GetId()), v.GetVisit()}
 }
 
-// suspect is a visit that may have crashed its process: its handler was started, but is not known
-// to have returned.
-type suspect struct {
-	suspectID
+// poisonCandidate is a visit that may be a poison message, one that crashes its process: its handler was started, but is
+// not known to have returned.
+type poisonCandidate struct {
+	candidateID
 	attempts uint32
 	lastMs   int64 // start of the last attempt, Unix ms
 
@@ -69,8 +69,8 @@ type suspect struct {
 	deadBefore uint64
 }
 
-// suspectList is the crash history of a partition. Checkpoints persist it.
-type suspectList struct {
+// crashHistory tracks the crashes of a partition's owners. Checkpoints persist it.
+type crashHistory struct {
 	// crashes counts the owners that have died in a row.
 	crashes uint32
 	// caughtUpMs is the time at which this owner finished the partition's backlog, in Unix ms.
@@ -78,40 +78,40 @@ type suspectList struct {
 	// stableMs is the time at which this owner becomes stable, in Unix ms, and stable is set once it has.
 	stableMs int64
 	stable   bool
-	list     []suspect
-	// unsaved is set if list has changed since Engine.Suspects last returned a checkpoint of the partition.
+	list     []poisonCandidate
+	// unsaved is set if list has changed since Engine.PoisonCandidates last returned a checkpoint of the partition.
 	unsaved bool
 }
 
-func (l *suspectList) find(v *rkcyv1.Visit) *suspect {
+func (l *crashHistory) find(v *rkcyv1.Visit) *poisonCandidate {
 	if len(l.list) == 0 {
 		return nil
 	}
-	id := suspectOf(v)
-	if i := slices.IndexFunc(l.list, func(s suspect) bool { return s.suspectID == id }); i >= 0 {
+	id := candidateOf(v)
+	if i := slices.IndexFunc(l.list, func(s poisonCandidate) bool { return s.candidateID == id }); i >= 0 {
 		return &l.list[i]
 	}
 	return nil
 }
 
-// dropCalls removes the suspects whose external call is in progress, and reports whether there were
+// dropCalls removes the candidates whose external call is in progress, and reports whether there were
 // any. It is called when the owner releases the partition: the owner is still alive, so those calls
 // have not crashed it.
-func (l *suspectList) dropCalls() bool {
+func (l *crashHistory) dropCalls() bool {
 	n := len(l.list)
-	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return s.calling })
+	l.list = slices.DeleteFunc(l.list, func(s poisonCandidate) bool { return s.calling })
 	return len(l.list) < n
 }
 
-// dropDeadLettered drops the suspects that a committed batch has dead-lettered.
-func (l *suspectList) dropDeadLettered(batch uint64) {
-	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return s.deadBefore != 0 && s.deadBefore <= batch+1 })
+// dropDeadLettered drops the candidates that a committed batch has dead-lettered.
+func (l *crashHistory) dropDeadLettered(batch uint64) {
+	l.list = slices.DeleteFunc(l.list, func(s poisonCandidate) bool { return s.deadBefore != 0 && s.deadBefore <= batch+1 })
 }
 
 // crashTracker finds the visits whose handler kills the process or never returns. After repeated
 // crashes it records each attempt in a checkpoint before the handler runs, so the next owner knows
 // which visit was running. It halts the engine until the caller has written that checkpoint; see
-// Engine.Suspects and docs/design/takeover.md#handlers-that-hang-or-crash.
+// Engine.PoisonCandidates and docs/design/takeover.md#handlers-that-hang-or-crash.
 type crashTracker struct {
 	env *environment
 	out *output
@@ -120,13 +120,13 @@ type crashTracker struct {
 	// reaches recordAfterCrashes, because that partition's input can cause a local visit in any
 	// other.
 	recording bool
-	// If wary is true, requests go through the log before they run. It is set along with recording, but lasts until
+	// If inCrashLoop is true, requests go through the log before they run. It is set along with recording, but lasts until
 	// the crash counts are reset.
-	wary bool
+	inCrashLoop bool
 	// attempt is the most recently started attempt.
 	attempt attempt
 	// pauseCallsMs is the time, in Unix ms, until which new external calls are postponed so that a
-	// suspect's call can run alone.
+	// candidate's call can run alone.
 	pauseCallsMs int64
 }
 
@@ -141,45 +141,45 @@ type attempt struct {
 	origin origin.Origin
 }
 
-func hasCrashedRepeatedly(p *partition) bool { return p.suspects.crashes >= recordAfterCrashes }
+func hasCrashedRepeatedly(p *partition) bool { return p.crashHistory.crashes >= recordAfterCrashes }
 
-func needsRecording(p *partition) bool { return hasCrashedRepeatedly(p) && !p.suspects.stable }
+func needsRecording(p *partition) bool { return hasCrashedRepeatedly(p) && !p.crashHistory.stable }
 
 func (c *crashTracker) adopt(p *partition) {
 	if needsRecording(p) {
-		c.recording, c.wary = true, true
+		c.recording, c.inCrashLoop = true, true
 	}
 }
 
 // updateRecording ends each precaution once no partition of the engine needs it any more. It never starts one.
 func (c *crashTracker) updateRecording() {
 	c.recording = c.recording && slices.ContainsFunc(c.env.sorted, needsRecording)
-	c.wary = c.wary && slices.ContainsFunc(c.env.sorted, hasCrashedRepeatedly)
+	c.inCrashLoop = c.inCrashLoop && slices.ContainsFunc(c.env.sorted, hasCrashedRepeatedly)
 }
 
-// save halts the engine until the suspects of p are in a checkpoint.
-func (c *crashTracker) save(p *partition) { p.suspects.unsaved, c.env.halted = true, true }
+// save halts the engine until the candidates of p are in a checkpoint.
+func (c *crashTracker) save(p *partition) { p.crashHistory.unsaved, c.env.halted = true, true }
 
 // Halted reports whether Step, Tick or Resume has stopped early, because the engine must record which handler runs
-// next, or that a handler has returned. That happens only after repeated crashes. The caller must write the Suspects,
+// next, or that a handler has returned. That happens only after repeated crashes. The caller must write the PoisonCandidates,
 // and call Resume, before it uses the engine in any other way.
 //
 // To attribute a crash to a single visit, only one engine of a process may do that at a time, until it is no
 // longer halted.
 func (e *Engine) Halted() bool { return e.env.halted && e.violation == nil }
 
-// Suspects yields the process partitions whose suspects have changed, each with a copy of its last checkpoint that
+// PoisonCandidates yields the process partitions whose candidates have changed, each with a copy of its last checkpoint that
 // lists them. The caller writes each checkpoint, waits for it, and reports it to CheckpointWritten. If a write fails,
 // it may continue: the next owner then knows less about the cause of a crash.
-func (e *Engine) Suspects(yield func(record.TopicPartition, Checkpoint) bool) {
+func (e *Engine) PoisonCandidates(yield func(record.TopicPartition, Checkpoint) bool) {
 	for _, p := range e.env.sorted {
-		if !p.suspects.unsaved {
+		if !p.crashHistory.unsaved {
 			continue
 		}
 		last := &p.checkpoints.last
 		last.Sequence++
-		last.Crashes, last.suspects = p.suspects.crashes, slices.Clone(p.suspects.list)
-		p.checkpoints.suspectsSequence, p.suspects.unsaved = last.Sequence, false
+		last.Crashes, last.candidates = p.crashHistory.crashes, slices.Clone(p.crashHistory.list)
+		p.checkpoints.candidatesSequence, p.crashHistory.unsaved = last.Sequence, false
 		p.state.CountCheckpoint()
 		if !yield(p.tp, *last) {
 			return
@@ -189,10 +189,10 @@ func (e *Engine) Suspects(yield func(record.TopicPartition, Checkpoint) bool) {
 
 // addAttempt increments the attempt count of a visit.
 func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
-	l := &p.suspects
+	l := &p.crashHistory
 	s := l.find(v)
 	if s == nil {
-		l.list = append(l.list[max(len(l.list)-maxSuspects+1, 0):], suspect{suspectID: suspectOf(v)})
+		l.list = append(l.list[max(len(l.list)-maxCandidates+1, 0):], poisonCandidate{candidateID: candidateOf(v)})
 		s = &l.list[len(l.list)-1]
 	}
 	s.attempts, s.lastMs, s.calling = s.attempts+1, c.env.nowMs, calling
@@ -202,24 +202,24 @@ func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
 
 // clear durably records that the handler of a visit has returned.
 func (c *crashTracker) clear(p *partition, v *rkcyv1.Visit) {
-	if s := p.suspects.find(v); s != nil && s.deadBefore == 0 {
-		id := s.suspectID
-		p.suspects.list = slices.DeleteFunc(p.suspects.list, func(s suspect) bool { return s.suspectID == id })
+	if s := p.crashHistory.find(v); s != nil && s.deadBefore == 0 {
+		id := s.candidateID
+		p.crashHistory.list = slices.DeleteFunc(p.crashHistory.list, func(s poisonCandidate) bool { return s.candidateID == id })
 		c.save(p)
 	}
 }
 
-// convict marks a suspect as dead-lettered by the batch being built. The suspect stays in the list
+// quarantine marks a candidate as dead-lettered by the batch being built. The candidate stays in the list
 // until that batch is committed.
-func (c *crashTracker) convict(s *suspect) *suspect {
+func (c *crashTracker) quarantine(s *poisonCandidate) *poisonCandidate {
 	s.deadBefore = c.out.number + 1
 	return s
 }
 
 // beginAttempt is called before the handlers of a visit run. If the visit has had too many attempts, it returns the
-// suspect, which the caller dead-letters. If parked is true, the caller must leave the visit as it is, and
+// candidate, which the caller dead-letters. If parked is true, the caller must leave the visit as it is, and
 // Engine.Resume visits it again. Otherwise endAttempt must follow.
-func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *suspect, parked bool) {
+func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *poisonCandidate, parked bool) {
 	a := &c.attempt
 	if a.parked {
 		if a.visit != v || c.env.halted {
@@ -229,11 +229,11 @@ func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *s
 		return nil, false
 	}
 	*a = attempt{part: p, visit: v}
-	s := p.suspects.find(v)
+	s := p.crashHistory.find(v)
 	if s != nil {
 		c.excuseCalls()
 		if s.attempts >= maxVisitAttempts {
-			return c.convict(s), false
+			return c.quarantine(s), false
 		}
 	}
 	if (s != nil || c.recording) && !isPlainRead(protocol.Unit(v)) {
@@ -259,7 +259,7 @@ func (c *crashTracker) endAttempt(finished bool) {
 	if !a.recorded {
 		return
 	}
-	if s := a.part.suspects.find(a.visit); !finished && s != nil && s.attempts > 1 {
+	if s := a.part.crashHistory.find(a.visit); !finished && s != nil && s.attempts > 1 {
 		s.attempts--
 		c.save(a.part)
 	} else {
@@ -275,8 +275,8 @@ func (c *crashTracker) abandonAttempt() {
 	}
 }
 
-// excuseCalls lowers the attempt counts of suspected external calls to 1. It is called when a visit that is
-// not an external call turns out to be a suspect. That visit explains the last crash, so the crash should not
+// excuseCalls lowers the attempt counts of the candidates that are external calls to 1. It is called when a visit that is
+// not an external call turns out to be a candidate. That visit explains the last crash, so the crash should not
 // count against the calls that were running at the same time.
 func (c *crashTracker) excuseCalls() {
 	for _, p := range c.env.sorted {
@@ -285,7 +285,7 @@ func (c *crashTracker) excuseCalls() {
 			if t.Call == nil {
 				continue
 			}
-			if s := p.suspects.find(t.Visit); s != nil && s.attempts > 1 {
+			if s := p.crashHistory.find(t.Visit); s != nil && s.attempts > 1 {
 				s.attempts, changed = 1, true
 			}
 		}
@@ -299,7 +299,7 @@ func (c *crashTracker) excuseCalls() {
 // the engine without having crashed.
 func (c *crashTracker) discard() {
 	for _, p := range c.env.sorted {
-		if p.suspects.dropCalls() {
+		if p.crashHistory.dropCalls() {
 			c.save(p)
 		}
 	}
@@ -308,19 +308,19 @@ func (c *crashTracker) discard() {
 // beginCall is called before an external call. If the call has been attempted too often without
 // returning, beginCall returns the record of those attempts, and the caller must dead-letter the
 // visit. If wait is true, the call must not start yet; call beginCall again after
-// suspectCallPauseMs.
-func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *suspect, wait bool) {
+// candidateCallPauseMs.
+func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *poisonCandidate, wait bool) {
 	if !c.recording {
 		return nil, false
 	}
-	s := p.suspects.find(v)
+	s := p.crashHistory.find(v)
 	calls, repeating := c.recordedCalls()
 	switch {
 	case s != nil && s.attempts >= maxCallAttempts:
-		return c.convict(s), false
-	case s != nil && calls > 0, repeating, calls >= maxSuspects/2, s == nil && c.env.nowMs < c.pauseCallsMs:
-		if s != nil { // a call suspected of causing crashes must run alone, so pause new calls to keep them from starving it
-			c.pauseCallsMs = c.env.nowMs + 2*suspectCallPauseMs
+		return c.quarantine(s), false
+	case s != nil && calls > 0, repeating, calls >= maxCandidates/2, s == nil && c.env.nowMs < c.pauseCallsMs:
+		if s != nil { // a call that may cause crashes must run alone, so pause new calls to keep them from starving it
+			c.pauseCallsMs = c.env.nowMs + 2*candidateCallPauseMs
 		}
 		return nil, true
 	}
@@ -332,7 +332,7 @@ func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *susp
 // and whether any of them repeats an earlier attempt that never returned.
 func (c *crashTracker) recordedCalls() (n int, repeating bool) {
 	for _, p := range c.env.sorted {
-		for _, s := range p.suspects.list {
+		for _, s := range p.crashHistory.list {
 			if s.calling {
 				n, repeating = n+1, repeating || s.attempts > 1
 			}
@@ -341,10 +341,10 @@ func (c *crashTracker) recordedCalls() (n int, repeating bool) {
 	return n, repeating
 }
 
-// review drops old suspects, decides whether the owner is stable, and resets the crash count some time after that.
+// review drops old candidates, decides whether the owner is stable, and resets the crash count some time after that.
 func (c *crashTracker) review(p *partition) {
-	l, nowMs := &p.suspects, c.env.nowMs
-	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return !s.calling && nowMs-s.lastMs > suspectLifeMs })
+	l, nowMs := &p.crashHistory, c.env.nowMs
+	l.list = slices.DeleteFunc(l.list, func(s poisonCandidate) bool { return !s.calling && nowMs-s.lastMs > candidateLifeMs })
 	switch {
 	case l.crashes == 0:
 	case l.stable:
@@ -364,7 +364,7 @@ func (c *crashTracker) review(p *partition) {
 // hasInheritedLoads reports whether a visit that may have killed the previous owner is waiting for the database.
 func hasInheritedLoads(p *partition) bool {
 	for w := range p.loads.waiters {
-		if w.visit.GetTxn().GetSubmitTimeMs() <= p.suspects.caughtUpMs {
+		if w.visit.GetTxn().GetSubmitTimeMs() <= p.crashHistory.caughtUpMs {
 			return true
 		}
 	}
@@ -374,7 +374,7 @@ func hasInheritedLoads(p *partition) bool {
 // hasInheritedCalls reports whether an external call that may have killed the previous owner has yet to return.
 func hasInheritedCalls(p *partition) bool {
 	for t := range p.timers.All() {
-		if t.Inherited && !t.Returned && (t.Calling || p.suspects.find(t.Visit) != nil) {
+		if t.Inherited && !t.Returned && (t.Calling || p.crashHistory.find(t.Visit) != nil) {
 			return true
 		}
 	}

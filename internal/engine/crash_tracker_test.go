@@ -13,7 +13,7 @@ func newCrashedStepper(t *testing.T) *stepper {
 	s.step(s.request("Look", "a"))
 	s.commit()
 	p := s.env.partitions[s.tp]
-	p.suspects.crashes = recordAfterCrashes
+	p.crashHistory.crashes = recordAfterCrashes
 	s.crashes.adopt(p)
 	return s
 }
@@ -23,16 +23,16 @@ func TestEngineHaltsAroundEachRecordedAttempt(t *testing.T) {
 	records := []record.Record{s.request("Append", "a"), s.request("Append", "a")}
 	records[0].Offset, records[1].Offset = s.offset, s.offset+1
 	s.Step(Input{Now: stepTime, Records: records})
-	type halt struct{ suspects, replies int }
+	type halt struct{ candidates, replies int }
 	var got []halt
 	for ; s.Halted(); s.Resume() {
-		for _, c := range s.Suspects {
-			got = append(got, halt{len(c.suspects), len(s.out.effects.Replies)})
+		for _, c := range s.PoisonCandidates {
+			got = append(got, halt{len(c.candidates), len(s.out.effects.Replies)})
 		}
 	}
 	// Each visit is named before it runs, and cleared before the next one runs.
 	if want := []halt{{1, 0}, {0, 1}, {1, 1}, {0, 2}}; !slices.Equal(got, want) {
-		t.Errorf("the suspects and replies at each halt are %v, want %v", got, want)
+		t.Errorf("the candidates and replies at each halt are %v, want %v", got, want)
 	}
 	if b := s.commit(); b.Inputs != 2 {
 		t.Errorf("the batch has %d inputs, want 2", b.Inputs)

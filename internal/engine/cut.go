@@ -278,16 +278,16 @@ func partitionReport(c *Concern, partition int32, first Checkpoint) *rkcyv1.Part
 	}
 }
 
-// TakeoverReport returns the report that must be in the cut topic before winning bids are passed to
-// Engine.Adopt, or nil if none is needed. If a bid's first checkpoint names no journal writer, its partition
-// is reported as released (without an owner), and the bid must not be adopted. After writing the report, the
-// caller sets the ReportOffset of each bid.
-func TakeoverReport(bids []*Bid) *rkcyv1.CutReport {
+// TakeoverReport returns the report that must be in the cut topic before winning claims are passed to
+// Engine.Adopt, or nil if none is needed. If a claim's first checkpoint names no journal writer, its partition
+// is reported as released (without an owner), and the claim must not be adopted. After writing the report, the
+// caller sets the ReportOffset of each claim.
+func TakeoverReport(claims []*EpochClaim) *rkcyv1.CutReport {
 	r := &rkcyv1.CutReport{Closes: true}
-	for _, b := range bids {
-		if p := b.restorer.p; p.concern.Retired == nil {
-			own := partitionReport(p.concern, p.tp.Partition, b.First)
-			own.Locked, own.Released = p.hasSavedLocks(), b.First.Writer == 0
+	for _, claim := range claims {
+		if p := claim.restorer.p; p.concern.Retired == nil {
+			own := partitionReport(p.concern, p.tp.Partition, claim.First)
+			own.Locked, own.Released = p.hasSavedLocks(), claim.First.Writer == 0
 			r.Partitions = append(r.Partitions, own)
 		}
 	}

@@ -87,14 +87,14 @@ func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
 func (x *executor) beginAttempt(p *partition, v *rkcyv1.Visit) bool {
 	exhausted, parked := x.crashes.beginAttempt(p, v)
 	if exhausted != nil {
-		x.deadLetterSuspect(p, exhausted, v)
+		x.deadLetterPoison(p, exhausted, v)
 	}
 	return exhausted == nil && !parked
 }
 
-// deadLetterSuspect dead-letters and rejects a visit that has repeatedly crashed its process, as if
+// deadLetterPoison dead-letters and rejects a visit that has repeatedly crashed its process, as if
 // its unit had panicked.
-func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) {
+func (x *executor) deadLetterPoison(p *partition, s *poisonCandidate, v *rkcyv1.Visit) {
 	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
 	code := "handler"
 	if step.GetFunction() != "" {

@@ -152,10 +152,10 @@ func (d *dispatcher) needsLog(m *message, wait bool) bool {
 	}
 	// Attempts are counted by transaction id, and a request that dies with its edge comes back under another id. While
 	// the engine looks for the cause of crashes, a request must therefore be in the log before it runs.
-	suspected := d.executor.crashes.wary && m.visit != nil
+	inCrashLoop := d.executor.crashes.inCrashLoop && m.visit != nil
 	// The log may hold a marker or an outcome whose transaction the client has already seen end.
 	overtakes := d.wouldOvertake(m) && !d.env.cfg.overtakingOff
-	return wait || suspected || overtakes
+	return wait || inCrashLoop || overtakes
 }
 
 // enter makes m the current message.

@@ -19,7 +19,7 @@
 //
 //	e.Step(engine.Input{Now: time.Now, Records: records}) // while e.Room() > 0
 //	e.Tick()
-//	// After either: while e.Halted(), write e.Suspects and call e.Resume().
+//	// After either: while e.Halted(), write e.PoisonCandidates and call e.Resume().
 //	// Run each of e.Loads() in the background, and pass it to a later Step.
 //	b, err := e.Ready(checkpoint)
 //	// Append b.Marshal(nil) to the journal. This is the commit point.

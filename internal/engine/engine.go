@@ -152,17 +152,17 @@ func (env *environment) closeViews() {
 	}
 }
 
-// Adopt starts a restored partition. b must come from Restorer.Bid and have won. No batch may be in
+// Adopt starts a restored partition. The claim must come from Restorer.EpochClaim and have won. No batch may be in
 // flight. Processing resumes at offset b.First.Next.
-func (e *Engine) Adopt(b *Bid) {
-	p := b.restorer.p
-	p.beginEpoch(b)
-	e.out.beginAfter(b.ReportOffset)
-	e.guard(func() { b.restorer.finish(e, b.First.Next) })
+func (e *Engine) Adopt(claim *EpochClaim) {
+	p := claim.restorer.p
+	p.beginEpoch(claim)
+	e.out.beginAfter(claim.ReportOffset)
+	e.guard(func() { claim.restorer.finish(e, claim.First.Next) })
 	p.beginRevision(e.env.indexes)
-	if p.suspects.crashes >= recordAfterCrashes {
+	if p.crashHistory.crashes >= recordAfterCrashes {
 		e.env.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
-			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.suspects.crashes)
+			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.crashHistory.crashes)
 	}
 }
 
@@ -215,7 +215,7 @@ func (e *Engine) Drop(tps ...record.TopicPartition) (declined []*Submission) {
 }
 
 // Discard shuts the engine down, and returns as declined all submissions that are not part of a
-// finished batch. Afterwards the caller writes the Suspects. It may then only call Status, and report the outcome of
+// finished batch. Afterwards the caller writes the PoisonCandidates. It may then only call Status, and report the outcome of
 // checkpoint writes with CheckpointWritten and CheckpointFailed. Discard stops direct reads, so the caller
 // should not wait for those writes first.
 func (e *Engine) Discard() (declined []*Submission) {
@@ -225,6 +225,6 @@ func (e *Engine) Discard() (declined []*Submission) {
 	return append(e.dispatcher.takeDeclined(), e.dispatcher.accepted...)
 }
 
-// AbandonAttempt records that the running handler has timed out, so that the next owner suspects its
+// AbandonAttempt records that the running handler has timed out, so that the next owner counts an attempt of its
 // visit. It is called while that handler still blocks Step or Tick, and must be followed by Discard.
 func (e *Engine) AbandonAttempt() { e.crashes.abandonAttempt() }

@@ -339,7 +339,7 @@ func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 }
 
 // A restored waiter that the new owner's program cannot run, for example because it lacks the
-// command, gets an error when its turn comes.
+// command, gets an error when it would start.
 func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*rkcyv1.SuspendedVisit)

@@ -30,8 +30,8 @@ func (x *executor) follow(p *partition, next driver.Next) {
 		x.forward(p, v)
 	case driver.Fail:
 		x.fail(p, v, next.Cause, next.Err)
-	case driver.Convict:
-		x.deadLetterSuspect(p, p.suspects.find(v), v)
+	case driver.Quarantine:
+		x.deadLetterPoison(p, p.crashHistory.find(v), v)
 	case driver.End:
 		x.end(p, v, next.Response)
 	case driver.Abort:

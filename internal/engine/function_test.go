@@ -653,13 +653,13 @@ func retryLethalRequest(t *testing.T, seconds, wantKills int) {
 func TestPrecautionsAfterCrashesEnd(t *testing.T) {
 	x := newTable(t)
 	x.makeLethal(true)
-	want := func(ms int, recording, wary bool) {
+	want := func(ms int, recording, inCrashLoop bool) {
 		t.Helper()
 		for range ms / 1000 {
 			x.advance(time.Second)
 		}
-		if c := x.engines["alpha"].engine.crashes; c.recording != recording || c.wary != wary {
-			t.Errorf("after %d ms more: recording=%v wary=%v, want %v and %v", ms, c.recording, c.wary, recording, wary)
+		if c := x.engines["alpha"].engine.crashes; c.recording != recording || c.inCrashLoop != inCrashLoop {
+			t.Errorf("after %d ms more: recording=%v inCrashLoop=%v, want %v and %v", ms, c.recording, c.inCrashLoop, recording, inCrashLoop)
 		}
 	}
 	x.takeOver("alpha")
@@ -683,11 +683,11 @@ func TestSlowLoadKeepsCrashCount(t *testing.T) {
 		x.submitFunc(r, lines("alpha/k0 Append"))
 		x.rest()
 		x.takeOver("alpha")
-		after := func(ms int) suspectList {
+		after := func(ms int) crashHistory {
 			for range ms / 1000 {
 				x.advance(time.Second)
 			}
-			return x.part("alpha").suspects
+			return x.part("alpha").candidates
 		}
 		if l := after(3 * stableAfterMs); l.crashes != 1 || l.stable {
 			t.Errorf("delayed=%v: %+v during the load, want 1 crash and no stability", delayed, l)

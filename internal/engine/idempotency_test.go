@@ -307,7 +307,7 @@ func TestRepeats(t *testing.T) {
 					disturb()
 					other := r
 					other.print = "b"
-					stranger := x.submitAs(other, steps...)
+					outsider := x.submitAs(other, steps...)
 					disturb()
 					x.work("alpha")
 					disturb()
@@ -317,16 +317,16 @@ func TestRepeats(t *testing.T) {
 					disturb()
 					x.restAll()
 					disturb()
-					lateStranger := x.submitAs(other, steps...)
+					lateOutsider := x.submitAs(other, steps...)
 					disturb()
 					x.restAll()
 					wantCode(t, first, code)
 					wantRepeat(t, repeat, first)
 					wantRepeat(t, late, first)
-					wantCode(t, stranger, errcode.InvalidArgument)
-					wantCode(t, lateStranger, errcode.InvalidArgument)
+					wantCode(t, outsider, errcode.InvalidArgument)
+					wantCode(t, lateOutsider, errcode.InvalidArgument)
 					x.wantPaths(first, effect, "alpha/k0")
-					for _, s := range []*simTxn{repeat, late, stranger, lateStranger} {
+					for _, s := range []*simTxn{repeat, late, outsider, lateOutsider} {
 						x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 					}
 					x.wantIdempotencyRecords(1)
@@ -491,14 +491,14 @@ func TestOneKeyInTwoConcerns(t *testing.T) {
 		}
 		other := keyed
 		other.print = "b"
-		stranger := x.submitAs(other, "alpha/k0 Append")
+		outsider := x.submitAs(other, "alpha/k0 Append")
 		repeat := x.submitAs(keyed, "beta/k0 Append")
 		x.restAll()
 		wantCode(t, first, 0)
-		wantCode(t, stranger, errcode.InvalidArgument)
+		wantCode(t, outsider, errcode.InvalidArgument)
 		wantRepeat(t, repeat, first)
 		x.wantPaths(first, 1, "beta/k0")
-		x.wantPaths(stranger, 0, "alpha/k0")
+		x.wantPaths(outsider, 0, "alpha/k0")
 		x.wantIdempotencyRecords(1)
 	}
 

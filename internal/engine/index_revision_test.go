@@ -32,7 +32,7 @@ func TestIndexRevisionWaitsForEarlierLocks(t *testing.T) {
 			t.Fatalf("the report is %v, and due: %t; want revision %d, and %t", p.reports.last, isDue, revision, due)
 		}
 	}
-	p.beginEpoch(r.Bid(Checkpoint{Epoch: 2, Writer: 1}))
+	p.beginEpoch(r.EpochClaim(Checkpoint{Epoch: 2, Writer: 1}))
 	p.beginRevision(&modelapi.Indexes{Revision: 1})
 	earlier := []txn.ID{lock("a", &rkcyv1.Instance{Version: 1}), lock("b", nil)}
 	p.beginRevision(&modelapi.Indexes{Revision: 2})

@@ -23,8 +23,8 @@ const (
 // that does not exist needs no load. See docs/design/cache.md#the-filter-of-existing-keys.
 type keyFilters struct {
 	env *environment
-	// stamps is the last Input.Stamps.
-	stamps map[string]string
+	// tableVersions is the last Input.TableVersions.
+	tableVersions map[string]string
 	// dueMs maps the name of a Concern to the earliest time of its next scan, in Unix ms.
 	dueMs map[string]int64
 	// scanningTable and scanningRecords are set while a KeyScan of a Concern, or of idempotency records, is running.
@@ -39,7 +39,7 @@ func newKeyFilters(env *environment) *keyFilters {
 // done so.
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	key := s.GetKey()
-	// These commands are for rows that the platform has not written, so they must find one that the stamp has yet to reveal.
+	// These commands are for rows that the platform has not written, so they must find one that the table version has yet to reveal.
 	if s.GetCommand() == protocol.CommandRepair || s.GetCommand() == protocol.CommandReindex || !p.instances.IsAbsent(key) {
 		return false
 	}
@@ -47,16 +47,16 @@ func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	return true
 }
 
-// update discards the filters of the Concerns whose stamps have changed.
-func (k *keyFilters) update(stamps map[string]string) {
-	for name, stamp := range k.stamps {
-		if stamps[name] == stamp {
+// update discards the filters of the Concerns whose table versions have changed.
+func (k *keyFilters) update(tableVersions map[string]string) {
+	for name, tableVersion := range k.tableVersions {
+		if tableVersions[name] == tableVersion {
 			continue
 		}
 		k.discard(name)
 		delete(k.dueMs, name)
 	}
-	k.stamps = stamps
+	k.tableVersions = tableVersions
 }
 
 // DropPreloaded calls cache.Table.DropPreloaded for the partition with the given view, and reports whether the engine has it.
@@ -89,13 +89,13 @@ func (k *keyFilters) discard(concern string) {
 
 // nextScan begins the scan of the Concern that has waited longest for one, or returns nil if none is due.
 func (k *keyFilters) nextScan() *KeyScan {
-	if len(k.stamps) == 0 {
+	if len(k.tableVersions) == 0 {
 		return nil
 	}
 	var next *Concern
 	for _, p := range k.env.sorted {
 		c := p.concern
-		if !p.instances.NeedsScan() || c.Retired != nil || k.stamps[c.Name()] == "" {
+		if !p.instances.NeedsScan() || c.Retired != nil || k.tableVersions[c.Name()] == "" {
 			continue
 		}
 		if due := k.dueMs[c.Name()]; due <= k.env.nowMs && (next == nil || due < k.dueMs[next.Name()]) {

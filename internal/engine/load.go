@@ -76,7 +76,7 @@ func (qs *loadQueues) add(concern string, f *fetch) {
 	qs.size++
 }
 
-// next returns the queue whose turn it is to start a Load, or nil.
+// next returns the queue that starts the next Load, or nil.
 func (qs *loadQueues) next() *loadQueue {
 	if qs.size == 0 || qs.running >= maxLoads {
 		return nil

@@ -118,9 +118,9 @@ func (s *stepper) flush() {
 }
 
 // scanKeys passes the keys of a table to the scan that is due, and returns that scan.
-func (s *stepper) scanKeys(stamp string, keys ...string) *KeyScan {
+func (s *stepper) scanKeys(tableVersion string, keys ...string) *KeyScan {
 	s.tb.Helper()
-	s.Step(Input{Now: stepTime, Stamps: map[string]string{"alpha": stamp}})
+	s.Step(Input{Now: stepTime, TableVersions: map[string]string{"alpha": tableVersion}})
 	scan := s.NextKeyScan()
 	if scan == nil || scan.AddKeys(keys) != nil {
 		s.tb.Fatal("the table cannot be scanned")
@@ -231,12 +231,12 @@ func TestFilterSparesTheLoadsOfMissingInstances(t *testing.T) {
 	s.endScan(s.scanKeys("2"))
 	want("a new key", "create", "new4", false)
 	scan = s.scanKeys("3")
-	want("the stamp has changed", "create", "new5", true)
-	s.Step(Input{Now: stepTime, Stamps: map[string]string{}})
+	want("the table version has changed", "create", "new5", true)
+	s.Step(Input{Now: stepTime, TableVersions: map[string]string{}})
 	s.endScan(scan)
 	want("the guard was removed during the scan", "create", "new6", true)
 	if s.NextKeyScan() != nil {
-		t.Error("a table without a stamp is scanned")
+		t.Error("a table without a version is scanned")
 	}
 }
 
@@ -285,8 +285,8 @@ func TestDeletedKeyIsNotLoadedInEveryBatch(t *testing.T) {
 	s.endScan(s.scanKeys("2", "gone", "inserted"))
 	s.Step(Input{Now: stepTime, Loads: []*Load{slow}})
 	s.commit()
-	want("the stamp has changed", "gone", 1)
-	want("the stamp has changed during its load", "inserted", 1)
+	want("the table version has changed", "gone", 1)
+	want("the table version has changed during its load", "inserted", 1)
 }
 
 func TestPreloadedInstancesAreEvictedFirst(t *testing.T) {

@@ -34,7 +34,7 @@ type fetch struct {
 	// filtered is true if the partition has had a filter ever since the request. If the row is missing, the engine
 	// therefore learns when another program inserts it.
 	filtered bool
-	// forVisit is set once a visit has needed the fetch. It is then dropped if no visit waits for it when its turn comes.
+	// forVisit is set once a visit has needed the fetch. It is then dropped if no visit waits for it when it would start.
 	forVisit bool
 
 	// The remaining fields hold the work that resumes when the fetch ends. waiters may include removed waiters.
@@ -109,7 +109,7 @@ func (l *loader) end(f *fetch) {
 	l.ended = append(l.ended, f.instanceRef)
 }
 
-// drop forgets the fetches of a partition. Those in a queue or in a running Load are skipped when their turn comes.
+// drop forgets the fetches of a partition. Those in a queue or in a running Load are skipped when they would start.
 func (l *loader) drop(p *partition) {
 	l.fetches -= len(p.loads.instances) + len(p.loads.lookups)
 	p.loads.dropped = true

@@ -51,10 +51,10 @@ type partition struct {
 	// deferred lists, in order, the messages that were postponed because a batch was full.
 	deferred []*deferredMessage
 
-	calls       storedCalls
-	checkpoints checkpointState
-	reports     partitionReports
-	suspects    suspectList
+	calls        storedCalls
+	checkpoints  checkpointState
+	reports      partitionReports
+	crashHistory crashHistory
 	// site is the partition as drivers see it. It is nil until an engine adopts the partition.
 	site *site
 }

@@ -24,9 +24,9 @@ import (
 //  2. If the Checkpoint names a journal writer, seal that writer's journal, resend the effects in its Tail,
 //     and advance the checkpoint with Checkpoint.Follow. Then pass the new state records to AddState.
 //  3. Call SetApplied, and pass the storage records after the applied offset to AddChange.
-//  4. Create a Bid, which is an attempt to take ownership of the partition. Write its checkpoint, and call
-//     Bid.Decide to learn whether it has won.
-//  5. If the bid has won, write its TakeoverReport, and pass the bid to Engine.Adopt.
+//  4. Create an EpochClaim, which is an attempt to take ownership of the partition. Write its checkpoint, and call
+//     EpochClaim.Decide to learn whether it has won.
+//  5. If the claim has won, write its TakeoverReport, and pass the claim to Engine.Adopt.
 //
 // A Restorer is independent of any engine until step 5, whose cost does not depend on the number of instances.
 type Restorer struct {
@@ -107,9 +107,9 @@ func (r *Restorer) CheckChanges(committed uint64) error {
 // Changes returns the sequence number of the last change that was applied or added.
 func (r *Restorer) Changes() uint64 { return r.p.changes }
 
-// Bid returns a bid for the epoch that begins with the given checkpoint; see Checkpoint.Successor.
-func (r *Restorer) Bid(first Checkpoint) *Bid {
-	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
+// EpochClaim returns a claim for the epoch that begins with the given checkpoint; see Checkpoint.Successor.
+func (r *Restorer) EpochClaim(first Checkpoint) *EpochClaim {
+	return &EpochClaim{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
 }
 
 // AddState applies the next record of the state partition. For each key, the record with the

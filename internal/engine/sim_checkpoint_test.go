@@ -62,28 +62,28 @@ func (br *simBrokers) commitOffset(w *simWorker, tp record.TopicPartition, c Che
 	return w.generation == br.sim.cluster.generation
 }
 
-// placeBid models the processor's placeBids, and reports whether the bid has won.
-func (cl *simCluster) placeBid(b *Bid, calm bool) bool {
-	rec := b.First.Record(b.State)
+// placeClaim models the processor's placeClaims, and reports whether the claim has won.
+func (cl *simCluster) placeClaim(claim *EpochClaim, calm bool) bool {
+	rec := claim.First.Record(claim.State)
 	if !calm && cl.sim.rng.IntN(20) == 0 {
-		cl.sim.say("the bid for epoch %d of %s[%d] times out", b.First.Epoch, b.State.Topic, b.State.Partition)
+		cl.sim.say("the claim for epoch %d of %s[%d] times out", claim.First.Epoch, claim.State.Topic, claim.State.Partition)
 		cl.sendLate(rec)
 		return false
 	}
-	b.Offset = cl.sim.brokers.append([]record.Record{rec})[b.State]
+	claim.Offset = cl.sim.brokers.append([]record.Record{rec})[claim.State]
 	if !calm && cl.sim.rng.IntN(2) == 0 {
 		cl.sim.brokers.truncate()
 	}
-	b.Err = b.Decide(func(from, end int64, fn func(record.Record) error) error {
-		for _, r := range cl.sim.brokers.read(b.State, from) {
+	claim.Err = claim.Decide(func(from, end int64, fn func(record.Record) error) error {
+		for _, r := range cl.sim.brokers.read(claim.State, from) {
 			if r.Offset < end {
 				cl.sim.must(fn(r))
 			}
 		}
 		return nil
 	})
-	cl.sim.say("bid for epoch %d of %s[%d]: %v", b.First.Epoch, b.State.Topic, b.State.Partition, b.Err)
-	return b.Err == nil || cl.sim.bugs.bidsOff
+	cl.sim.say("claim for epoch %d of %s[%d]: %v", claim.First.Epoch, claim.State.Topic, claim.State.Partition, claim.Err)
+	return claim.Err == nil || cl.sim.bugs.bidsOff
 }
 
 // changeJournal models a worker that moves its partitions to another journal.
@@ -92,8 +92,8 @@ func (cl *simCluster) changeJournal(w *simWorker) {
 		return
 	}
 	cl.acquireJournal(w)
-	for i, b := range w.engine.JournalBids(JournalPosition{w.writer, w.journal, w.next}) {
-		if !cl.placeBid(b, false) {
+	for i, b := range w.engine.JournalClaims(JournalPosition{w.writer, w.journal, w.next}) {
+		if !cl.placeClaim(b, false) {
 			cl.crash(w)
 			return
 		}

@@ -292,7 +292,7 @@ func (cl *simCluster) join(w *simWorker) {
 // crash discards the memory of a worker. Effects that it has committed may still arrive.
 func (cl *simCluster) crash(w *simWorker) {
 	w.engine.crashes.discard() // a real worker does this unless a handler has killed its process
-	cl.saveSuspects(w.engine)
+	cl.savePoisonCandidates(w.engine)
 	cl.stats = cl.stats.Add(w.engine.env.stats)
 	if len(w.out.items) > 0 && cl.sim.rng.IntN(2) == 0 {
 		cl.zombies = append(cl.zombies, w.out)
@@ -317,8 +317,8 @@ func (cl *simCluster) restore(w *simWorker) {
 }
 
 // adopt advances each of a worker's restores by one step. The first step reads the partition and
-// confirms the group membership; the second places the bid. A worker that is removed from the group
-// between the two steps still places its bid.
+// confirms the group membership; the second places the claim. A worker that is removed from the group
+// between the two steps still places its claim.
 func (cl *simCluster) adopt(w *simWorker, calm bool) {
 	if w.flight != nil {
 		return
@@ -336,11 +336,11 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 			r.from.Crashes++
 		}
 		at := JournalPosition{w.writer, w.journal, w.delivered}
-		if cl.sim.bugs.lateBids {
+		if cl.sim.bugs.lateClaims {
 			at.From = w.next
 		}
-		b := &Bid{State: p.stateTP(), First: r.from.Successor(at), ReadOffset: r.restorer.StateOffset(), restorer: r.restorer}
-		if !cl.placeBid(b, calm) {
+		b := &EpochClaim{State: p.stateTP(), First: r.from.Successor(at), ReadOffset: r.restorer.StateOffset(), restorer: r.restorer}
+		if !cl.placeClaim(b, calm) {
 			*r = simRestore{tp: r.tp}
 			return false
 		}
@@ -348,7 +348,7 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 		if unread := cl.sim.brokers.read(p.tp, b.First.Next); len(unread) > 0 {
 			p.backlog = unread[len(unread)-1].Offset + 1
 		}
-		if report := TakeoverReport([]*Bid{b}); report != nil {
+		if report := TakeoverReport([]*EpochClaim{b}); report != nil {
 			b.ReportOffset = cl.report(report)
 			w.cutTopic.Add(b.ReportOffset, report)
 		}
@@ -483,7 +483,7 @@ func (cl *simCluster) readState(r *Restorer) {
 		if cl.sim.bugs.snapshotMarkOff && string(rec.Key) == statelog.KeySnapshot {
 			return
 		}
-		if cl.sim.bugs.stampsOff {
+		if cl.sim.bugs.stateVersionsOff {
 			rec.Sequence = 1
 		}
 		if err := r.AddState(rec); err != nil {

@@ -133,7 +133,7 @@ func (cl *simCluster) read(w *simWorker, inputs []*message, calm bool) {
 	s, e := cl.sim, w.engine
 	e.env.nowMs = s.now.Add(w.skew).UnixMilli()
 	if !s.table {
-		cl.stamp(e)
+		cl.setTableVersions(e)
 	}
 	// The reads of the worker's previous engines are still running, so the engine must ignore their results.
 	for scan := e.NextKeyScan(); scan != nil; scan = e.NextKeyScan() {
@@ -197,14 +197,14 @@ func (cl *simCluster) forEachRetained(load *Load, do func(*fetch)) {
 	}
 }
 
-// stamp lets an engine build filters of existing keys, and sometimes makes it discard them.
-func (cl *simCluster) stamp(e *Engine) {
-	if k := e.loader.filters; k.stamps == nil || cl.sim.rng.IntN(200) == 0 {
-		stamps := map[string]string{}
+// setTableVersions lets an engine build filters of existing keys, and sometimes makes it discard them.
+func (cl *simCluster) setTableVersions(e *Engine) {
+	if k := e.loader.filters; k.tableVersions == nil || cl.sim.rng.IntN(200) == 0 {
+		tableVersions := map[string]string{}
 		for _, c := range cl.sim.concerns {
-			stamps[c] = k.stamps[c] + "x"
+			tableVersions[c] = k.tableVersions[c] + "x"
 		}
-		k.update(stamps)
+		k.update(tableVersions)
 	}
 }
 

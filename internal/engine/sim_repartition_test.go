@@ -189,8 +189,8 @@ func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
 			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
 				s.brokers.append(replayOrder(t)))
 		}
-		b := &Bid{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
-		if !s.cluster.placeBid(b, true) {
+		b := &EpochClaim{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
+		if !s.cluster.placeClaim(b, true) {
 			s.fail("%v", b.Err)
 		}
 		recovered[tp] = b.First

@@ -87,9 +87,9 @@ func (cl *simCluster) died(w *simWorker) bool {
 	return true
 }
 
-// saveSuspects writes the checkpoints that record the attempts of handlers.
-func (cl *simCluster) saveSuspects(e *Engine) {
-	for tp, c := range e.Suspects {
+// savePoisonCandidates writes the checkpoints that record the attempts of handlers.
+func (cl *simCluster) savePoisonCandidates(e *Engine) {
+	for tp, c := range e.PoisonCandidates {
 		if !cl.sim.lethal.dead {
 			cl.sim.brokers.append([]record.Record{c.Record(e.env.partitions[tp].stateTP())})
 		}
@@ -99,7 +99,7 @@ func (cl *simCluster) saveSuspects(e *Engine) {
 // recordAttempts resumes an engine until it is no longer halted.
 func (cl *simCluster) recordAttempts(e *Engine) {
 	for e.Halted() {
-		cl.saveSuspects(e)
+		cl.savePoisonCandidates(e)
 		e.resume()
 	}
 }

@@ -253,12 +253,12 @@ type simChecker struct {
 
 // simBugs disables mechanisms, to show that the checks notice. TestSimulationFinds names each one.
 type simBugs struct {
-	locksOff, runningKeysOff, snapshotMarkOff, stampsOff bool
-	sealOff, orderOff, numbersOff, gapsOff, requestsOff  bool
-	earlyResponses, earlyCalls, forgetful                bool
-	blindCatchUp, bareOutcomes                           bool
-	readsPastLocks, readsPastCommits, overtakingOff      bool
-	cutNumbersOff, progressOff, outcomesOff              bool
+	locksOff, runningKeysOff, snapshotMarkOff, stateVersionsOff bool
+	sealOff, orderOff, numbersOff, gapsOff, requestsOff         bool
+	earlyResponses, earlyCalls, forgetful                       bool
+	blindCatchUp, bareOutcomes                                  bool
+	readsPastLocks, readsPastCommits, overtakingOff             bool
+	cutNumbersOff, progressOff, outcomesOff                     bool
 	// These weaken the cut reports; see simCluster.report.
 	reportsIgnoreLocks, earlyReports, earlyBarriers bool
 	// tearsOff applies a cut although it has only part of a transaction.
@@ -276,13 +276,13 @@ type simBugs struct {
 	retentionOff bool
 	// tableScansOff makes the filters of existing keys start empty.
 	tableScansOff bool
-	// bidsOff makes every bid for an epoch win.
+	// bidsOff makes every claim for an epoch win.
 	bidsOff bool
 	// These weaken stored calls: a new owner loads at once, a row overrides the changes in memory, or a call in memory
 	// ignores the stored ones of its instance.
 	callBarrierOff, callChangesOff, callOrderOff bool
-	// lateBids makes a bid refer to the end of the journal, past the undelivered batches.
-	lateBids bool
+	// lateClaims makes a claim refer to the end of the journal, past the undelivered batches.
+	lateClaims bool
 }
 
 type truncation struct {
@@ -655,7 +655,7 @@ func (ed *simEdge) respond(value []byte) {
 	r := &rkcyv1.Response{}
 	ed.sim.unmarshal(value, r)
 	ed.knownCutNumber = max(ed.knownCutNumber, r.GetCutNumber())
-	if r.GetDebt() != nil {
+	if r.GetThrottle() != nil {
 		return
 	}
 	if r.GetPartition() != nil {

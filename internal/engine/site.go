@@ -82,7 +82,7 @@ func (s *site) StartCall(c *driver.Call) bool {
 	case exhausted != nil:
 		return false
 	case wait:
-		p.timers.Schedule(t, s.env.nowMs+suspectCallPauseMs)
+		p.timers.Schedule(t, s.env.nowMs+candidateCallPauseMs)
 	default:
 		p.timers.Unschedule(t)
 		c.Partition, t.Calling = p.tp, true

@@ -37,10 +37,10 @@ type Input struct {
 	Loads []*Load
 	// KeyScans are scans that Engine.NextKeyScan has returned, and that have ended.
 	KeyScans []*KeyScan
-	// Stamps, if not nil, replaces the previous map. It has an entry for each Concern into whose table no other program
+	// TableVersions, if not nil, replaces the previous map. It has an entry for each Concern into whose table no other program
 	// can insert. The value is not empty, and changes whenever rows may have been inserted nevertheless. Only these
 	// Concerns get filters of their existing keys.
-	Stamps map[string]string
+	TableVersions map[string]string
 	// CallTotals, if not nil, replaces the previous map. It summarizes the database's scheduled calls by Concern.
 	CallTotals map[string]protocol.CallTotals
 
@@ -105,8 +105,8 @@ func (e *Engine) syncDatabase(in *Input) {
 		e.advance(tp, applied)
 	}
 	e.keys.evict()
-	if in.Stamps != nil {
-		e.loader.filters.update(in.Stamps)
+	if in.TableVersions != nil {
+		e.loader.filters.update(in.TableVersions)
 	}
 	if in.CallTotals != nil {
 		e.env.callTotals = in.CallTotals
@@ -287,7 +287,7 @@ func (e *Engine) commit() (calls []*driver.Call) {
 	f := shift(&e.flights)
 	for _, p := range f.partitions {
 		p.instances.Commit(f.number)
-		p.suspects.dropDeadLettered(f.number)
+		p.crashHistory.dropDeadLettered(f.number)
 	}
 	e.env.cache.Evict()
 	for _, c := range f.calls {

@@ -63,7 +63,7 @@ func newStepperWithCache(tb testing.TB, batchRecords int, cacheBytes int64) *ste
 		Sequencer: saga.Driver{}, Concerns: map[string]*Concern{s.tp.Topic: c}, ResponseTopic: "response", Router: fixedRoute{},
 		Functions: scriptFunctions(), BatchRecords: batchRecords, CacheBytes: cacheBytes,
 	})
-	s.Adopt(NewRestorer(s.tp, c).Bid(Checkpoint{Epoch: 1}))
+	s.Adopt(NewRestorer(s.tp, c).EpochClaim(Checkpoint{Epoch: 1}))
 	return s
 }
 

@@ -262,14 +262,14 @@ func (c *traceCluster) adopt(w *traceWorker, partition int32) engine.Checkpoint 
 	c.check(restorer.CheckChanges(checkpoint.Changes))
 	restorer.SetBacklog(int64(len(c.log[tp])))
 
-	bid := restorer.Bid(checkpoint.Successor(w.journalEnd()))
-	bid.Offset = c.append(bid.First.Record(bid.State)).Offset
-	c.check(bid.Decide(func(from, end int64, _ func(record.Record) error) error {
-		return fmt.Errorf("the bid does not follow the last state record: offsets %d to %d are in between", from, end)
+	claim := restorer.EpochClaim(checkpoint.Successor(w.journalEnd()))
+	claim.Offset = c.append(claim.First.Record(claim.State)).Offset
+	c.check(claim.Decide(func(from, end int64, _ func(record.Record) error) error {
+		return fmt.Errorf("the claim does not follow the last state record: offsets %d to %d are in between", from, end)
 	}))
-	w.engine.Adopt(bid)
-	w.next[partition] = bid.First.Next
-	return bid.First
+	w.engine.Adopt(claim)
+	w.next[partition] = claim.First.Next
+	return claim.First
 }
 
 // replay resends the effects of the commits after a checkpoint, and returns the position after them.

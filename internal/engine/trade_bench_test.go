@@ -88,11 +88,11 @@ func (a *benchApp) served(b testing.TB) map[string]*engine.Concern {
 
 // scanKeys gives an engine filters of the existing keys, so that it can create instances without a load.
 func (a *benchApp) scanKeys(e *engine.Engine) {
-	stamps := map[string]string{}
+	tableVersions := map[string]string{}
 	for _, name := range a.created {
-		stamps[name] = "unchanged"
+		tableVersions[name] = "unchanged"
 	}
-	e.Step(engine.Input{Now: time.Now, Stamps: stamps})
+	e.Step(engine.Input{Now: time.Now, TableVersions: tableVersions})
 	for s := e.NextKeyScan(); s != nil; s = e.NextKeyScan() {
 		e.Step(engine.Input{Now: time.Now, KeyScans: []*engine.KeyScan{s}})
 	}
@@ -235,7 +235,7 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 	for topic, c := range served {
 		ends[topic] = new([benchPartitions]int64)
 		for _, tp := range record.Partitions(topic, benchPartitions) {
-			engines[tp.Partition%workers].Adopt(engine.NewRestorer(tp, c).Bid(engine.Checkpoint{}))
+			engines[tp.Partition%workers].Adopt(engine.NewRestorer(tp, c).EpochClaim(engine.Checkpoint{}))
 		}
 	}
 	for _, e := range engines {

@@ -29,9 +29,9 @@ func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 	// The budget is checked at every visit, not just the first. Otherwise a burst of transactions could all pass while
 	// they wait for a load or a lock, and only then become expensive.
 	cost := x.beginCharge(v)
-	if cost.debt > 0 && !isOwed(v) {
-		x.throttle(v, cost.began.Add(cost.debt).UnixMilli())
-		x.fail(p, v, driver.Transient, budget.Exhausted(cost.debt))
+	if cost.throttleTime > 0 && !isOwed(v) {
+		x.throttle(v, cost.began.Add(cost.throttleTime).UnixMilli())
+		x.fail(p, v, driver.Transient, budget.Exhausted(cost.throttleTime))
 		return
 	}
 	x.follow(p, x.env.cfg.driverOf(v).Begin(p.site, v))

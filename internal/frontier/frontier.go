@@ -247,7 +247,7 @@ func contradicts(r, last *rkcyv1.PartitionReport) bool {
 	case r.GetEpoch() < last.GetEpoch(): // a former owner commits nothing after the takeover
 		return r.GetChanges() > last.GetChanges()
 	}
-	return r.GetWriter() != last.GetWriter() // only one bid wins an epoch
+	return r.GetWriter() != last.GetWriter() // only one claim wins an epoch
 }
 
 // retire marks the partitions of earlier generations of r's Concern as retired. If any of them may have had

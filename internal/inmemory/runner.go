@@ -126,7 +126,7 @@ func New(cfg Config) (*Runner, error) {
 		CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, StateRecords: math.MaxInt,
 	})
 	for topic, c := range r.concerns {
-		r.engine.Adopt(engine.NewRestorer(record.TopicPartition{Topic: topic}, c).Bid(engine.Checkpoint{}))
+		r.engine.Adopt(engine.NewRestorer(record.TopicPartition{Topic: topic}, c).EpochClaim(engine.Checkpoint{}))
 	}
 	return r, nil
 }

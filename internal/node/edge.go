@@ -100,7 +100,7 @@ func (e *edgeRole) openSession(router *topology.Router) (*submit.Session, error)
 		Router: router, Pause: e.member.Pause, InFlight: e.runner.InFlight, MaxInFlight: int(limits.GetMaxInFlight()),
 	}
 	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(limits.GetMaxInFlight()), quantity.Duration(limits.GetDefaultTimeout())
-	cfg.Client.OnDebt = e.gateway.AdoptDebt
+	cfg.Client.OnThrottle = e.gateway.AdoptThrottle
 	return submit.Open(cfg)
 }
 

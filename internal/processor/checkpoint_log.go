@@ -14,28 +14,28 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// placeBids tries to take ownership of partitions. A bid is an attempt to become a partition's owner by appending
+// placeClaims tries to take ownership of partitions. An epoch claim is an attempt to become a partition's owner by appending
 // the checkpoint that begins its next epoch; it wins if that checkpoint is the first of the epoch in the log.
-// placeBids appends the checkpoint of each bid, at most one per partition, and sets the bid's Offset and Err. The
-// checkpoint of a failed bid may still have become the partition's current one, but the caller must not use its
+// placeClaims appends the checkpoint of each claim, at most one per partition, and sets the claim's Offset and Err. The
+// checkpoint of a failed claim may still have become the partition's current one, but the caller must not use its
 // epoch.
-func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids []*engine.Bid) {
-	records := make([]record.Record, len(bids))
-	for i, b := range bids {
-		records[i] = b.First.Record(b.State)
+func placeClaims(ctx context.Context, stream kafka.Config, p *kafka.Producer, claims []*engine.EpochClaim) {
+	records := make([]record.Record, len(claims))
+	for i, claim := range claims {
+		records[i] = claim.First.Record(claim.State)
 	}
 	offsets, sendErr := p.Deliver(ctx, records).Wait(ctx)
 	var g errgroup.Group
 	g.SetLimit(8)
-	for _, b := range bids {
+	for _, claim := range claims {
 		var acknowledged bool
-		b.Offset, acknowledged = offsets[b.State]
+		claim.Offset, acknowledged = offsets[claim.State]
 		if !acknowledged {
-			b.Err = fmt.Errorf("write checkpoint: %w", sendErr)
+			claim.Err = fmt.Errorf("write checkpoint: %w", sendErr)
 			continue
 		}
 		g.Go(func() error {
-			b.Err = b.Decide(func(from, end int64, fn func(record.Record) error) error {
+			claim.Err = claim.Decide(func(from, end int64, fn func(record.Record) error) error {
 				reader, err := kafka.NewReader(stream)
 				if err != nil {
 					return err
@@ -43,13 +43,13 @@ func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids
 				defer reader.Close()
 				ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 				defer cancel()
-				_, err = reader.ReadUntil(ctx, b.State, from, end, fn)
+				_, err = reader.ReadUntil(ctx, claim.State, from, end, fn)
 				return err
 			})
 			return nil
 		})
 	}
-	_ = g.Wait() // each error is stored in its bid
+	_ = g.Wait() // each error is stored in its claim
 }
 
 // Checkpoints tracks the current checkpoints of state partitions, to decide how far journals can be

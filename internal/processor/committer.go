@@ -495,7 +495,7 @@ func (c *committer) backlog() int {
 // failure returns the reason why the committer has stopped, or nil if it is running.
 func (c *committer) failure() error { return context.Cause(c.ctx) }
 
-// position returns the journal position for a bid. Like that of any checkpoint, it precedes all undelivered batches,
+// position returns the journal position for a claim. Like that of any checkpoint, it precedes all undelivered batches,
 // even those of other partitions. A takeover that skipped one would resend later messages after a gap, which their
 // receivers drop, and then the responses that must follow those messages.
 func (c *committer) position() engine.JournalPosition {

@@ -272,8 +272,8 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 	})
 }
 
-// The takeover of a partition must resend the batches that were undelivered when its previous owner placed the bid.
-func TestBidPrecedesUndeliveredBatches(t *testing.T) {
+// The takeover of a partition must resend the batches that were undelivered when its previous owner placed the claim.
+func TestEpochClaimPrecedesUndeliveredBatches(t *testing.T) {
 	_, c := newCommittingWorker(t)
 	defer c.close()
 	released := make(chan struct{})
@@ -285,10 +285,10 @@ func TestBidPrecedesUndeliveredBatches(t *testing.T) {
 		t.Error(err)
 	}
 	if got := c.position().From; got != before || c.journal.Next() == before {
-		t.Errorf("a bid starts at %d, although the batch at %d to %d is undelivered", got, before, c.journal.Next())
+		t.Errorf("a claim starts at %d, although the batch at %d to %d is undelivered", got, before, c.journal.Next())
 	}
 	close(released)
-	testkit.Until(t, "a bid starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
+	testkit.Until(t, "a claim starts after the delivered batch", func() bool { return c.position().From == c.journal.Next() })
 }
 
 // Although batches share flushes, each storage partition receives its records in order, and so do the immediate and
@@ -359,6 +359,6 @@ func TestFlushesPreserveOrder(t *testing.T) {
 // adoptEmpty gives the worker's engine partition 0 of its Concern, without a restore.
 func adoptEmpty(w *worker) record.TopicPartition {
 	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
-	w.engine.Adopt(engine.NewRestorer(tp, w.p.served[tp.Topic]).Bid(engine.Checkpoint{Epoch: 1}))
+	w.engine.Adopt(engine.NewRestorer(tp, w.p.served[tp.Topic]).EpochClaim(engine.Checkpoint{Epoch: 1}))
 	return tp
 }

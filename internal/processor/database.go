@@ -39,9 +39,9 @@ type CallLoader interface {
 // TableScanner reads the data for the filters of existing keys, with which a key that does not exist needs no load,
 // and for preloading. It must be safe for concurrent use.
 type TableScanner interface {
-	// Stamps returns a value for each Concern into whose table no other program can insert. The value is not empty, and
-	// changes whenever rows may have been inserted nevertheless; see engine.Input.Stamps.
-	Stamps(ctx context.Context) (map[string]string, error)
+	// TableVersions returns a value for each Concern into whose table no other program can insert. The value is not empty, and
+	// changes whenever rows may have been inserted nevertheless; see engine.Input.TableVersions.
+	TableVersions(ctx context.Context) (map[string]string, error)
 	// ScanInstanceKeys calls add with the keys of all instances of a Concern, in batches, and stops if add fails. It
 	// fails under the same conditions as Loader.LoadWithDeleted, and while the table still belongs to another program.
 	// It may repeat keys, and include deleted ones. recentFirst asks for the recently written rows first, as far as the
@@ -52,7 +52,7 @@ type TableScanner interface {
 const (
 	keyScanTimeout = 10 * time.Minute
 	keyScanPause   = time.Second // after a failed scan of idempotency records
-	// pollInterval is the time between calls of TableScanner.Stamps, and of CallLoader.CallTotals.
+	// pollInterval is the time between calls of TableScanner.TableVersions, and of CallLoader.CallTotals.
 	pollInterval = time.Second
 )
 
@@ -87,7 +87,7 @@ func (d *database) fill(in *engine.Input) {
 	in.Applied, in.Loads, in.KeyScans = d.applied, d.endedLoads, d.endedScans
 	d.applied, d.endedLoads, d.endedScans = nil, nil, nil
 	d.mu.Unlock()
-	in.Stamps, _ = d.member.p.stamps.last()
+	in.TableVersions, _ = d.member.p.tableVersions.last()
 	in.CallTotals, _ = d.member.p.callTotals.last()
 	for _, scan := range in.KeyScans {
 		delete(d.scans, scan)

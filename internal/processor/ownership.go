@@ -51,7 +51,7 @@ func (w *worker) restart() {
 		w.pipeline.inFlight = nil
 	}
 	decline(w.engine.Discard())
-	w.saveSuspects()
+	w.savePoisonCandidates()
 	w.releaseJournal()
 	tps := w.member.ownedPartitions()
 	w.stopFetching(tps...)
@@ -128,14 +128,14 @@ func (w *worker) changeJournal() {
 		w.restartAfterFailure(err)
 		return
 	}
-	bids := w.engine.JournalBids(w.pipeline.committer.Load().position())
-	placeBids(w.member.base, w.cfg.Stream, w.member.fast, bids)
-	for _, b := range bids {
-		if b.Err != nil {
-			w.restartAfterFailure(b.Err)
+	claims := w.engine.JournalClaims(w.pipeline.committer.Load().position())
+	placeClaims(w.member.base, w.cfg.Stream, w.member.fast, claims)
+	for _, claim := range claims {
+		if claim.Err != nil {
+			w.restartAfterFailure(claim.Err)
 			return
 		}
-		w.checkpointer.pending[b.Partition] = w.engine.SwitchJournal(b) // writing this checkpoint also updates the group offset
+		w.checkpointer.pending[claim.Partition] = w.engine.SwitchJournal(claim) // writing this checkpoint also updates the group offset
 	}
 }
 
@@ -179,8 +179,8 @@ func (w *worker) restore(tp record.TopicPartition) {
 // mayStart reports whether a partition is neither paused nor stopped.
 func (w *worker) mayStart(tp record.TopicPartition) bool { return !w.isPaused(tp) && !w.stopped[tp] }
 
-// adopt bids for each restored partition by appending a checkpoint with the next epoch (see engine.Bid), and
-// starts the partitions whose bid wins. No commit may be in flight.
+// adopt claims each restored partition by appending a checkpoint with the next epoch (see engine.EpochClaim), and
+// starts the partitions whose claim wins. No commit may be in flight.
 func (w *worker) adopt() {
 	var ready []restoredPartition
 	for w.pipeline.committer.Load() != nil && len(w.restorer.results) > 0 {
@@ -199,17 +199,17 @@ func (w *worker) adopt() {
 		w.restart()
 		return
 	}
-	for _, b := range w.bidFor(ready, position) {
-		tp := b.Partition
+	for _, claim := range w.claimEpochs(ready, position) {
+		tp := claim.Partition
 		w.restorer.cancel(tp)
-		err := b.Err
+		err := claim.Err
 		if err == nil && !w.mayStart(tp) {
 			continue
 		}
 		if err == nil {
-			w.engine.Adopt(b)
-			w.fetched[tp] = b.First.Next
-			err = w.member.input.Start(tp, b.First.Next)
+			w.engine.Adopt(claim)
+			w.fetched[tp] = claim.First.Next
+			err = w.member.input.Start(tp, claim.First.Next)
 		}
 		if err != nil {
 			w.cfg.Logger.Warn("cannot start partition; restoring it again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
@@ -225,11 +225,11 @@ func (w *worker) adopt() {
 	}
 }
 
-// bidFor tries to become the owner of each restored partition by placing a bid: it appends a checkpoint with the
+// claimEpochs tries to become the owner of each restored partition by placing an epoch claim: it appends a checkpoint with the
 // partition's next epoch, which wins if it is the first of that epoch. It reports the partitions that it has won
-// to the cut topic, and returns the bids with their outcomes.
-func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPosition) []*engine.Bid {
-	bids := make([]*engine.Bid, len(ready))
+// to the cut topic, and returns the claims with their outcomes.
+func (w *worker) claimEpochs(ready []restoredPartition, position engine.JournalPosition) []*engine.EpochClaim {
+	claims := make([]*engine.EpochClaim, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}
 	for i, r := range ready {
 		if last := r.checkpoint.Writer; last != 0 && last != position.Writer && !w.pipeline.ownWriters[last] {
@@ -239,32 +239,32 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 		if !w.mayStart(r.partition) {
 			journal = engine.JournalPosition{}
 		}
-		bids[i] = r.restorer.Bid(r.checkpoint.Successor(journal))
+		claims[i] = r.restorer.EpochClaim(r.checkpoint.Successor(journal))
 		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
-	// Commit the group offsets before bidding for the partitions. This repairs offsets that were
+	// Commit the group offsets before claiming the partitions. This repairs offsets that were
 	// reset or have expired. A successful commit also proves that the worker was still a group
-	// member after it read the checkpoints, so its bids cannot displace a later owner that is
+	// member after it read the checkpoints, so its claims cannot displace a later owner that is
 	// serving direct reads under a lease.
 	if err := w.member.group.Commit(offsets); err != nil {
-		for _, b := range bids {
-			b.Err = err
+		for _, claim := range claims {
+			claim.Err = err
 		}
-		return bids
+		return claims
 	}
-	placeBids(w.member.base, w.cfg.Stream, w.member.fast, bids)
-	won := slices.DeleteFunc(slices.Clone(bids), func(b *engine.Bid) bool { return b.Err != nil })
+	placeClaims(w.member.base, w.cfg.Stream, w.member.fast, claims)
+	won := slices.DeleteFunc(slices.Clone(claims), func(claim *engine.EpochClaim) bool { return claim.Err != nil })
 	if report := engine.TakeoverReport(won); report != nil {
 		report.TimeMs = w.cfg.Now().UnixMilli()
 		offset, err := w.reporter.write(w.member.base, report)
 		if err == nil {
 			err = w.syncIndexes(offset)
 		}
-		for _, b := range won {
-			b.ReportOffset, b.Err = offset, err
+		for _, claim := range won {
+			claim.ReportOffset, claim.Err = offset, err
 		}
 	}
-	return bids
+	return claims
 }
 
 // syncIndexes announces the takeover report at the given offset in the platform topic, and reads that topic up to the
@@ -287,7 +287,7 @@ func (w *worker) syncIndexes(report int64) error {
 	return err
 }
 
-// retainedPosition returns the journal position for the worker's bids, and ensures that
+// retainedPosition returns the journal position for the worker's claims, and ensures that
 // maintenance has not trimmed the journal past it. Only the checkpoints of the engine's partitions
 // protect that offset. If the engine has no partitions, other workers may have appended to the
 // journal and maintenance may have trimmed it, so the worker acquires it again.

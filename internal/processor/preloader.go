@@ -51,8 +51,8 @@ type preloader struct {
 var (
 	// errNothingOpen ends a scan that has no partition left that it can fill.
 	errNothingOpen = errors.New("no partition is left to preload")
-	// errTurnOver ends a scan that has used up its Concern's share of a round.
-	errTurnOver = errors.New("the turn of the Concern is over")
+	// errShareUsed ends a scan that has used up its Concern's share of a round.
+	errShareUsed = errors.New("the Concern has used its share of the round")
 )
 
 // run preloads caches until ctx ends.
@@ -100,7 +100,7 @@ func (pl *preloader) run(ctx context.Context) {
 func (pl *preloader) round(ctx context.Context, share int64) (unfinished bool, failure error) {
 	for _, c := range pl.p.cfg.Concerns {
 		err := pl.preload(ctx, c, share)
-		if errors.Is(err, errTurnOver) {
+		if errors.Is(err, errShareUsed) {
 			unfinished = true
 		} else if err != nil {
 			failure = fmt.Errorf("the table of %s: %w", c.Definition.Name, err)
@@ -139,7 +139,7 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 }
 
 // preload scans the keys of a Concern, and loads the missing instances of the partitions that need it. It returns
-// errTurnOver after about share bytes. The next scan starts over, and passes the cached instances without a load.
+// errShareUsed after about share bytes. The next scan starts over, and passes the cached instances without a load.
 func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	pl.open, pl.rows, pl.share = pl.needed(c), 8, share
 	pl.wasted = 0
@@ -153,7 +153,7 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	err := pl.p.cfg.Tables.ScanInstanceKeys(ctx, name, true, func(keys []string) error {
 		for len(keys) > 0 {
 			if pl.share < 0 {
-				return errTurnOver
+				return errShareUsed
 			}
 			batch := keys[:min(pl.rows, len(keys))]
 			keys = keys[len(batch):]

@@ -305,9 +305,9 @@ type Processor struct {
 	// standby holds the copies of other processors' partitions.
 	standby   *standby
 	preloader *preloader
-	// stamps and callTotals hold the results of TableScanner.Stamps and CallLoader.CallTotals.
-	stamps     polled[map[string]string]
-	callTotals polled[map[string]protocol.CallTotals]
+	// table versions and callTotals hold the results of TableScanner.TableVersions and CallLoader.CallTotals.
+	tableVersions polled[map[string]string]
+	callTotals    polled[map[string]protocol.CallTotals]
 	// attempts is held by the worker that records the attempts of its handlers after repeated crashes,
 	// so that the next crash of the process can be attributed to a single visit.
 	attempts sync.Mutex
@@ -342,7 +342,7 @@ func New(cfg Config) (*Processor, error) {
 	}
 	p.standby = &standby{p: p, copies: map[record.TopicPartition]*engine.WarmCopy{}}
 	p.preloader = &preloader{p: p, wake: make(chan struct{}, 1)}
-	p.stamps.attempted = make(chan struct{}, 1) // for the preloader
+	p.tableVersions.attempted = make(chan struct{}, 1) // for the preloader
 	var err error
 	p.telemetry, err = newProcessorTelemetry(cfg, p.served)
 	if err != nil {

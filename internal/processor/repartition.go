@@ -43,7 +43,7 @@ func Recover(
 	if err != nil {
 		return nil, err
 	}
-	tails, bids, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.Bid, len(partitions)),
+	tails, claims, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.EpochClaim, len(partitions)),
 		map[record.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
@@ -64,10 +64,10 @@ func Recover(
 		if err := c.CheckRetained(tp, lows[tp], max(ends[tp], c.Next), read+ends[storages[i]] > 0); err != nil {
 			return nil, err
 		}
-		bids[i], offsets[tp] = &engine.Bid{
+		claims[i], offsets[tp] = &engine.EpochClaim{
 			Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read,
 		}, groupPosition(c)
-		bids[i].First.Announcement = max(c.Announcement, announcement)
+		claims[i].First.Announcement = max(c.Announcement, announcement)
 	}
 	// The new checkpoints name no writer, so the next processor will not wait for the lease of one that was removed.
 	if len(tails) > 0 {
@@ -80,9 +80,9 @@ func Recover(
 	if err := group.Commit(offsets); err != nil {
 		return nil, err
 	}
-	placeBids(ctx, stream, producer, bids)
+	placeClaims(ctx, stream, producer, claims)
 	out := map[record.TopicPartition]engine.Settled{}
-	for i, b := range bids {
+	for i, b := range claims {
 		if b.Err != nil {
 			return nil, b.Err
 		}

@@ -54,8 +54,8 @@ func (db *memoryDatabase) LoadWithDeleted(
 	return found, nil
 }
 
-// Stamps returns no stamp, so the processors build no filter of existing keys.
-func (*memoryDatabase) Stamps(context.Context) (map[string]string, error) {
+// TableVersions returns no table version, so the processors build no filter of existing keys.
+func (*memoryDatabase) TableVersions(context.Context) (map[string]string, error) {
 	return map[string]string{}, nil
 }
 

@@ -60,7 +60,7 @@ func (w *worker) loop(ctx context.Context) error {
 	defer tick.Stop()
 	defer context.AfterFunc(ctx, func() { signal(w.member.wake) })()
 	for ctx.Err() == nil {
-		if err := w.turn(tick.C); err != nil {
+		if err := w.iterate(tick.C); err != nil {
 			return err
 		}
 		next := tickInterval
@@ -80,13 +80,13 @@ func (w *worker) loop(ctx context.Context) error {
 func (w *worker) abandon(h runningHandler, reason error) {
 	w.cfg.Logger.Error("abandoning a handler or function; restoring the worker's partitions", append(h.describe(), "reason", reason)...)
 	w.engine.AbandonAttempt()
-	w.saveSuspects()
+	w.savePoisonCandidates()
 	w.endRecording()
 	w.restart()
 }
 
 // recordAttempts writes the checkpoints that a halted engine waits for, and resumes it until it has finished its Step
-// or Tick. The workers take turns, so that the next crash of the process can be attributed to a single visit.
+// or Tick. The workers run one at a time, so that the next crash of the process can be attributed to a single visit.
 func (w *worker) recordAttempts() {
 	if !w.engine.Halted() {
 		return
@@ -94,7 +94,7 @@ func (w *worker) recordAttempts() {
 	w.p.attempts.Lock()
 	w.checkpointer.recording = true
 	for w.engine.Halted() {
-		w.saveSuspects()
+		w.savePoisonCandidates()
 		decline(w.engine.Resume())
 	}
 	w.endRecording() // not deferred, because abandon calls it if a handler does not return
@@ -107,9 +107,9 @@ func (w *worker) endRecording() {
 	}
 }
 
-// saveSuspects writes the checkpoints that tell the next owner which handlers were running.
-func (w *worker) saveSuspects() {
-	for tp, c := range w.engine.Suspects {
+// savePoisonCandidates writes the checkpoints that tell the next owner which handlers were running.
+func (w *worker) savePoisonCandidates() {
+	for tp, c := range w.engine.PoisonCandidates {
 		if offset, ok := w.checkpointer.save(tp, c); ok {
 			w.engine.CheckpointWritten(tp, c, offset)
 		}

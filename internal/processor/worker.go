@@ -26,9 +26,9 @@ const (
 	idleAfter        = 3 * time.Second
 )
 
-// maxTurn is the time after which a worker interrupts a series of new requests, to commit what it has done and to take
+// maxIteration is the time after which a worker interrupts a series of new requests, to commit what it has done and to take
 // the messages of other workers. Their senders cannot respond to anyone until then, and the transactions hold locks.
-const maxTurn = 10 * time.Millisecond
+const maxIteration = 10 * time.Millisecond
 
 // minShares gives every Concern at least the capacity of four partitions.
 const minShares = 4
@@ -96,7 +96,7 @@ type intake struct {
 	waiters goroutines
 	// served changes whenever the worker runs requests after a new commit. Any goroutine may load it.
 	served atomic.Uint64
-	// requests holds the submissions that the worker goroutine has received, but has had no time to run; see maxTurn.
+	// requests holds the submissions that the worker goroutine has received, but has had no time to run; see maxIteration.
 	requests []*engine.Submission
 }
 
@@ -216,7 +216,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.member.wg.Go(func() { w.reporter.run(base) })
 	if w.first {
 		if tables := w.cfg.Tables; tables != nil {
-			w.member.wg.Go(func() { w.p.stamps.run(base, &w.p.cfg, "the write guards", tables.Stamps) })
+			w.member.wg.Go(func() { w.p.tableVersions.run(base, &w.p.cfg, "the write guards", tables.TableVersions) })
 		}
 		w.member.wg.Go(func() { w.p.callTotals.run(base, &w.p.cfg, "the totals of scheduled calls", w.cfg.Loader.CallTotals) })
 		w.member.wg.Go(func() { w.p.standby.run(base, w.member) })
@@ -239,9 +239,9 @@ func (w *worker) call(f func()) {
 	}
 }
 
-// turn is one iteration of the poll loop. It waits for an event, passes any input to the engine,
+// iterate runs one iteration of the poll loop. It waits for an event, passes any input to the engine,
 // and starts a commit. While a commit is in flight, the open batch keeps growing instead.
-func (w *worker) turn(tick <-chan time.Time) error {
+func (w *worker) iterate(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.renewOffsets()
 	w.takeDelivered()
@@ -333,7 +333,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	return nil
 }
 
-// runRequests runs the waiting messages of other workers, and then requests for about maxTurn. The first step has one
+// runRequests runs the waiting messages of other workers, and then requests for about maxIteration. The first step has one
 // submission, and each further one has as many as should fit in the remaining time.
 func (w *worker) runRequests() {
 	if len(w.relayed) > 0 {
@@ -346,7 +346,7 @@ func (w *worker) runRequests() {
 		w.requests, done = w.requests[n:], done+n // before the step, which may be abandoned
 		w.step(nil, next)
 		took := max(time.Since(began), 1)
-		n = min(int(time.Duration(done)*(maxTurn-took)/took), len(w.requests))
+		n = min(int(time.Duration(done)*(maxIteration-took)/took), len(w.requests))
 	}
 	w.startReads()
 }

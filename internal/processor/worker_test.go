@@ -56,7 +56,7 @@ func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 func TestMessagesOvertakeSlowRequests(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	w.cfg.Now = func() time.Time { // each step calls it
-		time.Sleep(maxTurn)
+		time.Sleep(maxIteration)
 		return time.Now()
 	}
 	done := make(chan submissionResult, 4) // the worker has no partition, so it declines them all
@@ -68,11 +68,11 @@ func TestMessagesOvertakeSlowRequests(t *testing.T) {
 	}
 	w.submissions <- submissions(3)
 	if err := w.await(nil, false); err != nil || len(done) != 1 {
-		t.Fatalf("the first turn has run %d requests, want 1: %v", len(done), err)
+		t.Fatalf("the first iteration has run %d requests, want 1: %v", len(done), err)
 	}
 	w.relayed <- submissions(1)
 	if err := w.await(nil, false); err != nil || len(w.relayed) > 0 || len(w.requests) == 0 {
-		t.Fatalf("%d messages and %d requests wait after the second turn: %v", len(w.relayed), len(w.requests), err)
+		t.Fatalf("%d messages and %d requests wait after the second iteration: %v", len(w.relayed), len(w.requests), err)
 	}
 	for len(done) < cap(done) { // the remaining requests need no further event
 		if err := w.await(nil, false); err != nil {

@@ -91,7 +91,7 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 		return refuseCall(p, t, protocol.StepError(call.Refusal, s), mayHaveCalled(t))
 	case !p.StartCall(newCall(p, t, command, call)):
 		endUncertain(p, t, nil)
-		return driver.Next{Do: driver.Convict, Visit: v}
+		return driver.Next{Do: driver.Quarantine, Visit: v}
 	}
 	if t.Calling {
 		t.Version = instance.GetVersion()

@@ -62,8 +62,8 @@ type Config struct {
 	// OnResponse, if not nil, is called by Deliver with each response, even if its caller
 	// has stopped waiting. It must not block or modify the response.
 	OnResponse func(*rkcyv1.Response)
-	// OnDebt, if not nil, is called when a processor reports the debt of an end user. It must not block.
-	OnDebt func(*rkcyv1.Debt)
+	// OnThrottle, if not nil, is called when a processor throttles an end user. It must not block.
+	OnThrottle func(*rkcyv1.Throttle)
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
@@ -221,9 +221,9 @@ func (c *Client) Deliver(value []byte) error {
 	if r.GetEdge() != c.cfg.EdgeID {
 		return nil
 	}
-	if debt := r.GetDebt(); debt != nil {
-		if c.cfg.OnDebt != nil {
-			c.cfg.OnDebt(debt)
+	if throttle := r.GetThrottle(); throttle != nil {
+		if c.cfg.OnThrottle != nil {
+			c.cfg.OnThrottle(throttle)
 		}
 		return nil
 	}

@@ -100,9 +100,9 @@ func TestDecoderReleasesWaits(t *testing.T) {
 	finished.GetIdempotencyRecord().Outcome = committed
 	snapshot := &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: 1}}}
 	type write struct {
-		key    string
-		stamp  uint64
-		record *rkcyv1.StateRecord
+		key     string
+		version uint64
+		record  *rkcyv1.StateRecord
 	}
 	for name, c := range map[string]struct {
 		writes []write
@@ -116,7 +116,7 @@ func TestDecoderReleasesWaits(t *testing.T) {
 	} {
 		l := newLog()
 		for _, w := range c.writes {
-			l.append(state0, w.key, w.stamp, w.record)
+			l.append(state0, w.key, w.version, w.record)
 		}
 		waits, err := txnlog.Reader{Log: l}.WaitsOf(t.Context(), id)
 		if err != nil {

@@ -20,8 +20,8 @@ type WaitView[T any] struct {
 	layout  *Layout
 	convert func(*Wait) *T
 
-	// turn guards the fields below. Unlike a mutex, it lets a request stop waiting.
-	turn    chan struct{}
+	// lock guards the fields below. Unlike a mutex, it lets a request stop waiting.
+	lock    chan struct{}
 	decoder *Decoder
 	next    Offsets
 	live    map[txn.ID][]liveWait[T]
@@ -41,7 +41,7 @@ type waitLocation struct {
 // NewWaitView returns a view that holds the result of convert for each wait. The function returns nil to omit a wait.
 func NewWaitView[T any](layout *Layout, convert func(*Wait) *T) *WaitView[T] {
 	return &WaitView[T]{
-		layout: layout, convert: convert, turn: make(chan struct{}, 1),
+		layout: layout, convert: convert, lock: make(chan struct{}, 1),
 		decoder: NewDecoder(layout), next: Offsets{}, live: map[txn.ID][]liveWait[T]{},
 	}
 }
@@ -111,22 +111,22 @@ func (v *WaitView[T]) WaitsOf(ctx context.Context, r Reader, shared Log, id txn.
 	return slices.Collect(maps.Values(t.Waits)), err
 }
 
-// minTurn is how long a view reads even if the request has ended. Otherwise, requests with short deadlines could keep
-// taking the turn without making progress.
-const minTurn = time.Second
+// minRead is how long a view reads even if the request has ended. Otherwise, requests with short deadlines could keep
+// taking the lock without making progress.
+const minRead = time.Second
 
 // catchUp reads the part of s that the view lacks, and then calls inspect, which may read v.live. The end of s is fixed
-// before the wait for the turn, so that one read can satisfy many waiting requests.
+// before the wait for the lock, so that one read can satisfy many waiting requests.
 func (v *WaitView[T]) catchUp(ctx context.Context, r Reader, s Range, inspect func()) error {
 	select {
-	case v.turn <- struct{}{}:
-		defer func() { <-v.turn }()
+	case v.lock <- struct{}{}:
+		defer func() { <-v.lock }()
 	case <-ctx.Done():
 		return txn.Errorf(errcode.Unavailable, "reading the log: %w", ctx.Err())
 	}
 	reading, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	grace := time.AfterFunc(minTurn, func() { context.AfterFunc(ctx, cancel) })
+	grace := time.AfterFunc(minRead, func() { context.AfterFunc(ctx, cancel) })
 	defer grace.Stop()
 
 	maps.Copy(s.From, v.next) // Scan skips the partitions for which s has no end

@@ -38,7 +38,7 @@ func TestWaitViewDecodesEachRecordOnce(t *testing.T) {
 			t.Errorf("%s: got %v after decoding %d waits (%v), want %q after %d", when, keys, decoded, err, want, wantDecoded)
 		}
 	}
-	// Without a stamp, the decoder cannot tell that it has seen these records before.
+	// Without a version, the decoder cannot tell that it has seen these records before.
 	l.append(state0, "a", 0, timer)
 	l.append(state1, "b", 0, timer)
 	began := time.Now()

@@ -319,7 +319,7 @@ func TestStreamEndsWithCredentials(t *testing.T) {
 	_ = calls.service(t) // registers the descriptor
 	entered := make(chan struct{}, 2)
 	// This service's stream runs until its context ends.
-	lasting := gateway.Service{Register: func(r grpc.ServiceRegistrar) {
+	subscription := gateway.Service{Register: func(r grpc.ServiceRegistrar) {
 		r.RegisterService(&grpc.ServiceDesc{
 			ServiceName: "lab.edge.v1.Lab", HandlerType: (*any)(nil), Metadata: "lab/edge/v1/lab.proto",
 			Streams: []grpc.StreamDesc{{StreamName: "Watch", ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {
@@ -332,7 +332,7 @@ func TestStreamEndsWithCredentials(t *testing.T) {
 			}}},
 		}, calls)
 	}}
-	s := startServices(t, edge.Config{Authenticator: &short{expires: 300 * time.Millisecond}}, lasting)
+	s := startServices(t, edge.Config{Authenticator: &short{expires: 300 * time.Millisecond}}, subscription)
 	stream, err := s.conn().NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, "/lab.edge.v1.Lab/Watch")
 	if err != nil {
 		t.Fatal(err)

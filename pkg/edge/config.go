@@ -39,7 +39,7 @@ type Config struct {
 	// RESOURCE_EXHAUSTED. Default 4096.
 	MaxInFlight int
 	// Callers sets per-caller limits; see platformv1.CallerLimit. An entry can limit a caller to a share of the
-	// server's capacity. The share is a percentage, which applies separately to each of MaxInFlight, MaxWatches and
+	// server's capacity. The share is a percentage, which applies separately to each of MaxInFlight, MaxSubscriptions and
 	// WebSocket.MaxConnections. By default, only end users are limited.
 	Callers []*platformv1.CallerLimit
 	// Clock is the time source for rate limits, and for the dates of the clients' idempotency keys. Default time.Now.
@@ -66,13 +66,13 @@ type Config struct {
 	// RESTDisabled turns off the services' HTTP routes. The HTTP address still
 	// serves Connect, gRPC-Web, WebSockets, health checks and static pages.
 	RESTDisabled bool
-	// MaxWatches limits the number of open watches across all protocols. A watch is a call of a
-	// streaming method that has the option "lasting". Default 10,000.
-	MaxWatches int
-	// MaxWatchesPerConnection limits the open watches on one connection. Default 100.
-	MaxWatchesPerConnection int
+	// MaxSubscriptions limits the number of open subscriptions across all protocols. A subscription is a call of a
+	// streaming method that has the option "subscription". Default 10,000.
+	MaxSubscriptions int
+	// MaxSubscriptionsPerConnection limits the open subscriptions on one connection. Default 100.
+	MaxSubscriptionsPerConnection int
 	// SlowReader limits how long a send may block because the client is not reading. After that
-	// time, the server ends the watch. If a gRPC message is still unsent WebSocket.WriteTimeout later, the server closes
+	// time, the server ends the subscription. If a gRPC message is still unsent WebSocket.WriteTimeout later, the server closes
 	// the connection, unless it comes from one of TrustedProxies. Default 30 s.
 	SlowReader time.Duration
 	// Keepalive configures pings and connection lifetimes for HTTP and gRPC.
@@ -184,11 +184,11 @@ func (c Config) WithDefaults() Config {
 	}
 	c.WebSocket = c.WebSocket.withDefaults()
 	c.Keepalive = c.Keepalive.withDefaults(c.DefaultTimeout)
-	if c.MaxWatches == 0 {
-		c.MaxWatches = 10_000
+	if c.MaxSubscriptions == 0 {
+		c.MaxSubscriptions = 10_000
 	}
-	if c.MaxWatchesPerConnection == 0 {
-		c.MaxWatchesPerConnection = 100
+	if c.MaxSubscriptionsPerConnection == 0 {
+		c.MaxSubscriptionsPerConnection = 100
 	}
 	if c.SlowReader == 0 {
 		c.SlowReader = 30 * time.Second
@@ -219,7 +219,7 @@ func (c Config) Validate() error {
 	}{
 		{"MaxRequestBytes", int64(c.MaxRequestBytes)}, {"MaxInFlight", int64(c.MaxInFlight)},
 		{"DefaultTimeout", int64(c.DefaultTimeout)}, {"DrainDelay", int64(c.DrainDelay)}, {"DrainTimeout", int64(c.DrainTimeout)},
-		{"MaxWatches", int64(c.MaxWatches)}, {"MaxWatchesPerConnection", int64(c.MaxWatchesPerConnection)},
+		{"MaxSubscriptions", int64(c.MaxSubscriptions)}, {"MaxSubscriptionsPerConnection", int64(c.MaxSubscriptionsPerConnection)},
 		{"SlowReader", int64(c.SlowReader)},
 		{"WebSocket.MaxConnections", int64(c.WebSocket.MaxConnections)},
 		{"WebSocket.OutboxBytes", int64(c.WebSocket.OutboxBytes)}, {"WebSocket.PingInterval", int64(c.WebSocket.PingInterval)},

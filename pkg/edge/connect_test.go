@@ -235,7 +235,7 @@ func TestConnectCORS(t *testing.T) {
 // The size limit applies after decompression, which stops at the limit.
 func TestConnectLimitsDecompressedSize(t *testing.T) {
 	const limit = 4096
-	s := startServices(t, edge.Config{MaxRequestBytes: limit}, (&fake{}).service(t), lastingService(t, counting))
+	s := startServices(t, edge.Config{MaxRequestBytes: limit}, (&fake{}).service(t), subscriptionService(t, counting))
 	for _, d := range dialects() {
 		for size, want := range map[int]string{limit - 100: "", limit + 100: errreason.TooLarge} {
 			_, err := rpgv1.NewRpgServiceClient(d.conn(s)).CreatePlayer(t.Context(),
@@ -244,7 +244,7 @@ func TestConnectLimitsDecompressedSize(t *testing.T) {
 				t.Errorf("%s, %d bytes: %v", d.name, size, err)
 			}
 			if _, err = s.watchConnect(d.conn(s), watchName, "1 "+strings.Repeat("x", size)).next(); reasonIn(err) != want {
-				t.Errorf("%s, a watch with %d bytes: %v", d.name, size, err)
+				t.Errorf("%s, a subscription with %d bytes: %v", d.name, size, err)
 			}
 		}
 	}
@@ -262,7 +262,7 @@ func TestConnectLimitsDecompressedSize(t *testing.T) {
 
 // Malformed requests receive a coded error.
 func TestConnectRejectsMalformedRequests(t *testing.T) {
-	s := startServices(t, edge.Config{}, (&fake{}).service(t), lastingService(t, counting))
+	s := startServices(t, edge.Config{}, (&fake{}).service(t), subscriptionService(t, counting))
 	const stream, one = "application/connect+json", `"1"`
 	for name, c := range map[string]struct {
 		got  answer
@@ -313,7 +313,7 @@ func TestConnectWithholdsEncodingErrors(t *testing.T) {
 	}
 }
 
-// Streams that are not watches are served too, unless they are internal. Stream interceptors see them.
+// Streams that are not subscriptions are served too, unless they are internal. Stream interceptors see them.
 func TestConnectServerStreams(t *testing.T) {
 	calls := &labCalls{}
 	var intercepted atomic.Int32
@@ -325,7 +325,7 @@ func TestConnectServerStreams(t *testing.T) {
 			}
 			return next(srv, stream)
 		},
-	}}, calls.service(t), lastingService(t, counting))
+	}}, calls.service(t), subscriptionService(t, counting))
 	for _, d := range dialects() {
 		for name, want := range map[string]string{"lab.edge.v1.Lab/Watch": "1", watchName: "0"} {
 			w := s.watchConnect(d.conn(s), name, "1")
@@ -349,10 +349,10 @@ func TestConnectServerStreams(t *testing.T) {
 	}
 }
 
-func TestConnectWatchNeedsCredentials(t *testing.T) {
+func TestConnectSubscriptionNeedsCredentials(t *testing.T) {
 	a, _, keys := guarded(t)
-	s := startServices(t, edge.Config{Authenticator: a}, lastingService(t, counting))
-	expiring := startServices(t, edge.Config{Authenticator: &short{expires: 50 * time.Millisecond}}, lastingService(t, counting))
+	s := startServices(t, edge.Config{Authenticator: a}, subscriptionService(t, counting))
+	expiring := startServices(t, edge.Config{Authenticator: &short{expires: 50 * time.Millisecond}}, subscriptionService(t, counting))
 	for _, d := range dialects() {
 		conn := d.conn(s)
 		if _, err := s.watchConnect(conn, watchName, "1").next(); codeOf(err) != codes.Unauthenticated {
@@ -369,17 +369,17 @@ func TestConnectWatchNeedsCredentials(t *testing.T) {
 	}
 }
 
-// A watch whose request never arrives holds a permit only until the timeout, and does not delay a drain.
-func TestConnectWatchWithMissingBody(t *testing.T) {
+// A subscription whose request never arrives holds a permit only until the timeout, and does not delay a drain.
+func TestConnectSubscriptionWithMissingBody(t *testing.T) {
 	for want, timeout := range map[string]time.Duration{"did not arrive in time": 200 * time.Millisecond, errreason.Reconnect: time.Hour} {
-		s := startServices(t, edge.Config{DefaultTimeout: timeout, DrainTimeout: time.Minute}, lastingService(t, counting))
+		s := startServices(t, edge.Config{DefaultTimeout: timeout, DrainTimeout: time.Minute}, subscriptionService(t, counting))
 		c := open(t, s.HTTPAddr())
 		if _, err := io.WriteString(c, "POST /"+watchName+
 			" HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/connect+json\r\nContent-Length: 9\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
 		if want == errreason.Reconnect {
-			testkit.Until(t, "the watch has a permit", func() bool { return s.Status().Watches == 1 })
+			testkit.Until(t, "the subscription has a permit", func() bool { return s.Status().Subscriptions == 1 })
 			s.stop()
 		}
 		_ = c.SetReadDeadline(time.Now().Add(30 * time.Second))
@@ -391,7 +391,7 @@ func TestConnectWatchWithMissingBody(t *testing.T) {
 		if _ = res.Body.Close(); err != nil || !strings.Contains(string(body), want) {
 			t.Errorf("%q, %v; want %s", body, err, want)
 		}
-		testkit.Until(t, "the permit is free", func() bool { return s.Status().Watches == 0 })
+		testkit.Until(t, "the permit is free", func() bool { return s.Status().Subscriptions == 0 })
 	}
 }
 
@@ -417,7 +417,7 @@ func TestConnectDeadlinePrecedesClient(t *testing.T) {
 func TestConnectFailuresAreLogged(t *testing.T) {
 	l := &logs{}
 	s := startServices(t, edge.Config{AccessLog: "failed", Logger: l.json(slog.LevelInfo)}, (&fake{}).service(t),
-		lastingService(t, counting))
+		subscriptionService(t, counting))
 	s.postRaw(createPlayerPath, "application/grpc-web", framed(""))
 	s.postRaw(createPlayerPath, "application/grpc-web", "")
 	s.postRaw("/"+watchName, "application/connect+json", framed(`"1 bad"`))

@@ -76,7 +76,7 @@ func TestDrainNotifiesHealthWatches(t *testing.T) {
 				t.Errorf("watch while draining: %v %v", r, err)
 			}
 			if _, err := w.Recv(); codeOf(err) != codes.Unavailable {
-				t.Errorf("the watch is still open: %v", err)
+				t.Errorf("the subscription is still open: %v", err)
 			}
 		}
 		<-s.done

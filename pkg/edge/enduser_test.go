@@ -72,7 +72,7 @@ service Notes {
   }
   rpc Follow(google.protobuf.StringValue) returns (stream Note) {
     option (google.api.http) = {get: "/v1/notes/{value}:follow"};
-    option (rkcy.edge.v1.method) = {end_users: true, lasting: true};
+    option (rkcy.edge.v1.method) = {end_users: true, subscription: true};
   }
 }
 `

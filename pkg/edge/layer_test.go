@@ -60,7 +60,7 @@ func TestMethodHasItsLayersOnEveryProtocol(t *testing.T) {
 }
 
 func TestStreamHasItsLayersOnEveryProtocol(t *testing.T) {
-	s := startServices(t, edge.Config{}, lastingService(t, func(_ string, out sending) error {
+	s := startServices(t, edge.Config{}, subscriptionService(t, func(_ string, out sending) error {
 		ctx := out.Context()
 		if edge.ConnectionFrom(ctx).Done() == edge.RequestFrom(ctx).Done() {
 			return out.SendMsg(wrapperspb.String("the connection lasts only as long as the request"))

@@ -382,9 +382,9 @@ func TestMissingGRPCRequestReleasesPermit(t *testing.T) {
 	})
 }
 
-// A watch whose request never arrives releases its permit too.
-func TestMissingWatchRequestReleasesPermit(t *testing.T) {
-	s := startServices(t, edge.Config{MaxWatches: 1, DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
+// A subscription whose request never arrives releases its permit too.
+func TestMissingSubscriptionRequestReleasesPermit(t *testing.T) {
+	s := startServices(t, edge.Config{MaxSubscriptions: 1, DefaultTimeout: 200 * time.Millisecond}, subscriptionService(t, counting))
 	conn := s.dial()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -395,8 +395,8 @@ func TestMissingWatchRequestReleasesPermit(t *testing.T) {
 	if err := stream.RecvMsg(&emptypb.Empty{}); codeOf(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "in time") {
 		t.Errorf("%v", err)
 	}
-	testkit.Until(t, "the place comes back", func() bool { return s.Status().Watches == 0 })
-	// A watch whose request has arrived stays open.
+	testkit.Until(t, "the place comes back", func() bool { return s.Status().Subscriptions == 0 })
+	// A subscription whose request has arrived stays open.
 	w := s.watchGRPC(conn, "1 on")
 	if _, err := w.next(); err != nil {
 		t.Error(err)

@@ -111,7 +111,7 @@ func (s *sized) awaitHeld(t *testing.T, least, most int) {
 }
 
 func TestUnreadResponsesLimitOnlyTheirCaller(t *testing.T) {
-	// With a smaller outbox, the end of a watch could overflow it before the writer has taken the watch's message.
+	// With a smaller outbox, the end of a subscription could overflow it before the writer has taken the subscription's message.
 	s := startSized(t, edge.Config{WebSocket: edge.WebSocketConfig{WriteTimeout: time.Minute, OutboxBytes: 2 * unreadBytes}})
 	mallory, ann := s.token(auth.Principal{Name: "mallory"}), s.token(auth.Principal{Name: "ann"})
 	large, body := page(strconv.Itoa(unreadBytes)), fmt.Sprintf(`{"text":"%d"}`, unreadBytes)

@@ -106,7 +106,7 @@ func TestDrain(t *testing.T) {
 		t.Errorf("watch while draining: %v %v", r, err)
 	}
 	if _, err := watch.Recv(); codeOf(err) != codes.Unavailable {
-		t.Errorf("the watch is still open: %v", err)
+		t.Errorf("the subscription is still open: %v", err)
 	}
 	if _, err := idle.Recv(); err == nil {
 		t.Error("the reflection stream is still open")

@@ -18,7 +18,7 @@ import (
 // Health and reflection streams need no credentials, so they are limited per connection and in
 // total.
 func TestBuiltinStreamsAreLimited(t *testing.T) {
-	s := start(t, edge.Config{MaxWatches: 3, MaxWatchesPerConnection: 2}, &fake{})
+	s := start(t, edge.Config{MaxSubscriptions: 3, MaxSubscriptionsPerConnection: 2}, &fake{})
 	watch := func(conn *grpc.ClientConn) error {
 		w, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{})
 		if err != nil {

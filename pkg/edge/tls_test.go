@@ -210,7 +210,7 @@ func TestClientCertificates(t *testing.T) {
 		t.Errorf("HTTP: %v %v", res, err)
 	}
 	//nolint:bodyclose // get has already closed the body
-	if res, _, err := get(t, ca.client("stranger.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil ||
+	if res, _, err := get(t, ca.client("outsider.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil ||
 		res.StatusCode != http.StatusUnauthorized {
 		t.Errorf("certificate that is not in the key file: %v %v", res, err)
 	}

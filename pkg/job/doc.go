@@ -12,7 +12,7 @@
 //
 // In each run of a job:
 //
-//   - An instance that exists and matches the filter from the start until its turn gets the function exactly once.
+//   - An instance that exists and matches the filter from the start until the job reaches it gets the function exactly once.
 //   - The function receives the instance's current state, under a lock. An instance that has been deleted, or no longer
 //     matches, is skipped.
 //   - A key that is created, or whose instance begins to match, after the start gets the function at most once. So

@@ -16,7 +16,7 @@ func (s Step) step() Step { return s }
 // with that name. A call with an empty name can be neither replaced nor cancelled.
 //
 // The calls of one instance run one at a time, in the order of their times, and then in the order in which they were
-// scheduled. A saga starts in its turn, but later calls do not wait for its steps.
+// scheduled. A saga starts in that order, but later calls do not wait for its steps.
 func ScheduleCall(concern, key, name string, call AnyStep) TypedStep[*rkcyv1.Empty] {
 	payload := scheduledCall{name: name, call: call.step()}
 	return NewStep(concern, key, CommandSchedule, rkcyv1.Access_ACCESS_WRITE, payload, newMessage[*rkcyv1.Empty])

@@ -90,7 +90,7 @@ func protocols() []protocol {
 	return []protocol{
 		{"gRPC", all, sendGRPC},
 		{"HTTP", func(m protoreflect.MethodDescriptor) bool { return len(httprule.All(m)) > 0 }, sendHTTP},
-		{"WebSocket", func(m protoreflect.MethodDescriptor) bool { return inEnvelope(m) || optionsOf(m).GetLasting() }, sendSocket},
+		{"WebSocket", func(m protoreflect.MethodDescriptor) bool { return inEnvelope(m) || optionsOf(m).GetSubscription() }, sendSocket},
 		{"shared stream", inEnvelope, sendShared},
 		{"Connect", all, sendConnect(connect.WithProtoJSON())},
 		{"gRPC-Web", all, sendConnect(connect.WithGRPCWeb())},

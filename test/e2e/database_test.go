@@ -33,7 +33,7 @@ func TestServersDatabaseKill(t *testing.T) {
 
 func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	s := newServersOwnDatabase(t)
-	s.addUncachedPlayer("stranger")
+	s.addUncachedPlayer("outsider")
 	p := s.start()
 	c := p.client()
 	const n = 50
@@ -78,9 +78,9 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	_, err := c.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "stranger"})
+	_, err := c.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "outsider"})
 	refused(err)
-	rpg(t, nil, "edge", "read", "player", "id=stranger", "--edge", p.at.GRPC).want(t, 4, "UNAVAILABLE")
+	rpg(t, nil, "edge", "read", "player", "id=outsider", "--edge", p.at.GRPC).want(t, 4, "UNAVAILABLE")
 	if got := revision(t, c, id(0)); got != "third" {
 		t.Fatalf("after that, %s is %q", id(0), got)
 	}
@@ -92,7 +92,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 		s.awaitPlayer(id(i), "third", 3)
 	}
 	testkit.Eventually(t, "what was refused works again", func() error {
-		_, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "stranger"})
+		_, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "outsider"})
 		return err
 	})
 	s.awaitPlayer("newcomer", "first", 1)

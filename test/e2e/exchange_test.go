@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/internal/browser"
 )
 
-// A visitor watches the exchange's page on a phone, and a user trades with the bots on it.
+// An anonymous user watches the exchange's page on a phone, and a user trades with the bots on it.
 func TestBrowserTradesOnExchange(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds another program, and runs it with bots and a browser")
@@ -52,7 +52,7 @@ func TestBrowserTradesOnExchange(t *testing.T) {
 		p.until("the meters", `return ["#rate", "#latency"].every((id) => parseFloat(document.querySelector(id).textContent) > 0)`)
 		p.until("the page fits", `return document.documentElement.scrollWidth <= innerWidth`)
 	}
-	// Only an edge with authentication has visitors. In development mode, a client without a token is an admin.
+	// Only an edge with authentication has anonymous users. In development mode, a client without a token is an admin.
 	keys := filepath.Join(t.TempDir(), "keys")
 	_, line, err := auth.NewKey("staff", auth.Submitter)
 	if err == nil {

@@ -115,14 +115,14 @@ func (s *system) postmaster() int {
 // The returned channel receives its result.
 func startHeld(t *testing.T, s *system) (*process, <-chan error) {
 	t.Helper()
-	s.addUncachedPlayer("stranger")
+	s.addUncachedPlayer("outsider")
 	p := s.start()
 	if err := s.database.Pause(); err != nil {
 		t.Fatal(err)
 	}
 	answer := make(chan error, 1)
 	go func() {
-		_, err := p.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "stranger"})
+		_, err := p.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "outsider"})
 		answer <- err
 	}()
 	return p, answer

@@ -67,7 +67,7 @@ func (s *soakRun) processFaults() []soakFault {
 		{name: "edge killed", victims: s.edges[1:], begin: kill},
 		{name: "edge stopped", victims: s.edges[1:], begin: stop},
 		{name: "edge frozen", victims: s.edges, begin: freeze},
-		{name: "worker joins and is killed", target: "visitor", begin: func(*resident) func() { return s.launch("visitor", both).kill }},
+		{name: "worker joins and is killed", target: "newcomer", begin: func(*resident) func() { return s.launch("newcomer", both).kill }},
 		{name: "clock jumps by an hour", victims: slices.Concat(s.workers, s.edges), stalls: true, begin: func(r *resident) func() {
 			r.clock.jump([]time.Duration{-time.Hour, time.Hour}[s.rng.IntN(2)])
 			return func() { r.clock.jump(0) }

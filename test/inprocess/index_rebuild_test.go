@@ -148,8 +148,8 @@ func preloadEdit(t *testing.T) (*venue, *process) {
 	return v, standby
 }
 
-// The edit is undone without a repair, so only the stamp tells the standby. It then preloads the table again.
-func TestStandbyDropsRowsWhenStampChanges(t *testing.T) {
+// The edit is undone without a repair, so only the table version tells the standby. It then preloads the table again.
+func TestStandbyDropsRowsWhenTableVersionChanges(t *testing.T) {
 	v, standby := preloadEdit(t)
 	before, _ := standby.node.ProcessorStatus()
 	// The new row has no entries, so nothing but preloading can add an instance to the standby.
@@ -164,7 +164,7 @@ func TestStandbyDropsRowsWhenStampChanges(t *testing.T) {
 	}
 }
 
-// The edit is undone without a change of the stamp, so only the repair tells the standby.
+// The edit is undone without a change of the table version, so only the repair tells the standby.
 func TestRepairReachesStandby(t *testing.T) {
 	v, standby := preloadEdit(t)
 	v.exec("SET session_replication_role = replica; UPDATE ticket SET score = 10")

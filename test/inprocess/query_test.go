@@ -22,8 +22,8 @@ func testUnknownQueryParameters(t *testing.T, w *scene, p *peer) {
 		"/v1/characters/c1":                                                 {200, ""},
 		"/v1/platform/records:watch?onec=true":                              {400, `(did you mean \"once\"?)`},
 		"/v1/platform/records:watch?once=true&since_ms=1&kinds=dead-letter": {200, ""},
-		"/v1/instances/character/c1:watch?contents=VERSION":                 {400, `(did you mean \"content\"?)`},
-		"/v1/nothing?x=1":                                                   {404, "nothing is served"},
+		"/v1/instances/character/c1:subscribe?contents=VERSION":             {400, `(did you mean \"content\"?)`},
+		"/v1/nothing?x=1": {404, "nothing is served"},
 	} {
 		res, err := http.Get(p.http + path) //nolint:noctx // the test's own timeout is enough
 		if err != nil {

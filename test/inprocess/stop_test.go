@@ -25,8 +25,8 @@ func TestStopDuringTakeoverFinishesIt(t *testing.T) {
 		Roles: node.Roles{Processor: true}, Application: w.application(nil), Platform: w.cfg,
 		Logger: slog.New(slog.NewTextHandler(&log, nil)),
 		Now: func() time.Time {
-			// The worker reads the clock between its bids and that wait. A failpoint would also stop other tests' nodes.
-			if strings.Contains(string(debug.Stack()), ".bidFor(") {
+			// The worker reads the clock between its claims and that wait. A failpoint would also stop other tests' nodes.
+			if strings.Contains(string(debug.Stack()), ".claimEpochs(") {
 				stop()
 				time.Sleep(time.Second)
 			}

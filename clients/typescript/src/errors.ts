@@ -17,7 +17,7 @@ export type Reason =
   | "ROLE_REQUIRED"
   | "SLOW_READER"
   | "TOO_MANY_IN_FLIGHT"
-  | "TOO_MANY_WATCHES"
+  | "TOO_MANY_SUBSCRIPTIONS"
   | (string & {});
 
 /** EdgeError is the error of every failed call. It is also a ConnectError. */

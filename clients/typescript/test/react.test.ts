@@ -127,7 +127,7 @@ test("components share a subscription until the last one unmounts, and it outlas
     const views = Array.from({ length: 120 }, () => mount(t, (key) => useText(client, key)));
     views.forEach(({ render }) => render("a"));
     await Promise.all(views.map(({ shown }) => shown.next()));
-    (await calls.next()).fail({ code: Code.ResourceExhausted, reason: "TOO_MANY_WATCHES", retryMs: 1 });
+    (await calls.next()).fail({ code: Code.ResourceExhausted, reason: "TOO_MANY_SUBSCRIPTIONS", retryMs: 1 });
     const call = await calls.next();
     views.shift()!.root.unmount(); // the one that has started the subscription
     send(call);

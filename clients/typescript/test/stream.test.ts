@@ -48,7 +48,7 @@ test("a subscription resumes, and restarts if its position has expired", async (
   for (const error of [
     { code: Code.ResourceExhausted, reason: "SLOW_READER" },
     { code: Code.Unavailable, reason: "RECONNECT" },
-    { code: Code.ResourceExhausted, reason: "TOO_MANY_WATCHES", retryMs: 1 },
+    { code: Code.ResourceExhausted, reason: "TOO_MANY_SUBSCRIPTIONS", retryMs: 1 },
   ]) {
     call.fail(error);
     call = await calls.next();

@@ -187,7 +187,7 @@ processor: 7
 		`:39: edge.access_log: "some" is not a valid mode; use off, failed, all`,
 		`:40: edge.keepalive.ping: `,
 		`:41: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
-		`:43: edge.callers[0].caller: "everybody" is not valid; expected "*", or a user, visitor, tenant, jwt, key`,
+		`:43: edge.callers[0].caller: "everybody" is not valid; expected "*", or a user, anonymous, tenant, jwt, key`,
 		`:43: edge.callers[0].rate: 0 is out of range`,
 		`:44: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
 		`:44: edge.callers[1].share: 101 is out of range; expected 1 to 100`,

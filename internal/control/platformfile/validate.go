@@ -424,13 +424,13 @@ func (k *checker) edge(e *platformv1.Edge) {
 			k.errorf(path+".burst", "requires a rate; set rate in the same entry, or remove burst")
 		}
 		kind, from, _ := strings.Cut(callers[i], ":")
-		if l.BudgetMs != nil && kind != budget.User && kind != budget.Visitor {
-			k.errorf(path+".budget_ms", "applies only to end users and visitors; limit other callers with rate, concurrent or share")
+		if l.BudgetMs != nil && kind != budget.User && kind != budget.Anonymous {
+			k.errorf(path+".budget_ms", "applies only to end users and anonymous users; limit other callers with rate, concurrent or share")
 		} else if l.GetBudgetMs() > 0 && l.BudgetMs != nil && (l.Rate == nil || l.Concurrent == nil) {
 			k.errorf(path+".budget_ms", "needs rate and concurrent next to it, because an entry replaces all default limits; "+
 				"to keep those, add rate: 100, burst: 500, share: 1, concurrent: 200")
 		}
-		if (kind == "address" || kind == budget.Visitor) && from != "*" {
+		if (kind == "address" || kind == budget.Anonymous) && from != "*" {
 			a, notAddr := netip.ParseAddr(from)
 			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) &&
 				(err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {

@@ -39,16 +39,16 @@ type OffsetGuard struct {
 func (g *OffsetGuard) Check(
 	ctx context.Context, committed map[record.TopicPartition]kafka.Position,
 ) (map[record.TopicPartition]error, error) {
-	suspect := maps.Clone(committed)
-	maps.DeleteFunc(suspect, func(_ record.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
-	if refusals := g.refusals(g.State(), suspect); len(refusals) == len(suspect) {
+	unverified := maps.Clone(committed)
+	maps.DeleteFunc(unverified, func(_ record.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
+	if refusals := g.refusals(g.State(), unverified); len(refusals) == len(unverified) {
 		return refusals, nil
 	}
 	s, err := Read(ctx, g.Log, g.Names) // reread the topic, since the cached state may be missing a recent start
 	if err != nil {
 		return nil, err
 	}
-	return g.refusals(s, suspect), nil
+	return g.refusals(s, unverified), nil
 }
 
 // refusals takes positions that are missing or were reset, and returns an error for each partition

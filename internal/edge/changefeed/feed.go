@@ -31,8 +31,8 @@ type Feed struct {
 	// started is closed once next has been set.
 	started chan struct{}
 
-	// turn is held to deliver a batch, and to add or remove a follower. Unlike mu, it may be held during a read.
-	turn      chan struct{}
+	// lock is held to deliver a batch, and to add or remove a follower. Unlike mu, it may be held during a read.
+	lock      chan struct{}
 	followers map[*follower]bool
 
 	mu sync.Mutex
@@ -50,7 +50,7 @@ type follower struct {
 func newFeed(s *Set, topic string, partitions int32) *Feed {
 	f := &Feed{
 		set: s, topic: topic, partitions: partitions,
-		started: make(chan struct{}), turn: make(chan struct{}, 1), followers: map[*follower]bool{},
+		started: make(chan struct{}), lock: make(chan struct{}, 1), followers: map[*follower]bool{},
 	}
 	f.ctx, f.end = context.WithCancelCause(s.ctx)
 	return f
@@ -101,8 +101,8 @@ func (f *Feed) run() (err error) {
 }
 
 func (f *Feed) deliver(batch []record.Record) error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock <- struct{}{}
+	defer func() { <-f.lock }()
 	if err := f.advance(batch); err != nil {
 		return err
 	}
@@ -145,16 +145,16 @@ func (f *Feed) Follow(ctx context.Context, from txnlog.Offsets, take func([]*rec
 		return err
 	}
 	<-ctx.Done()
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock <- struct{}{}
+	defer func() { <-f.lock }()
 	delete(f.followers, r)
 	return context.Cause(ctx)
 }
 
 // attach adds a follower. A busy feed has moved on while the follower caught up, so it must wait for the rest.
 func (f *Feed) attach(ctx context.Context, r *follower) error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock <- struct{}{}
+	defer func() { <-f.lock }()
 	ctx, cancel := context.WithTimeout(ctx, maxHold)
 	defer cancel()
 	if err := f.catchUp(ctx, r); err != nil {

@@ -23,7 +23,7 @@ type Response struct {
 	Status *status.Status
 	// Pending, if not nil, replaces the body.
 	Pending *edgev1.Pending
-	// Body is nil at the end of a watch.
+	// Body is nil at the end of a subscription.
 	Body []byte
 	// Header may repeat a name.
 	Header []Field

@@ -114,7 +114,7 @@ func (i *identity) identify(ctx context.Context, presented auth.Credentials, fro
 	anonymous := len(presented.Authorization)+len(presented.APIKey) == 0
 	switch {
 	case i.visitors && anonymous && txn.CodeOf(err) == errcode.Unauthenticated:
-		p = auth.Principal{Kind: auth.KindVisitor}
+		p = auth.Principal{Kind: auth.KindAnonymous}
 	case err != nil:
 		return nil, err
 	case p.EndUser() && p.Name == "": // such callers would share their idempotency keys and limits
@@ -152,7 +152,7 @@ func (i *identity) identifyCall(ctx context.Context, r *RequestCtx) (*client, er
 		return nil, err
 	}
 	// A proxy cannot add credentials to a frame. After this error, the client makes a plain call, to which it can.
-	if inFrame := r.conn.done != nil; inFrame && access.IsVisitor(c.caller) {
+	if inFrame := r.conn.done != nil; inFrame && access.IsAnonymous(c.caller) {
 		return nil, txn.Errorf(errcode.Unauthenticated, "credentials are missing; a visitor must use plain calls")
 	}
 	c.credential = credential
@@ -189,7 +189,7 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing")
 	case !p.Expires.IsZero() && i.Now().After(p.Expires): // a WebSocket has outlived its token
 		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired)
-	case p.Kind == auth.KindVisitor && !m.visitors:
+	case p.Kind == auth.KindAnonymous && !m.visitors:
 		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing; sign in to call %s", m.name[1:])
 	case p.EndUser() && !m.endUsers:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},

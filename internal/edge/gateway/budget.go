@@ -20,10 +20,10 @@ func (a account) in(l *budget.Ledger) budget.Account {
 	return l.Account(kind, name, a.tenant)
 }
 
-// AdoptDebt makes the gateway reject the requests of an end user who is in debt at a processor.
-func (s *Gateway) AdoptDebt(d *rkcyv1.Debt) { s.calls.limit.callers.budgets.Adopt(d) }
+// AdoptThrottle makes the gateway reject the requests of an end user who is in debt at a processor.
+func (s *Gateway) AdoptThrottle(d *rkcyv1.Throttle) { s.calls.limit.callers.budgets.Adopt(d) }
 
-// paceStream is the interceptor that charges for the messages of a stream. It must be within watches.intercept, which
+// paceStream is the interceptor that charges for the messages of a stream. It must be within subscriptions.intercept, which
 // would take its pauses for a slow client.
 func paceStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if account := budget.From(stream.Context()); account != (budget.Account{}) {

@@ -55,7 +55,7 @@ func defaultUserLimit() *platformv1.CallerLimit {
 // its room for those who have signed in.
 func defaultVisitorLimit() *platformv1.CallerLimit {
 	l := defaultUserLimit()
-	l.Caller = new(budget.Visitor + ":" + anyCaller)
+	l.Caller = new(budget.Anonymous + ":" + anyCaller)
 	l.Share = new(int32(0))
 	return l
 }
@@ -105,7 +105,7 @@ type caller struct {
 }
 
 // pool is a fixed number of permits that all callers share. A permit permits one request in flight, one WebSocket
-// or one watch (a long-lived server stream), depending on the pool. callers.mu guards the counters.
+// or one subscription (a long-lived server stream), depending on the pool. callers.mu guards the counters.
 type pool struct {
 	what  string
 	max   int
@@ -228,7 +228,7 @@ func (c *callers) sweep(now time.Time) {
 func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 	account := c.budgetOf(who)
 	rationed := account != (budget.Account{}) && c.memory.Live() > c.rationAbove
-	own, why := c.tryEnter(p, who, account.Debt(), rationed)
+	own, why := c.tryEnter(p, who, account.ThrottleTime(), rationed)
 	return own, why.status(p)
 }
 
@@ -488,8 +488,8 @@ func accountOf(ctx context.Context, from string) account {
 func accountFor(p auth.Principal, from string) account {
 	prefix := "address:"
 	switch {
-	case p.Kind == auth.KindVisitor:
-		prefix = budget.Visitor + ":"
+	case p.Kind == auth.KindAnonymous:
+		prefix = budget.Anonymous + ":"
 	case p.Name == "":
 	case p.EndUser():
 		return account{name: kindUser + ":" + p.Name, tenant: p.Tenant}

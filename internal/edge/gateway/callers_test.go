@@ -66,7 +66,7 @@ func TestEndUsersAreRationedWhileMemoryIsShort(t *testing.T) {
 	s.rationAbove = 0
 	s.want("user:mallory", 1, 0, errreason.Overloaded)
 	s.want("user:ann", 100, 16, errreason.Overloaded)
-	s.want("visitor:192.0.2.1", 100, 16, errreason.Overloaded)
+	s.want("anonymous:192.0.2.1", 100, 16, errreason.Overloaded)
 	s.want("key:ops", 100, 100, "")
 	s.rationAbove = 1 << 40
 	s.want("user:ann", 100, 100, "")

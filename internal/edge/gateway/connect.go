@@ -114,8 +114,8 @@ func protocolOf(r *http.Request) string {
 // serve serves an authenticated request.
 func (s *connectServer) serve(c *connectCall, r *http.Request) {
 	c.request = r
-	if s.handlers[r.URL.Path] != nil && c.method.lasting {
-		// A watch takes its permit in an interceptor, and reads the body after that; see connectStream.readBody.
+	if s.handlers[r.URL.Path] != nil && c.method.subscription {
+		// A subscription takes its permit in an interceptor, and reads the body after that; see connectStream.readBody.
 		st := checkRequest(r)
 		if st == nil {
 			c.timeout, st = timeoutIn(r.Header, 0)

@@ -13,7 +13,7 @@ import (
 )
 
 // connectStreams is a connect.Interceptor that serves server streams itself. A regular handler would be called
-// only after connect-go has read the request, but a watch must be admitted first.
+// only after connect-go has read the request, but a subscription must be admitted first.
 type connectStreams struct{ server *connectServer }
 
 // WrapUnary implements connect.Interceptor.
@@ -32,7 +32,7 @@ func (i connectStreams) WrapStreamingHandler(connect.StreamingHandlerFunc) conne
 // stream calls a server-streaming method.
 func (s *connectServer) stream(ctx context.Context, conn connect.StreamingHandlerConn) error {
 	c := connectCallOf(ctx)
-	out := &connectStream{server: s, call: c, conn: conn, control: http.NewResponseController(c), unread: c.method.lasting}
+	out := &connectStream{server: s, call: c, conn: conn, control: http.NewResponseController(c), unread: c.method.subscription}
 	out.localStream = c.newStream(ctx, out.receive)
 	c.Header().Set("X-Accel-Buffering", "no") // stop proxies from buffering the stream
 	// A stream can be silent for a long time, so only sends have a deadline.
@@ -58,13 +58,13 @@ type connectStream struct {
 	unread  bool // the request body has not been read yet
 }
 
-// readBody reads the request body of a watch, unless it was already read. The server's read timeout applies.
+// readBody reads the request body of a subscription, unless it was already read. The server's read timeout applies.
 func (s *connectStream) readBody() error {
 	if !s.unread {
 		return nil
 	}
 	s.unread = false
-	// Interrupt the read if the watch ends, so that a client that withholds the body cannot delay a drain.
+	// Interrupt the read if the subscription ends, so that a client that withholds the body cannot delay a drain.
 	interrupted := make(chan struct{})
 	stop := context.AfterFunc(s.ctx, func() {
 		defer close(interrupted)

@@ -26,17 +26,17 @@ const maxTimeout = frame.MaxTimeout
 // calls runs the services' methods for all protocols. Each call is a RequestCtx, which passes through begin,
 // authenticate, admit, its method, and finish. See docs/design/edge.md#the-path-of-a-call.
 type calls struct {
-	cfg         Config
-	methods     methodTable
-	errorMapper errorMapper
-	identity    *identity
-	limit       *limiter
-	memory      *memory
-	watches     *watches
-	proxies     proxies
-	observer    observer
-	access      *accessLog
-	failures    failures
+	cfg           Config
+	methods       methodTable
+	errorMapper   errorMapper
+	identity      *identity
+	limit         *limiter
+	memory        *memory
+	subscriptions *subscriptions
+	proxies       proxies
+	observer      observer
+	access        *accessLog
+	failures      failures
 }
 
 // dispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.
@@ -53,7 +53,7 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 			previous, hint = cmp.Or(r.client, previous), false
 			continue
 		}
-		if r.method.straight == nil { // the call runs the application's code, which can ask for its message
+		if r.method.fastPath == nil { // the call runs the application's code, which can ask for its message
 			if shared == nil {
 				shared = newMessage(d.Conn)
 			}
@@ -104,7 +104,7 @@ func (c *calls) launch(r *RequestCtx, queued *txnclient.Client) *txnclient.Clien
 		c.finish(r, st)
 		return queued
 	}
-	client := c.startStraight(r)
+	client := c.startFastPath(r)
 	if client == nil {
 		go c.runHandler(r)
 		return queued
@@ -177,7 +177,7 @@ func checkHeader(r *RequestCtx) *status.Status {
 // may run. If not, the call has finished.
 func (c *calls) enter(r *RequestCtx) bool {
 	r.start = time.Now()
-	if !r.method.lasting {
+	if !r.method.subscription {
 		c.observer.begin(r)
 	}
 	st := c.authenticate(r)
@@ -201,7 +201,7 @@ func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 	return nil
 }
 
-// admit checks the role and the limits of an authenticated call, and takes its permit. A watch has limits of its own.
+// admit checks the role and the limits of an authenticated call, and takes its permit. A subscription has limits of its own.
 func (c *calls) admit(r *RequestCtx) *status.Status {
 	if !r.conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
 		if st := c.identity.authorize(r.method, r.client); st != nil {
@@ -211,7 +211,7 @@ func (c *calls) admit(r *RequestCtx) *status.Status {
 			return r.method.internalError()
 		}
 	}
-	if r.method.lasting {
+	if r.method.subscription {
 		return nil
 	}
 	if !r.conn.enclosed {
@@ -303,7 +303,7 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 			c.finish(r, StatusOf(err))
 		} else if st := r.held.addRequest(m, frame.Proto, r.Body); st != nil {
 			c.finish(r, st)
-		} else if !c.awaitStraight(r) {
+		} else if !c.awaitFastPath(r) {
 			c.runHandler(r)
 		}
 	}
@@ -329,7 +329,7 @@ func (c *calls) serveWeb(
 	conn.written = request.Context()
 	r := &RequestCtx{conn: conn, method: m, Body: body, decode: decode, finished: make(chan struct{})}
 	r.deadline, _ = ctx.Deadline()
-	if !c.enter(r) || c.awaitStraight(r) {
+	if !c.enter(r) || c.awaitFastPath(r) {
 		return r
 	}
 	go c.runHandler(r)

@@ -3,7 +3,7 @@
 //
 // Each call is a RequestCtx, which passes through the functions in dispatch.go:
 //
-//	gRPC call, or call in a frame ─► trace, identity, role, permit ─┬─► generated method: straight.go ─┬─► metrics, log
+//	gRPC call, or call in a frame ─► trace, identity, role, permit ─┬─► generated method: fast_path.go ┬─► metrics, log
 //	HTTP ─► identity, permit, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
 //
 // See docs/design/edge.md#the-path-of-a-call. HTTP requests are routed by the methods' google.api.http options or,

@@ -34,9 +34,9 @@ type Gateway struct {
 	grpc    *grpc.Server
 	health  *health.Server
 	// builtin limits the number of open gRPC health and reflection streams. Because anyone can open them without
-	// credentials, they use a separate pool of permits, of the same size as the pool for the application's watches
+	// credentials, they use a separate pool of permits, of the same size as the pool for the application's subscriptions
 	// (long-lived server streams).
-	builtin *watches
+	builtin *subscriptions
 	// connections has the TCP connections of both listeners.
 	connections *connections
 
@@ -58,8 +58,8 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	}
 	c.memory = newMemory("requests and unread responses", cfg.MaxRequestBytes, cfg.Logger)
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
-	c.identity.visitors = cfg.Rules.AdmitVisitors()
-	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
+	c.identity.visitors = cfg.Rules.AdmitAnonymous()
+	c.subscriptions = newSubscriptions(cfg, c.limit.callers, c.limit, c.errorMapper)
 	c.proxies, err = parseProxies(cfg.TrustedProxies)
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	}
 	strangers := newCallers(cfg.Clock, []*platformv1.CallerLimit{{Caller: new(anyCaller), Concurrent: new(int32(builtinPerAddress))}})
 	s := &Gateway{
-		calls: c, builtin: newWatches(cfg, strangers, c.limit, c.errorMapper), health: health.NewServer(),
+		calls: c, builtin: newSubscriptions(cfg, strangers, c.limit, c.errorMapper), health: health.NewServer(),
 		draining: make(chan struct{}), serving: true, connections: newConnections(c.proxies, cfg.Logger),
 	}
 	s.sockets = &sockets{
@@ -172,11 +172,11 @@ const receiveWindow = 256 << 10
 
 // maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
 // calls. It bounds the resources that a connection can hold before the limits on requests and
-// watches apply. It must be higher than those limits: when a connection reaches it, gRPC stops
+// subscriptions apply. It must be higher than those limits: when a connection reaches it, gRPC stops
 // reading the connection until a method returns, and a method that ignores its context may never
 // return.
 func (c Config) maxStreams() uint32 {
-	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
+	return uint32(min(c.MaxInFlight+2*c.MaxSubscriptionsPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
 }
 
 func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {
@@ -282,7 +282,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 		time.Sleep(delay) // keep serving requests during the delay
 	}
 	s.sockets.close()
-	s.calls.watches.end()
+	s.calls.subscriptions.end()
 	close(s.draining)
 	timeout := time.NewTimer(s.calls.cfg.DrainTimeout)
 	defer timeout.Stop()
@@ -353,8 +353,8 @@ type Status struct {
 	InFlight int
 	// WebSockets is the number of open WebSockets.
 	WebSockets int
-	// Watches is the number of open watches.
-	Watches int
+	// Subscriptions is the number of open subscriptions.
+	Subscriptions int
 	// HeldBytes is the memory for unsent responses, and for the requests of end users.
 	HeldBytes int
 	// Shed counts the requests rejected because Config.MaxInFlight was reached, and the connections refused or closed
@@ -375,7 +375,7 @@ func (s *Gateway) Status() Status {
 	l.callers.mu.Lock()
 	defer l.callers.mu.Unlock()
 	out := Status{
-		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Watches: s.calls.watches.pool.taken,
+		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Subscriptions: s.calls.subscriptions.pool.taken,
 		Shed: l.pool.shed + s.connections.shed.Load(), Limited: maps.Clone(l.callers.rejected),
 	}
 	s.calls.failures.report(&out)

@@ -22,13 +22,13 @@ import (
 func (c *calls) prepare(m *method) {
 	c.observer.prepare(m)
 	if m.unary != nil {
-		m.straight = c.straightOf(m)
+		m.fastPath = c.fastPathOf(m)
 		m.overGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
 		return
 	}
 	var around []grpc.StreamServerInterceptor
-	if m.lasting {
-		around = append(around, c.watches.intercept)
+	if m.subscription {
+		around = append(around, c.subscriptions.intercept)
 	}
 	around = append(around, c.holdUntilStarted, c.identity.endWithCredentials, paceStream)
 	if !m.appliesRules {

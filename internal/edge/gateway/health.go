@@ -34,7 +34,7 @@ func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.St
 	own, st := s.builtin.enter(stream.Context(), from)
 	if st != nil {
 		if reasonOf(st) == errreason.CallerLimit { // its message refers to the platform file
-			st = retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
+			st = retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
 				"too many health and reflection calls of this address are open; end one of them first"))
 		}
 		return st.Err()

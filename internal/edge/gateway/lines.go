@@ -16,8 +16,8 @@ import (
 
 const contentTypeLines = "application/x-ndjson"
 
-// serveWatch serves a watch over HTTP as newline-delimited JSON.
-func (g *httpHandler) serveWatch(w http.ResponseWriter, r *http.Request, m *method, decode func(any) error) {
+// serveSubscription serves a subscription over HTTP as newline-delimited JSON.
+func (g *httpHandler) serveSubscription(w http.ResponseWriter, r *http.Request, m *method, decode func(any) error) {
 	if st := checkRequest(r); st != nil {
 		fail(w, st)
 		return

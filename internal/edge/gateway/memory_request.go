@@ -55,7 +55,7 @@ func countValues(md protoreflect.MessageDescriptor, data []byte, depth int) (cou
 }
 
 // holdUntilStarted is the interceptor that holds the memory of a server stream's request until its first response. A
-// watch can wait long for that, but must not count for the rest of its life.
+// subscription can wait long for that, but must not count for the rest of its life.
 func (c *calls) holdUntilStarted(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	ctx := stream.Context()
 	if info.IsClientStream || !access.CallerFrom(ctx).EndUser {
@@ -64,7 +64,7 @@ func (c *calls) holdUntilStarted(srv any, stream grpc.ServerStream, info *grpc.S
 	who := clientOf(ctx, connectionOf(ctx))
 	s := &startingStream{ServerStream: stream, method: c.methods[info.FullMethod], held: c.memory.holdFor(who)}
 	defer s.held.release()
-	if s.method.appliesRules { // the platform's watches respond as soon as they can, but an application's may stay silent
+	if s.method.appliesRules { // the platform's subscriptions respond as soon as they can, but an application's may stay silent
 		if st := s.held.grow(startingBytes); st != nil {
 			return st.Err()
 		}

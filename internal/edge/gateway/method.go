@@ -43,12 +43,12 @@ type method struct {
 	internal      bool      // clients may not call it
 	tunneled      bool      // other edges may call it
 	readOnly      bool      // it has no side effects
-	lasting       bool      // the method is a watch: a stream with no deadline
+	subscription  bool      // the method is a subscription: a stream with no deadline
 	rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
 
-	straight    *straight // nil if every call needs runHandler
+	fastPath    *fastPath // nil if every call needs runHandler
 	spanOptions []trace.SpanStartOption
 	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
 
@@ -138,7 +138,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	m := &method{
 		name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), shortName: string(d.Name()), role: roleOf(d),
 		endUsers: options.GetEndUsers(), appliesRules: slices.Contains(platformPackages, d.ParentFile().Package()),
-		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
+		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), subscription: options.GetSubscription(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
 	// These are the reads and subscriptions. An application's methods can rely on a caller who has a name.
@@ -148,8 +148,8 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	for _, r := range m.rules {
 		m.paths = append(m.paths, r.Pattern())
 	}
-	if m.lasting && (!d.IsStreamingServer() || d.IsStreamingClient()) {
-		return m, errors.New(m.name[1:] + " is marked lasting but is not a server-streaming method")
+	if m.subscription && (!d.IsStreamingServer() || d.IsStreamingClient()) {
+		return m, errors.New(m.name[1:] + " has the option subscription, but is not a server-streaming method")
 	}
 	return m, nil
 }

@@ -152,7 +152,7 @@ type RequestCtx struct {
 	reserved int // the sum of the calls of Reserve
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
-	// txn and access describe the transaction of a call on the straight path.
+	// txn and access describe the transaction of a call on the fast path.
 	txn    txnclient.Call
 	access rkcyv1.Access
 	progress

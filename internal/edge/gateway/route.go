@@ -154,8 +154,8 @@ func (g *httpHandler) route(m *method, rule *httprule.Rule) runtime.HandlerFunc 
 	}
 	return func(w http.ResponseWriter, r *http.Request, path map[string]string) {
 		switch {
-		case m.lasting:
-			g.serveWatch(w, r, m, read(r, path, nil))
+		case m.subscription:
+			g.serveSubscription(w, r, m, read(r, path, nil))
 		case m.info.IsServerStream:
 			g.bounded(w, r, func(in received) {
 				ctx, cancel := context.WithTimeout(r.Context(), in.timeout)

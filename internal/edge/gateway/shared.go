@@ -18,13 +18,13 @@ import (
 
 // This file connects package mux, which serves the connections that calls share, to dispatchFrame.
 
-// muxConfig returns the configuration of a shared connection. takeWatch, if not nil, is offered each call first, and
+// muxConfig returns the configuration of a shared connection. takeSubscription, if not nil, is offered each call first, and
 // reports whether it has taken it.
-func (s *sockets) muxConfig(conn *ConnCtx, takeWatch func(*mux.Call) bool) mux.Config {
+func (s *sockets) muxConfig(conn *ConnCtx, takeSubscription func(*mux.Call) bool) mux.Config {
 	d := DispatchCtx{Conn: conn}
 	dispatch := func(calls []*mux.Call) {
 		for _, call := range calls {
-			if takeWatch != nil && takeWatch(call) {
+			if takeSubscription != nil && takeSubscription(call) {
 				continue
 			}
 			r := &RequestCtx{Tag: call, Method: call.Method, Body: call.Body, Key: call.Key, Header: call.Header, Timeout: call.Timeout}

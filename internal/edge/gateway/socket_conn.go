@@ -19,19 +19,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
 )
 
-// socket is one WebSocket. It is the mux.Transport of its calls, and adds watches and pings.
+// socket is one WebSocket. It is the mux.Transport of its calls, and adds subscriptions and pings.
 type socket struct {
-	server  *sockets
-	ws      *websocket.Conn
-	conn    *ConnCtx
-	origin  origin
-	watches sync.WaitGroup
+	server        *sockets
+	ws            *websocket.Conn
+	conn          *ConnCtx
+	origin        origin
+	subscriptions sync.WaitGroup
 }
 
-// serve runs the connection until it has closed and its watches have ended. Canceling ctx aborts it.
+// serve runs the connection until it has closed and its subscriptions have ended. Canceling ctx aborts it.
 func (s *socket) serve(ctx context.Context, cancel context.CancelFunc) {
 	s.ws.SetReadLimit(int64(s.server.cfg.MaxRequestBytes))
-	cfg := s.server.muxConfig(s.conn, s.takeWatch)
+	cfg := s.server.muxConfig(s.conn, s.takeSubscription)
 	if s.conn.reader.caller.EndUser {
 		cfg.Pace = s.pace
 	}
@@ -44,7 +44,7 @@ func (s *socket) serve(ctx context.Context, cancel context.CancelFunc) {
 		}
 	})()
 	defer s.keepAlive(ctx, calls).Stop()
-	defer s.watches.Wait()
+	defer s.subscriptions.Wait()
 	defer cancel()
 	calls.Serve(ctx)
 }
@@ -141,24 +141,24 @@ func (s *socket) keepAlive(ctx context.Context, calls *mux.Conn) *time.Timer {
 	return timer
 }
 
-// takeWatch starts a call if it is a watch, which is a server-streaming call that needs no deadline. A watch holds no
-// request permit, because the number of watches has a separate limit.
-func (s *socket) takeWatch(call *mux.Call) bool {
+// takeSubscription starts a call if it is a subscription, which is a server-streaming call that needs no deadline. A subscription holds no
+// request permit, because the number of subscriptions has a separate limit.
+func (s *socket) takeSubscription(call *mux.Call) bool {
 	m := s.server.methods[call.Method]
 	if m == nil {
 		m = s.server.methods["/"+strings.TrimPrefix(call.Method, "/")]
 	}
-	if m == nil || !m.lasting || m.internal {
+	if m == nil || !m.subscription || m.internal {
 		return false
 	}
-	md, st := s.watchMetadata(call)
+	md, st := s.subscriptionMetadata(call)
 	if st != nil {
 		call.Respond(&frame.Response{Status: st})
 		return true
 	}
 	ctx, cancel := context.WithCancel(s.conn.ctx)
 	call.Work = mux.CancelFunc(cancel)
-	s.watches.Go(func() {
+	s.subscriptions.Go(func() {
 		defer cancel()
 		ctx := ctx
 		if call.Timeout > 0 {
@@ -169,14 +169,14 @@ func (s *socket) takeWatch(call *mux.Call) bool {
 		var stream *partStream
 		decode := func(v any) error {
 			body := call.Body
-			call.Body = nil // the call lives as long as the watch
+			call.Body = nil // the call lives as long as the subscription
 			if err := holdRequest(stream.ctx, s.conn.codec, body); err != nil {
 				return err
 			}
 			return decodeBody(s.conn.codec, m, body, v)
 		}
 		response := &frame.Response{}
-		stream = &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Watch(), s.server.memory}
+		stream = &partStream{newLocalStream(ctx, s.origin, md, m, decode), s.conn.codec, call.Subscription(), s.server.memory}
 		if err := m.inProcess(m.impl, stream); err != nil {
 			response.Status = complete(status.Convert(err))
 		}
@@ -185,11 +185,11 @@ func (s *socket) takeWatch(call *mux.Call) bool {
 	return true
 }
 
-// watchMetadata validates the request of a watch, and returns its headers together with those of the connection.
-func (s *socket) watchMetadata(call *mux.Call) (metadata.MD, *status.Status) {
+// subscriptionMetadata validates the request of a subscription, and returns its headers together with those of the connection.
+func (s *socket) subscriptionMetadata(call *mux.Call) (metadata.MD, *status.Status) {
 	r := &RequestCtx{conn: s.conn, Key: call.Key, Header: call.Header}
 	if _, n := r.credential(); n > 0 {
-		return nil, newStatus(codes.InvalidArgument, "", nil, "a watch has the credentials of its WebSocket; remove them from its headers")
+		return nil, newStatus(codes.InvalidArgument, "", nil, "a subscription has the credentials of its WebSocket; remove them from its headers")
 	}
 	if call.Timeout > maxTimeout {
 		return nil, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", call.Timeout, maxTimeout)
@@ -200,15 +200,15 @@ func (s *socket) watchMetadata(call *mux.Call) (metadata.MD, *status.Status) {
 	return maps.Clone(r.metadata()), nil
 }
 
-// partStream sends the messages of a watch as parts. Only the watch's handler uses it.
+// partStream sends the messages of a subscription as parts. Only the subscription's handler uses it.
 type partStream struct {
 	*localStream
-	codec  frame.Codec
-	watch  *mux.Watch
-	memory *memory
+	codec        frame.Codec
+	subscription *mux.Subscription
+	memory       *memory
 }
 
 // SendMsg implements grpc.ServerStream. It blocks until the previous part has left the outbox.
 func (s *partStream) SendMsg(m any) error {
-	return s.memory.send(s.ctx, s.codec, m, func(body []byte) error { return s.watch.Send(s.ctx, body) })
+	return s.memory.send(s.ctx, s.codec, m, func(body []byte) error { return s.subscription.Send(s.ctx, body) })
 }

@@ -49,7 +49,7 @@ func (o observer) prepare(m *method) {
 		trace.WithSpanKind(trace.SpanKindServer),
 		trace.WithAttributes(attribute.String("rpc.method", m.name[1:]), attribute.String("rpc.system.name", "grpc")),
 	}
-	if o.duration == nil || m.lasting {
+	if o.duration == nil || m.subscription {
 		return
 	}
 	for code := range codes.Unauthenticated + 1 {
@@ -95,7 +95,7 @@ func (o observer) end(r *RequestCtx) {
 		r.span.SetAttributes(attribute.String("rpc.response.status_code", codeName(code)))
 		r.span.End()
 	}
-	if r.method == nil || r.method.lasting {
+	if r.method == nil || r.method.subscription {
 		return
 	}
 	took := time.Since(r.start)

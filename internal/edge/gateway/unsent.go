@@ -56,7 +56,7 @@ func (c *calls) trackConn(lifetime context.Context, socket net.Conn) *trackedCon
 	t := &trackedConn{
 		socket: socket, codec: newCodec(), memory: c.memory, unsent: map[*unsent]time.Time{},
 		stranger: &client{account: account{name: "unauthenticated " + address.name}, untrusted: true},
-		// A watch ends after SlowReader, and its client then needs some time to read why.
+		// A subscription ends after SlowReader, and its client then needs some time to read why.
 		timeout: c.cfg.SlowReader + c.cfg.WebSocket.WriteTimeout,
 	}
 	// Many users share the connection of a proxy, so none must be able to close it. The proxy resets stalled streams.

@@ -50,7 +50,7 @@ func TestRequest(t *testing.T) {
 		"a stream, with an enum in the query": {
 			edgev1.PushService_Subscribe_FullMethodName,
 			&edgev1.SubscribeRequest{Concern: "character", Key: "a/b", Content: edgev1.SubscribeRequest_VERSION},
-			"GET /v1/instances/character/a%2Fb:watch?content=VERSION", nil,
+			"GET /v1/instances/character/a%2Fb:subscribe?content=VERSION", nil,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -105,8 +105,8 @@ func (c *cutter) finish() (changes []*rkcyv1.Change) {
 type lookup struct {
 	// begun counts the requests.
 	begun atomic.Uint64
-	// turn guards the fields below. end is the result of the request with the given number.
-	turn   chan struct{}
+	// lock guards the fields below. end is the result of the request with the given number.
+	lock   chan struct{}
 	number uint64
 	end    cut
 }
@@ -114,11 +114,11 @@ type lookup struct {
 func (l *lookup) get(ctx context.Context, reports *changefeed.Feed) (cut, error) {
 	before := l.begun.Load()
 	select {
-	case l.turn <- struct{}{}:
+	case l.lock <- struct{}{}:
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
-	defer func() { <-l.turn }()
+	defer func() { <-l.lock }()
 	if l.number > before {
 		return l.end, nil
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// admitTimeout bounds the time for which a list waits for its turn to be loaded.
+	// admitTimeout bounds the time for which a list waits to be loaded.
 	admitTimeout = 30 * time.Second
 	// linger is the time for which a tracker keeps running after its last list has ended.
 	linger = 30 * time.Second
@@ -149,7 +149,7 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 		update = nil
 		select {
 		case <-s.replaced:
-			time.Sleep(w.pace.Reserve().Delay()) // at most a turn for each other subscriber
+			time.Sleep(w.pace.Reserve().Delay()) // at most one interval for each other subscriber
 			next := w.state.Load()
 			if !slices.Equal(next.rows, s.rows) {
 				update = next.since(s)

@@ -80,7 +80,7 @@ type row struct {
 func newTracker(h *Hub, c *rkcyv1.ConcernConfig, topic string, newInstance func() proto.Message) *tracker {
 	t := &tracker{
 		hub: h, concern: c, topic: topic, newInstance: newInstance, started: make(chan struct{}), progress: make(chan struct{}),
-		lastReport: lookup{turn: make(chan struct{}, 1)},
+		lastReport: lookup{lock: make(chan struct{}, 1)},
 		queries:    semaphore.NewWeighted(loadQueries), windows: map[query]*window{}, index: newIndex(),
 		tail: tail{changes: map[string]change{}, limit: h.cfg.TailBytes},
 	}
@@ -311,7 +311,7 @@ func (t *tracker) open(ctx context.Context, sub *subscriber, fresh *window) (*wi
 	if err := t.catchUp(queued); err != nil {
 		return nil, nil, err
 	}
-	done, err := budget.Turn(queued) // a caller who starts many lists must not fill the queue of loads
+	done, err := budget.BeginQuery(queued) // a caller who starts many lists must not fill the queue of loads
 	if err != nil {
 		return nil, nil, err
 	}
@@ -356,7 +356,7 @@ func (t *tracker) leave(w *window, sub *subscriber) {
 }
 
 // charge divides the time since began among the subscribers of a window, and returns the current time. It ends the
-// subscriptions of those in debt, because a window takes time even while its streams are paused. mu must be held.
+// subscriptions of those over budget, because a window takes time even while its streams are paused. mu must be held.
 func (t *tracker) charge(w *window, began time.Time) time.Time {
 	elapsed := time.Since(began)
 	w.unpaid += elapsed

@@ -54,7 +54,7 @@ type window struct {
 	need, capacity int
 	// state is the list as of the last cut for which the window had enough entries.
 	state atomic.Pointer[state]
-	// pace makes the subscribers take turns.
+	// pace spreads the updates of the subscribers over time.
 	pace *rate.Limiter
 	// creator pays for the first load, even if it leaves meanwhile.
 	creator budget.Account

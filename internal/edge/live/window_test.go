@@ -137,7 +137,7 @@ func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 				w.put("own", own)
 				synctest.Wait()
 				if waiting := slices.ContainsFunc(clients, func(c *client) bool { return c.received() < 3 }); waiting != (n > 100) {
-					t.Errorf("it is %t that some of %d subscribers wait for their turn", waiting, n)
+					t.Errorf("it is %t that some of %d subscribers wait for the pace", waiting, n)
 				}
 				time.Sleep(time.Second)
 				events := map[*gateway.Prepared]bool{}
@@ -163,11 +163,11 @@ func TestHiddenInstancesDoNotAffectAWindow(t *testing.T) {
 		w.put("visible", &character{PlayerId: "p"})
 		w.commit(ladder(1, 100, true))
 		w.apply()
-		stranger := user("ann")
-		stranger.Tenant = "q"
+		outsider := user("ann")
+		outsider.Tenant = "q"
 		c := w.client(user("ann"), "").first(1, "currency.gold desc").subscribe(h)
 		c.expect("[visible]")
-		w.client(stranger, "").first(1, "currency.gold desc").subscribe(h).expect("[]")
+		w.client(outsider, "").first(1, "currency.gold desc").subscribe(h).expect("[]")
 		w.commit(ladder(1, 100, false))
 		w.commit(ladder(100, 200, true))
 		c.expect("")

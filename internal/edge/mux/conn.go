@@ -20,7 +20,7 @@ var (
 	ErrDrained    = errors.New("the edge is stopping")
 	ErrIdle       = errors.New("idle")
 	ErrSlowReader = errors.New("responses are not read fast enough; " +
-		"retry with the same idempotency keys and resume watches from the last position")
+		"retry with the same idempotency keys and resume subscriptions from the last position")
 )
 
 var (

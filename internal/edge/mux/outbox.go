@@ -23,14 +23,14 @@ const (
 type outbox struct {
 	frames    []outgoing
 	bytes     int
-	partBytes int      // the share of bytes that belongs to watches
+	partBytes int      // the share of bytes that belongs to subscriptions
 	spare     [][]byte // the buffers of frames that have been written
 }
 
 type outgoing struct {
 	data []byte
-	// watch, if not nil, has sent the frame, which then contains only its part.
-	watch *Watch
+	// subscription, if not nil, has sent the frame, which then contains only its part.
+	subscription *Subscription
 }
 
 // respond queues a response, in the last frame if there is room. c.mu must be held.
@@ -39,7 +39,7 @@ func (c *Conn) respond(id string, r *frame.Response) {
 		return
 	}
 	o := &c.outbox
-	if n := len(o.frames); n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].watch != nil || len(o.frames[n-1].data) >= frameBytes {
+	if n := len(o.frames); n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].subscription != nil || len(o.frames[n-1].data) >= frameBytes {
 		var f outgoing
 		if last := len(o.spare) - 1; last >= 0 {
 			f.data = o.spare[last]
@@ -79,24 +79,24 @@ func (c *Conn) queue(f outgoing) {
 	c.outbox.frames = append(c.outbox.frames, f)
 	c.outbox.bytes += len(f.data)
 	c.reportUnsent()
-	if f.watch != nil {
+	if f.subscription != nil {
 		c.outbox.partBytes += len(f.data)
 	}
 	c.wakeWriter()
 }
 
-// Watch sends the messages of a call of a streaming method.
-type Watch struct {
+// Subscription sends the messages of a call of a streaming method.
+type Subscription struct {
 	call   *Call
 	queued bool // a part is in the outbox; guarded by Conn.mu
 }
 
-// Watch returns the sender of the call's parts. The call still ends with Respond.
-func (call *Call) Watch() *Watch { return &Watch{call: call} }
+// Subscription returns the sender of the call's parts. The call still ends with Respond.
+func (call *Call) Subscription() *Subscription { return &Subscription{call: call} }
 
 // Send queues a message. It blocks until the previous one has left the outbox, and until the outbox is empty or the
 // message fits within half of it. The other half is reserved for responses.
-func (w *Watch) Send(ctx context.Context, body []byte) error {
+func (w *Subscription) Send(ctx context.Context, body []byte) error {
 	c := w.call.conn
 	data, err := c.cfg.Codec.Part(w.call.ID, body)
 	if err != nil {
@@ -239,9 +239,9 @@ func (c *Conn) next(written []byte) ([]byte, error) {
 	}
 	o.bytes -= len(f.data)
 	c.writing = len(f.data)
-	if f.watch != nil {
+	if f.subscription != nil {
 		o.partBytes -= len(f.data)
-		f.watch.queued = false
+		f.subscription.queued = false
 	}
 	c.freed()
 	return f.data, nil

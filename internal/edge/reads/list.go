@@ -67,7 +67,7 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		}
 	}
 	out := &edgev1.ListResponse{}
-	done, err := budget.Turn(ctx)
+	done, err := budget.BeginQuery(ctx)
 	if err != nil {
 		return nil, err
 	}

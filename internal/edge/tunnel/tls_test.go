@@ -52,13 +52,13 @@ func TestTLSAcceptsOnlyNodesOfSamePlatform(t *testing.T) {
 	if err := ask(ours.node("client", "rpg.test"), "a"); err != nil || asked != 1 {
 		t.Fatal(err)
 	}
-	stranger := theirs.node("client", "rpg.test")
-	mixed := stranger // trusts our CA, but its own certificate is untrusted
+	outsider := theirs.node("client", "rpg.test")
+	mixed := outsider // trusts our CA, but its own certificate is untrusted
 	mixed.CAFile = ours.CertFile
 	other := ours.node("other", "rpg.prod")
 	for name, cfg := range map[string]Config{
 		"no certificate":        {},
-		"another authority":     stranger,
+		"another authority":     outsider,
 		"signed by another one": mixed,
 		"another platform":      other,
 	} {

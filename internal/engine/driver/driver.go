@@ -98,7 +98,7 @@ type Partition interface {
 
 	// StartCall has the worker make a call once the batch has committed, and sets Calling in its timer. After repeated
 	// crashes, it may reschedule the timer instead. It returns false if the call has crashed its process too often,
-	// and the driver must then answer Convict.
+	// and the driver must then answer Quarantine.
 	StartCall(c *Call) bool
 	// EndCalls removes a timer that has made calls.
 	EndCalls(t *timers.Timer)

@@ -35,8 +35,8 @@ const (
 	RollBack
 	// Fail releases the visit's locks, and calls Driver.Failed.
 	Fail
-	// Convict dead-letters a visit whose call has crashed its process too often, and then fails it.
-	Convict
+	// Quarantine dead-letters a visit whose call has crashed its process too often, and then fails it.
+	Quarantine
 	// End ends the transaction. Abort does the same for a transaction whose last unit has not committed.
 	End
 	Abort

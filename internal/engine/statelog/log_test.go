@@ -63,13 +63,13 @@ func TestSnapshotReplacesObsoleteRecords(t *testing.T) {
 	}
 }
 
-func TestReaderOrdersByStampAndSurvivesTruncation(t *testing.T) {
+func TestReaderOrdersByVersionAndSurvivesTruncation(t *testing.T) {
 	l := New(record.TopicPartition{})
 	r := NewReader(l)
-	read := func(offset int64, key string, stamp uint64, record *rkcyv1.StateRecord, keys string, complete bool) {
+	read := func(offset int64, key string, version uint64, record *rkcyv1.StateRecord, keys string, complete bool) {
 		t.Helper()
 		r.Advance(offset)
-		r.Apply(key, stamp, record)
+		r.Apply(key, version, record)
 		if got := strings.Join(l.Keys(), " "); got != keys || r.Complete(offset+1) != complete {
 			t.Errorf("after offset %d: keys %q and complete = %v, want %q and %v", offset, got, !complete, keys, complete)
 		}

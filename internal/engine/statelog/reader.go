@@ -9,14 +9,14 @@ import (
 // Reader rebuilds a Log from a state partition.
 //
 // The records of a former owner can arrive late, so offsets do not give their order. Each record
-// has a stamp instead, which orders records by owner and then by batch.
+// has a version instead, which orders records by owner and then by batch.
 type Reader struct {
 	log *Log
-	// stamps records the highest stamp seen for each key.
-	stamps map[string]uint64
-	// floor is the stamp of the last complete snapshot.
+	// versions records the highest version seen for each key.
+	versions map[string]uint64
+	// floor is the version of the last complete snapshot.
 	floor uint64
-	// snapshots maps a stamp to the snapshot that began with that stamp.
+	// snapshots maps a version to the snapshot that began with that version.
 	snapshots map[uint64]*snapshot
 	// next is the offset after the last record.
 	next int64
@@ -32,7 +32,7 @@ type snapshot struct {
 
 // NewReader returns a reader that fills an empty log.
 func NewReader(log *Log) *Reader {
-	return &Reader{log: log, stamps: map[string]uint64{}, snapshots: map[uint64]*snapshot{}}
+	return &Reader{log: log, versions: map[string]uint64{}, snapshots: map[uint64]*snapshot{}}
 }
 
 // Advance must be called for every record of the partition, in order and before Apply.
@@ -45,42 +45,42 @@ func (r *Reader) Advance(offset int64) {
 func (r *Reader) Next() int64 { return r.next }
 
 // Apply applies a record to the log. A record without a kind is a tombstone.
-func (r *Reader) Apply(key string, stamp uint64, record *rkcyv1.StateRecord) {
+func (r *Reader) Apply(key string, version uint64, record *rkcyv1.StateRecord) {
 	if begin := record.GetSnapshot(); begin != nil {
-		if r.snapshots[stamp] == nil {
-			r.snapshots[stamp] = &snapshot{int(begin.GetRecords()), map[string]bool{}}
+		if r.snapshots[version] == nil {
+			r.snapshots[version] = &snapshot{int(begin.GetRecords()), map[string]bool{}}
 		}
-		r.applySnapshot(stamp)
+		r.applySnapshot(version)
 		return
 	}
-	if stamp >= max(r.floor, r.stamps[key]) {
-		r.stamps[key] = stamp
+	if version >= max(r.floor, r.versions[key]) {
+		r.versions[key] = version
 		if record.GetKind() == nil {
 			delete(r.log.live, key)
 		} else {
 			r.log.live[key] = record
 		}
 	}
-	if s := r.snapshots[stamp]; s != nil && record.GetKind() != nil {
+	if s := r.snapshots[version]; s != nil && record.GetKind() != nil {
 		s.seen[key] = true
-		r.applySnapshot(stamp)
+		r.applySnapshot(version)
 	}
 }
 
 // applySnapshot drops the records that are older than a snapshot, once the whole snapshot has been
 // read. This also removes records whose tombstones the reader missed because the topic was
 // truncated during the read.
-func (r *Reader) applySnapshot(stamp uint64) {
-	s := r.snapshots[stamp]
-	if len(s.seen) < s.records || stamp <= r.floor {
+func (r *Reader) applySnapshot(version uint64) {
+	s := r.snapshots[version]
+	if len(s.seen) < s.records || version <= r.floor {
 		return
 	}
-	r.floor, r.log.topicRecords, r.truncated = stamp, s.records+1, false
-	maps.DeleteFunc(r.snapshots, func(began uint64, _ *snapshot) bool { return began <= stamp }) // a standby reads indefinitely
-	for key, keyStamp := range r.stamps {
-		if keyStamp < stamp {
+	r.floor, r.log.topicRecords, r.truncated = version, s.records+1, false
+	maps.DeleteFunc(r.snapshots, func(began uint64, _ *snapshot) bool { return began <= version }) // a standby reads indefinitely
+	for key, keyVersion := range r.versions {
+		if keyVersion < version {
 			delete(r.log.live, key)
-			delete(r.stamps, key)
+			delete(r.versions, key)
 		}
 	}
 }

@@ -202,6 +202,6 @@ func TestEncodePrefixesSchemaID(t *testing.T) {
 	}
 	e.Registry = &changehandler.Registry{URL: server.URL}
 	if _, err := e.Encode(t.Context(), c); err == nil || !strings.Contains(err.Error(), "who are you?") {
-		t.Errorf("a stranger: %v", err)
+		t.Errorf("an outsider: %v", err)
 	}
 }

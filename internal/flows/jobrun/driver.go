@@ -308,7 +308,7 @@ func isTransient(e *txn.Error) bool {
 	return protocol.MayRunAgain(protocol.ErrorToProto(e)) || e.Code == errcode.Unimplemented || e.Code == errcode.DataLoss
 }
 
-// next returns the state after the given rows have had their turn.
+// next returns the state after the given rows have been processed.
 func (p *pass) next(rows []row) *jobv1.Job {
 	s := proto.CloneOf(p.state)
 	s.Sequence, s.Scanned, s.Problem = s.GetSequence()+1, s.GetScanned()+uint64(len(rows)), ""

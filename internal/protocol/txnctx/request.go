@@ -24,8 +24,8 @@ type Caller struct {
 	EndUser          bool
 }
 
-// VisitorID is the ID of every caller who has not signed in. Any other ID contains a colon.
-const VisitorID = "visitor"
+// AnonymousID is the ID of every caller who has not signed in. Any other ID contains a colon.
+const AnonymousID = "anonymous"
 
 type callerKey struct{}
 

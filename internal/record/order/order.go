@@ -92,13 +92,13 @@ func (n *Newest) Take(r *record.Record) bool {
 const SnapshotKey = "s"
 
 // State filters a state partition, accepting the newest record for each key. In state topics, the
-// sequence number of a record is its version stamp. The zero value is ready to use.
+// sequence number of a record is its version. The zero value is ready to use.
 type State struct {
 	newest Newest
-	// floor is the version stamp of the last complete snapshot, or 0 if there is none. Records with a lower stamp
+	// floor is the version of the last complete snapshot, or 0 if there is none. Records with a lower version
 	// are obsolete and are rejected.
 	floor uint64
-	// parts tracks the incomplete snapshots, by stamp.
+	// parts tracks the incomplete snapshots, by version.
 	parts map[uint64]*part
 }
 
@@ -148,7 +148,7 @@ func (s *State) Take(r *record.Record) (accepted, ended bool) {
 		return accepted, false
 	}
 	s.floor = r.Sequence
-	maps.DeleteFunc(s.parts, func(stamp uint64, _ *part) bool { return stamp <= s.floor })
+	maps.DeleteFunc(s.parts, func(version uint64, _ *part) bool { return version <= s.floor })
 	maps.DeleteFunc(s.newest.sequences, func(_ string, number uint64) bool { return number < s.floor })
 	return accepted, true
 }

@@ -78,15 +78,15 @@ func TestNewest(t *testing.T) {
 
 func TestState(t *testing.T) {
 	type rec struct {
-		key   string
-		stamp uint64
-		value string // "" for a tombstone; for a snapshot, its record count
+		key     string
+		version uint64
+		value   string // "" for a tombstone; for a snapshot, its record count
 	}
 	for name, c := range map[string]struct {
 		records []rec
 		want    map[string]string
 	}{
-		"without stamps": {
+		"without versions": {
 			[]rec{{"a", 0, "1"}, {"b", 0, "1"}, {"s", 0, ""}, {"b", 0, "2"}, {"c", 0, "1"}, {"c", 0, ""}},
 			map[string]string{"b": "2"},
 		},
@@ -121,7 +121,7 @@ func TestState(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if order.Replace(&s, live, &record.Record{Key: []byte(r.key), Sequence: r.stamp, Value: value}) &&
+				if order.Replace(&s, live, &record.Record{Key: []byte(r.key), Sequence: r.version, Value: value}) &&
 					r.value != "" && r.key != order.SnapshotKey {
 					live[r.key] = r.value
 				}

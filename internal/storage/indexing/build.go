@@ -63,8 +63,8 @@ type builder struct {
 // next builder continues with the remaining ones.
 func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) (cutNumber uint64, _ error) {
 	select {
-	case d.turn <- struct{}{}:
-		defer func() { <-d.turn }()
+	case d.semaphore <- struct{}{}:
+		defer func() { <-d.semaphore }()
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}

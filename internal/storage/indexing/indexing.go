@@ -86,8 +86,8 @@ type task struct {
 
 type driver struct {
 	Config
-	// turn admits one build at a time, because each occupies a connection to the database.
-	turn chan struct{}
+	// semaphore admits one build at a time, because each occupies a connection to the database.
+	semaphore chan struct{}
 
 	// The remaining fields belong to the goroutine of Run.
 
@@ -100,7 +100,7 @@ type driver struct {
 
 // Run does this process's part until ctx ends.
 func Run(ctx context.Context, cfg Config) error {
-	d := &driver{Config: cfg, turn: make(chan struct{}, 1)}
+	d := &driver{Config: cfg, semaphore: make(chan struct{}, 1)}
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	ctx, cancel := context.WithCancel(ctx)

@@ -331,13 +331,13 @@ func (m *Memory) ScanKeys(_ context.Context, generation uint32, partition int32,
 	return nil
 }
 
-// Stamps returns a constant stamp for each Concern, because no other program can insert rows.
-func (m *Memory) Stamps(context.Context) (map[string]string, error) {
-	stamps := map[string]string{}
+// TableVersions returns a constant version for each Concern, because no other program can insert rows.
+func (m *Memory) TableVersions(context.Context) (map[string]string, error) {
+	tableVersions := map[string]string{}
 	for concern := range m.mappings {
-		stamps[concern] = "memory"
+		tableVersions[concern] = "memory"
 	}
-	return stamps, nil
+	return tableVersions, nil
 }
 
 // ScanInstanceKeys passes to the add function the keys of a Concern's rows and rejected changes.

@@ -92,10 +92,10 @@ func (t *Target) Apply(ctx context.Context, u sink.Update) error {
 	})
 }
 
-// apply writes an update in one transaction. If the argument sift is false, it writes the rows in bulk, and fails
+// apply writes an update in one transaction. If the argument bisect is false, it writes the rows in bulk, and fails
 // if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
 // rows, and writes all others.
-func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, sift bool) error {
+func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, bisect bool) error {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return applyError(err)
@@ -106,7 +106,7 @@ func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, sift 
 			_, _ = conn.Exec(ctx, "ROLLBACK") // if this fails, the pool closes the connection
 		}
 	}()
-	order, err := set.writeOrder(ctx, conn, sift) // a row may have been rejected because of a new foreign key
+	order, err := set.writeOrder(ctx, conn, bisect) // a row may have been rejected because of a new foreign key
 	if err != nil {
 		return applyError(err)
 	}
@@ -129,10 +129,10 @@ func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, sift 
 	}
 	queueDeleted(work, changes)
 	var rejected []rejection
-	if !sift {
+	if !bisect {
 		err = (&bulkWriter{conn: conn.Conn(), tables: set.tables, work: work}).write(ctx, changes)
 	} else if err = conn.SendBatch(ctx, work).Close(); err == nil {
-		rejected, err = set.sift(ctx, conn, changes)
+		rejected, err = set.bisect(ctx, conn, changes)
 	}
 	if err != nil {
 		return applyError(err)

@@ -23,7 +23,7 @@ const (
 // It can fail with errRejected although all rows are valid: another program may insert a row that the
 // probe found missing, a row may refer to a later chunk of the same table or take a unique value from
 // another row, or a change may have to be combined with a rejected one. The caller must then
-// repeat the update with tableSet.sift, which isolates the rejected rows.
+// repeat the update with tableSet.bisect, which isolates the rejected rows.
 type bulkWriter struct {
 	conn   *pgx.Conn
 	tables map[string]*table

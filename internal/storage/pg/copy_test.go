@@ -41,7 +41,7 @@ func wantStatements(t *testing.T, target *Target, want string) {
 	}
 }
 
-// writeInBulk writes batches as the next cut number. It does not sift, which would hide a failure.
+// writeInBulk writes batches as the next cut number. It does not bisect, which would hide a failure.
 func writeInBulk(t *testing.T, target *Target, batches ...sink.Batch) {
 	t.Helper()
 	at, err := target.Position(t.Context())
@@ -163,7 +163,7 @@ func TestRejectedRowInBulkUpdate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			target := constrained(t, k, decent)
-			sift(t, target, batch(storagetest.First, append(creations(numbered(0, n, 1, plain)), bad)...))
+			bisect(t, target, batch(storagetest.First, append(creations(numbered(0, n, 1, plain)), bad)...))
 			if got := query[string](t, target, `SELECT (SELECT count(*) FROM first) || ' ' || string_agg(key, ' ') FROM `+
 				rejectedTable); got != fmt.Sprint(n, " last") {
 				t.Errorf("the rows and the rejected keys are %s, want %d last", got, n)

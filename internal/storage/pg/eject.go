@@ -126,7 +126,7 @@ func (t *Target) Empty(ctx context.Context) error {
 
 // CanEmpty returns the error that Empty would return, and changes nothing.
 func (t *Target) CanEmpty(ctx context.Context) error {
-	return t.empty(ctx, t.rehearse)
+	return t.empty(ctx, t.dryRun)
 }
 
 func (t *Target) empty(ctx context.Context, transact func(context.Context, func(pgx.Tx) error) error) error {

@@ -27,12 +27,12 @@ const (
         PERFORM ` + insertedFunction + `(TG_ARGV[0]);
     END IF;`
 
-	// selectStamps returns a stamp for each table whose guard fires for every insert; 4 is the bit for INSERT. That
+	// selectTableVersions returns a version for each table whose guard fires for every insert; 4 is the bit for INSERT. That
 	// excludes partitioned and inherited tables, whose statement triggers fire only for the table that a statement names.
 	// The trigger's xmin changes if it is disabled and enabled again, and relfilenode if ALTER TABLE rewrites the keys.
-	// Logical replication fires no statement triggers, so a subscribed table has no stamp either.
+	// Logical replication fires no statement triggers, so a subscribed table has no version either.
 	// Users keep the guard of imported tables in their own migrations, so the query checks that it records inserts.
-	selectStamps = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.xact)
+	selectTableVersions = `SELECT t.concern, concat_ws(' ', g.oid, g.xmin, r.relfilenode, c.xact)
 		FROM unnest($1::text[], $2::text[]) AS t(concern, name)
 JOIN pg_class r ON r.oid = to_regclass(t.name) AND r.relkind = 'r' AND NOT r.relispartition AND NOT r.relhassubclass
     AND r.oid NOT IN (SELECT srrelid FROM pg_subscription_rel)
@@ -50,29 +50,29 @@ LEFT JOIN ` + insertionTable + ` c ON c.concern = t.concern ORDER BY g.oid`
 AND tgname IN ('` + ownGuard + `', '` + guardFunction + `') AND tgenabled IN ('O', 'A'))`
 )
 
-// Stamps implements processor.TableScanner.
-func (t *Target) Stamps(ctx context.Context) (map[string]string, error) {
+// TableVersions implements processor.TableScanner.
+func (t *Target) TableVersions(ctx context.Context) (map[string]string, error) {
 	var concerns, tables []string
-	stamps := map[string]string{}
+	tableVersions := map[string]string{}
 	for _, m := range t.cfg.Mappings {
 		if m.InsertOnly { // its rows have no keys, so it does not matter who inserts them
-			stamps[m.Concern] = "insert-only"
+			tableVersions[m.Concern] = "insert-only"
 		} else {
 			concerns, tables = append(concerns, m.Concern), append(tables, nameOf(m))
 		}
 	}
-	rows, err := t.pool.Query(ctx, selectStamps, concerns, tables)
+	rows, err := t.pool.Query(ctx, selectTableVersions, concerns, tables)
 	if err == nil {
-		var concern, stamp string
-		_, err = pgx.ForEachRow(rows, []any{&concern, &stamp}, func() error {
-			stamps[concern] = stamp
+		var concern, tableVersion string
+		_, err = pgx.ForEachRow(rows, []any{&concern, &tableVersion}, func() error {
+			tableVersions[concern] = tableVersion
 			return nil
 		})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("postgres: inspect the write guards: %w", Describe(err))
 	}
-	return stamps, nil
+	return tableVersions, nil
 }
 
 // ScanInstanceKeys implements processor.TableScanner. It reads one snapshot, and fails if the Concern is an index that has

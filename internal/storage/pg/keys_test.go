@@ -13,17 +13,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-func TestStampChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
+func TestTableVersionChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
 	mappings := []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}
 	target := ready(t, mappings)
 	last := ""
 	want := func(after string, present, changed bool) {
 		t.Helper()
-		stamps, err := target.Stamps(t.Context())
-		if got := stamps["thing"]; err != nil || (got != "") != present || (got != last) != changed {
-			t.Errorf("after %s: stamp %q, previously %q (%v); want present: %v, changed: %v", after, got, last, err, present, changed)
+		tableVersions, err := target.TableVersions(t.Context())
+		if got := tableVersions["thing"]; err != nil || (got != "") != present || (got != last) != changed {
+			t.Errorf("after %s: table version %q, previously %q (%v); want present: %v, changed: %v", after, got, last, err, present, changed)
 		}
-		last = stamps["thing"]
+		last = tableVersions["thing"]
 	}
 	key := quote(mappings[0].KeyColumns()[0].Name)
 	insert, rename := "INSERT INTO thing SELECT * FROM thing", "UPDATE thing SET "+key+" = lower("+key+")"
@@ -73,8 +73,8 @@ func TestInsertOnlyTableNeedsNoGuardForItsFilter(t *testing.T) {
 	dsn := ready(t, []storage.Mapping{m}).cfg.DSN
 	m.Existing, m.InsertOnly = true, true
 	target := open(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
-	if stamps, err := target.Stamps(t.Context()); err != nil || stamps["thing"] == "" {
-		t.Errorf("stamps %v (%v), want one for the table", stamps, err)
+	if tableVersions, err := target.TableVersions(t.Context()); err != nil || tableVersions["thing"] == "" {
+		t.Errorf("table versions %v (%v), want one for the table", tableVersions, err)
 	}
 	if err := target.ScanInstanceKeys(t.Context(), "thing", false, func([]string) error { return nil }); err != nil {
 		t.Error(err)

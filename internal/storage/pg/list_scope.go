@@ -90,7 +90,7 @@ func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.Field
 	for _, o := range q.orders {
 		paths["order_by"] = append(paths["order_by"], o.Path)
 	}
-	canOwn := len(rule.Owner) > 0 && !access.IsVisitor(c)
+	canOwn := len(rule.Owner) > 0 && !access.IsAnonymous(c)
 	own := canOwn && slices.ContainsFunc(q.filter.equal, func(at field) bool { return at.literal == c.Name && within(at.Path, rule.Owner) })
 	shared := rule.Public || rule.Tenant != nil && len(rule.Owner) == 0
 	for _, clause := range []string{"filter", "order_by"} {

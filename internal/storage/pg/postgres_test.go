@@ -444,7 +444,7 @@ func TestNoValuesInErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	private := map[string]any{"user": "private-matter"}
-	sift(t, target, batch(storagetest.First, storagetest.Put(k.Thing("a", private), 1), storagetest.Put(k.Thing("b", private), 1)))
+	bisect(t, target, batch(storagetest.First, storagetest.Put(k.Thing("a", private), 1), storagetest.Put(k.Thing("b", private), 1)))
 	rows, err := target.RejectedRows(t.Context())
 	if err != nil || len(rows) != 1 || !strings.Contains(rows[0].Reason, "one_name") || strings.Contains(rows[0].Reason, "private-matter") {
 		t.Errorf("got %v, %v", rows, err)

@@ -19,7 +19,7 @@ func TestReadSeesOneStateAndCannotWrite(t *testing.T) {
 	target := ready(t, storagetest.Mappings(k))
 	put := func(key string) {
 		t.Helper()
-		sift(t, target, batch(storagetest.First, named(k, key, "")), batch(storagetest.Second, named(k, key, "")))
+		bisect(t, target, batch(storagetest.First, named(k, key, "")), batch(storagetest.Second, named(k, key, "")))
 	}
 	put("a")
 	errOwn := errors.New("an error of the caller")
@@ -48,14 +48,14 @@ func TestCompleteReadFailsWhileRowIsRejected(t *testing.T) {
 		err = target.Read(t.Context(), complete, func(pgx.Tx) error { called = true; return nil })
 		return called, err
 	}
-	sift(t, target, batch(storagetest.First, named(k, "a", "rude")))
+	bisect(t, target, batch(storagetest.First, named(k, "a", "rude")))
 	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a complete read ran: %v, and returned %v; want FailedPrecondition", called, err)
 	}
 	if called, err := read(false); !called || err != nil {
 		t.Errorf("a plain read ran: %v, and returned %v", called, err)
 	}
-	sift(t, target, batch(storagetest.First, named(k, "a", "polite")))
+	bisect(t, target, batch(storagetest.First, named(k, "a", "polite")))
 	if called, err := read(true); !called || err != nil {
 		t.Errorf("after the repair, a complete read ran: %v, and returned %v", called, err)
 	}

@@ -136,15 +136,15 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, d
 
 // CanRebind returns an error if the database would reject the changes of Rebind. It changes nothing.
 func (t *Target) CanRebind(ctx context.Context, discardPending bool) error {
-	err := t.rehearse(ctx, func(tx pgx.Tx) error { return t.forgetLog(ctx, tx, discardPending) })
+	err := t.dryRun(ctx, func(tx pgx.Tx) error { return t.forgetLog(ctx, tx, discardPending) })
 	if err != nil {
 		return fmt.Errorf("postgres: the database cannot be bound to a new log: %w", Describe(err))
 	}
 	return nil
 }
 
-// rehearse is like transact, but always rolls back.
-func (t *Target) rehearse(ctx context.Context, fn func(pgx.Tx) error) error {
+// dryRun is like transact, but always rolls back.
+func (t *Target) dryRun(ctx context.Context, fn func(pgx.Tx) error) error {
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {
 		return err

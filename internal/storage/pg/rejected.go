@@ -64,9 +64,9 @@ func (r rejection) storableReason() string {
 	return strings.ReplaceAll(strings.ToValidUTF8(reason, "\uFFFD"), "\x00", "\uFFFD")
 }
 
-// sift writes changes in an open transaction, except for those whose rows the database rejects. It
+// bisect writes changes in an open transaction, except for those whose rows the database rejects. It
 // stores these in the table of rejected rows, and returns them.
-func (s *tableSet) sift(ctx context.Context, db querier, changes []batchChange) ([]rejection, error) {
+func (s *tableSet) bisect(ctx context.Context, db querier, changes []batchChange) ([]rejection, error) {
 	rows, err := db.Query(ctx, rejectedKeys)
 	if err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func (s *tableSet) sift(ctx context.Context, db querier, changes []batchChange) 
 	// Bisect the previously rejected instances as a separate group. They are likely to fail again, and
 	// bisecting all rows to find them would slow down every update.
 	again := slices.DeleteFunc(slices.Clone(changes), func(l batchChange) bool { return !isKnown(l) })
-	rejected, err := (&sieve{set: s, db: db}).sift(ctx, slices.DeleteFunc(slices.Clone(changes), isKnown), again)
+	rejected, err := (&bisector{set: s, db: db}).bisect(ctx, slices.DeleteFunc(slices.Clone(changes), isKnown), again)
 	if err != nil {
 		return nil, err
 	}
@@ -259,7 +259,7 @@ func (s *tableSet) retry(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, deferConstraints); err != nil {
 		return err
 	}
-	rejected, err := (&sieve{set: s, db: tx}).sift(ctx, changes)
+	rejected, err := (&bisector{set: s, db: tx}).bisect(ctx, changes)
 	if err != nil {
 		return err
 	}

@@ -36,8 +36,8 @@ func named(k storagetest.Kind, key, user string) *rkcyv1.Change {
 	return storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1)
 }
 
-// sift writes batches whose rows may be rejected.
-func sift(t *testing.T, target *Target, batches ...sink.Batch) {
+// bisect writes batches whose rows may be rejected.
+func bisect(t *testing.T, target *Target, batches ...sink.Batch) {
 	t.Helper()
 	if err := storagetest.Write(t.Context(), target, batches...); err != nil {
 		t.Fatal(err)
@@ -80,16 +80,16 @@ func retryRejected(t *testing.T, target *Target) {
 	}
 }
 
-func TestRejectedRowsAreSifted(t *testing.T) {
+func TestRejectedRowsAreBisected(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, decent)
-	sift(t, target,
+	bisect(t, target,
 		batch(storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", ""), named(k, "d", ""), named(k, "e", "rude")),
 		batch(storagetest.Second, named(k, "b", "rude")))
 	wantRows(t, target, "a c d", "b")
 	wantRejected(t, target, "decent", "b", "e")
 	// An instance that is rejected again does not affect the others.
-	sift(t, target, batch(storagetest.First, named(k, "b", "rude"), named(k, "f", ""), storagetest.Delete("a")))
+	bisect(t, target, batch(storagetest.First, named(k, "b", "rude"), named(k, "f", ""), storagetest.Delete("a")))
 	retryRejected(t, target)
 	wantRows(t, target, "c d f", "b")
 	wantRejected(t, target, "decent", "b", "e")
@@ -103,7 +103,7 @@ func TestRejectedRowsAreSifted(t *testing.T) {
 func TestRetryWaitsForAnotherRetry(t *testing.T) {
 	k, ctx := storagetest.NewKind(), t.Context()
 	target := constrained(t, k, decent)
-	sift(t, target, batch(storagetest.First, named(k, "a", "rude")))
+	bisect(t, target, batch(storagetest.First, named(k, "a", "rude")))
 	execute(t, target.cfg.DSN, "ALTER TABLE first DROP CONSTRAINT decent")
 	first, err := target.pool.Begin(ctx)
 	if err != nil {
@@ -135,14 +135,14 @@ func TestRetryWaitsForAnotherRetry(t *testing.T) {
 }
 
 // A deferred constraint fails only the COMMIT, but its row is found like any other.
-func TestDeferredConstraintIsSifted(t *testing.T) {
+func TestDeferredConstraintIsBisected(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond+deferrable+" INITIALLY DEFERRED")
-	sift(t, target, batch(storagetest.First, named(k, "a", "p"), named(k, "b", "q"), named(k, "c", "p")),
+	bisect(t, target, batch(storagetest.First, named(k, "a", "p"), named(k, "b", "q"), named(k, "c", "p")),
 		batch(storagetest.Second, named(k, "p", "")))
 	wantRows(t, target, "a c", "p")
 	wantRejected(t, target, "there", "b")
-	sift(t, target, batch(storagetest.Second, named(k, "q", "")))
+	bisect(t, target, batch(storagetest.Second, named(k, "q", "")))
 	retryRejected(t, target)
 	wantRows(t, target, "a b c", "p q")
 	wantRejected(t, target, "")
@@ -170,7 +170,7 @@ SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) 
 	}
 }
 
-// Sifting would also find a valid order, so the test forbids it by calling apply directly.
+// Bisecting would also find a valid order, so the test forbids it by calling apply directly.
 func TestConcernsAreWrittenInForeignKeyOrder(t *testing.T) {
 	for _, c := range []struct{ constraint, child, parent string }{
 		{firstToSecond, storagetest.First, storagetest.Second},
@@ -202,9 +202,9 @@ func TestConcernsAreWrittenInForeignKeyOrder(t *testing.T) {
 func TestForeignKeyAddedLaterRejectsNothing(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
-	sift(t, target, batch(storagetest.Second, named(k, "p", ""))) // caches the order
+	bisect(t, target, batch(storagetest.Second, named(k, "p", ""))) // caches the order
 	execute(t, target.cfg.DSN, firstToSecond)
-	sift(t, target, batch(storagetest.First, named(k, "a", "q")), batch(storagetest.Second, named(k, "q", "")))
+	bisect(t, target, batch(storagetest.First, named(k, "a", "q")), batch(storagetest.Second, named(k, "q", "")))
 	wantRows(t, target, "a", "p q")
 	wantRejected(t, target, "")
 }
@@ -214,13 +214,13 @@ func TestForeignKeyAddedLaterRejectsNothing(t *testing.T) {
 func TestRowsThatReferToEachOther(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable)
-	sift(t, target, batch(storagetest.First, named(k, "x", "y")), batch(storagetest.Second, named(k, "y", "x")))
+	bisect(t, target, batch(storagetest.First, named(k, "x", "y")), batch(storagetest.Second, named(k, "y", "x")))
 	wantRows(t, target, "x", "y")
 	park := func(id txn.ID, concern, key, to string) {
 		t.Helper()
 		c := named(k, key, to)
 		c.TxnId = id[:]
-		sift(t, target, batch(concern, c))
+		bisect(t, target, batch(concern, c))
 	}
 	id := txn.NewID()
 	park(id, storagetest.First, "a", "b")
@@ -245,31 +245,31 @@ func pairs(k storagetest.Kind, n int) (puts, deletes []*rkcyv1.Change) {
 }
 
 // An invalid row does not keep parents from being deleted with their children, however many they are.
-func TestSiftDeletesChildrenBeforeParents(t *testing.T) {
+func TestBisectDeletesChildrenBeforeParents(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond, `ALTER TABLE "user" ADD CONSTRAINT decent CHECK ("user" <> 'rude')`)
 	puts, deletes := pairs(k, 2*maxRejected)
-	sift(t, target, batch(storagetest.First, puts...), batch(storagetest.Second, puts...))
-	sift(t, target, batch(storagetest.First, deletes...), batch(storagetest.Second, append(deletes, named(k, "bad", "rude"))...))
+	bisect(t, target, batch(storagetest.First, puts...), batch(storagetest.Second, puts...))
+	bisect(t, target, batch(storagetest.First, deletes...), batch(storagetest.Second, append(deletes, named(k, "bad", "rude"))...))
 	wantRows(t, target, "", "")
 	wantRejected(t, target, "decent", "bad")
 }
 
 // A change that replaces a rejected one counts for the other rows of its update.
-func TestSiftIncludesInstancesThatWereRejected(t *testing.T) {
+func TestBisectIncludesInstancesThatWereRejected(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond, decent)
-	sift(t, target, batch(storagetest.First, named(k, "a", "p")), batch(storagetest.Second, named(k, "p", ""), named(k, "rude", "")))
-	sift(t, target, batch(storagetest.First, named(k, "a", "rude"), named(k, "b", "rude")))
+	bisect(t, target, batch(storagetest.First, named(k, "a", "p")), batch(storagetest.Second, named(k, "p", ""), named(k, "rude", "")))
+	bisect(t, target, batch(storagetest.First, named(k, "a", "rude"), named(k, "b", "rude")))
 	wantRejected(t, target, "decent", "a", "b")
-	sift(t, target, batch(storagetest.First, storagetest.Delete("a"), named(k, "b", "rude")),
+	bisect(t, target, batch(storagetest.First, storagetest.Delete("a"), named(k, "b", "rude")),
 		batch(storagetest.Second, storagetest.Delete("p")))
 	wantRows(t, target, "", "rude")
 	wantRejected(t, target, "decent", "b")
 }
 
 // The rows of a deferrable cycle are written and deleted together, even if their update has an invalid row.
-func TestSiftKeepsCyclesTogether(t *testing.T) {
+func TestBisectKeepsCyclesTogether(t *testing.T) {
 	for _, c := range []struct {
 		name, user, constraint string
 		cycles                 int
@@ -282,7 +282,7 @@ func TestSiftKeepsCyclesTogether(t *testing.T) {
 			target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable, decent)
 			puts, deletes := pairs(k, c.cycles)
 			for i, changes := range [][]*rkcyv1.Change{puts, deletes} {
-				sift(t, target, batch(storagetest.First, changes...), batch(storagetest.First, named(k, "bad", c.user)),
+				bisect(t, target, batch(storagetest.First, changes...), batch(storagetest.First, named(k, "bad", c.user)),
 					batch(storagetest.Second, changes...))
 				wantRejected(t, target, c.constraint, "bad")
 				if got, want := query[int](t, target, `SELECT count(*)::int FROM first JOIN "user" USING (id)`),
@@ -295,10 +295,10 @@ func TestSiftKeepsCyclesTogether(t *testing.T) {
 }
 
 // A row is rejected with the invalid row that it refers to, but other cycles are not.
-func TestSiftRejectsOnlyTheBrokenCycle(t *testing.T) {
+func TestBisectRejectsOnlyTheBrokenCycle(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable, decent)
-	sift(t, target,
+	bisect(t, target,
 		batch(storagetest.First, named(k, "a", "b"), named(k, "x", "rude")),
 		batch(storagetest.Second, named(k, "b", "a"), named(k, "rude", "x")))
 	wantRows(t, target, "a", "b")

@@ -25,9 +25,9 @@ const (
 	// and triggers and foreign keys see the deletion.
 	opReplace
 	// opOverwrite is like opReplace, but if instances refer to the old row, it keeps that row and resets all its
-	// columns; see sieve.overwritePinned.
+	// columns; see bisector.overwritePinned.
 	opOverwrite
-	// opReinsert deletes and inserts the row of an instance that has not been deleted; see sieve.tryVacating.
+	// opReinsert deletes and inserts the row of an instance that has not been deleted; see bisector.tryVacating.
 	opReinsert
 	// opDelete deletes the row.
 	opDelete
@@ -150,7 +150,7 @@ func (t *table) queueReplace(work *pgx.Batch, rows []row, args []any) {
 	keys, some := t.keyArgs(rowKeys(rows))
 	managed := slices.ContainsFunc(t.referrers(), func(k foreignKey) bool { return k.managed })
 	// An ON DELETE action would run at the end of the statement, and so also affect the new rows. With such a foreign
-	// key, the insertion fails if an old row is left, and the sieve then uses opOverwrite.
+	// key, the insertion fails if an old row is left, and the bisector then uses opOverwrite.
 	if !some || rows[0].change.op == opReplace && !managed || slices.ContainsFunc(t.referrers(), foreignKey.pins) {
 		work.Queue(t.insertRows, args...)
 		return

@@ -176,7 +176,7 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 	t.Run("after a rejected creation", func(t *testing.T) {
 		target := fresh(t, logins, login)
 		invalid := put(t, login, replaced, "kim", -1, 1)
-		sift(t, target, invalid)
+		bisect(t, target, invalid)
 		wantRejected(t, target, "login_points_check", "kim")
 		valid := put(t, login, updated, "kim", 1, 1)
 		writeChanges(t, target, valid)
@@ -188,9 +188,9 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 	})
 	t.Run("after a rejected deletion", func(t *testing.T) {
 		target := fresh(t, logins+sessions("NO ACTION"), login)
-		sift(t, target, remove(login, "kim"))
+		bisect(t, target, remove(login, "kim"))
 		again := put(t, login, created, "kim", 1, 1)
-		sift(t, target, again)
+		bisect(t, target, again)
 		wantRejected(t, target, "session_name_fkey", "kim")
 		if got, err := target.Load(t.Context(), "login", []string{"kim"}); err != nil ||
 			!proto.Equal(got["kim"], again.Changes[0].GetAfter()) {
@@ -216,7 +216,7 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 			const computed = "ALTER TABLE login ADD number int GENERATED ALWAYS AS IDENTITY, " +
 				"ADD twice int GENERATED ALWAYS AS (2 * points) STORED;"
 			target := fresh(t, logins+computed+posts(action)+sessions("NO ACTION"), login, post)
-			sift(t, target, put(t, login, replaced, "kim", 1, 1))
+			bisect(t, target, put(t, login, replaced, "kim", 1, 1))
 			wantRejected(t, target, "session_name_fkey", "kim")
 			execute(t, target.cfg.DSN, "DELETE FROM session")
 			retryRejected(t, target)
@@ -233,10 +233,10 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 	})
 	t.Run("without cascading to instances", func(t *testing.T) {
 		target := fresh(t, logins+posts("CASCADE"), login, post)
-		sift(t, target, remove(post, "1"), remove(login, "kim"))
+		bisect(t, target, remove(post, "1"), remove(login, "kim"))
 		wantRejected(t, target, "post_author_fkey", "kim")
 		wantTable(t, target, "TABLE post", "(2,kim,b)")
-		sift(t, target, remove(post, "2"))
+		bisect(t, target, remove(post, "2"))
 		retryRejected(t, target)
 		wantTable(t, target, kim, "")
 	})
@@ -250,14 +250,14 @@ func TestCreateNeverOverwritesRow(t *testing.T) {
 CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL);
 INSERT INTO purse VALUES ('anna', 500), ('bert', 200), ('carl', 300)`,
 		purse)
-	sift(t, target, put(t, purse, created, "ANNA", 0), put(t, purse, created, "bert", 0),
+	bisect(t, target, put(t, purse, created, "ANNA", 0), put(t, purse, created, "bert", 0),
 		put(t, purse, created, "carl", 0), remove(purse, "carl"), put(t, purse, created, "dora", 0))
-	sift(t, target, put(t, purse, updated, "ANNA", 1), put(t, purse, replaced, "bert", 1))
+	bisect(t, target, put(t, purse, updated, "ANNA", 1), put(t, purse, replaced, "bert", 1))
 	retryRejected(t, target)
 	wantRejected(t, target, "purse_pkey", "ANNA", "bert")
 	wantTable(t, target, "TABLE purse", "(anna,500) (bert,200) (carl,300) (dora,0)")
 	// Either the instance or the row must go.
-	sift(t, target, remove(purse, "ANNA"))
+	bisect(t, target, remove(purse, "ANNA"))
 	execute(t, target.cfg.DSN, "DELETE FROM purse WHERE owner = 'bert'")
 	retryRejected(t, target)
 	wantRejected(t, target, "")
@@ -331,9 +331,9 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	})
 	t.Run("next to a duplicate, and across updates", func(t *testing.T) {
 		target := fresh(t, seats(5), seat)
-		sift(t, target, put(t, seat, updated, "1", 2), put(t, seat, updated, "2", 1), put(t, seat, updated, "3", 4))
+		bisect(t, target, put(t, seat, updated, "1", 2), put(t, seat, updated, "2", 1), put(t, seat, updated, "3", 4))
 		wantRejected(t, target, "seat_place_key", "3")
-		sift(t, target, put(t, seat, updated, "4", 3))
+		bisect(t, target, put(t, seat, updated, "4", 3))
 		retryRejected(t, target)
 		wantTable(t, target, "TABLE seat", "(1,2,1) (2,1,2) (3,4,3) (4,3,4) (5,5,5)")
 	})

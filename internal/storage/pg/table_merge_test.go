@@ -21,7 +21,7 @@ CREATE TRIGGER closed BEFORE INSERT ON own FOR EACH ROW EXECUTE FUNCTION closed(
 	} {
 		t.Run(name, func(t *testing.T) {
 			target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
-			sift(t, target, batch("own", storagetest.Put(worded(k, "a", 3, 1), 1)))
+			bisect(t, target, batch("own", storagetest.Put(worded(k, "a", 3, 1), 1)))
 			execute(t, target.cfg.DSN, change)
 			const versions = `SELECT string_agg(xmin::text, ' ' ORDER BY "order") FROM own_word`
 			before := query[string](t, target, versions)

@@ -176,7 +176,7 @@ func TestRolesOverTLS(t *testing.T) {
 func TestTLSErrorsIncludeRemedy(t *testing.T) {
 	g := newGuarded(t)
 	other := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
-	stranger, foreign := must[devtls.Files](t)(g.ca.Client("stranger")), must[devtls.Files](t)(other.Client("store"))
+	outsider, foreign := must[devtls.Files](t)(g.ca.Client("outsider")), must[devtls.Files](t)(other.Client("store"))
 	reader := url.UserPassword("reader", secret+"-reader")
 	plain := must[*url.URL](t)(url.Parse(g.reader()))
 	plain.Host = refusesTLS(t)
@@ -190,9 +190,9 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 			[]string{"untrusted authority", "sslrootcert"}},
 		"server without TLS": {plain.String(), []string{"does not support TLS", "ssl = on"}},
 		"no certificate":     {g.at(url.User("store")), []string{"no client certificate was sent", "sslcert", "pg_hba.conf"}},
-		"another's certificate": {g.at(url.User("store"), "sslcert", stranger.Cert, "sslkey", stranger.Key),
+		"another's certificate": {g.at(url.User("store"), "sslcert", outsider.Cert, "sslkey", outsider.Key),
 			[]string{"common name", "sslcert"}},
-		"certificate of a stranger": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key),
+		"certificate of an outsider": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key),
 			[]string{"rejected the client certificate", "ssl_ca_file"}},
 		"wrong password": {g.at(url.UserPassword("reader", secret+"-wrong")), []string{"right password", passwordFile}},
 		"no password":    {g.at(url.User("reader")), []string{"right password", passwordFile}},

@@ -209,8 +209,8 @@ func (s spare) queue(work *pgx.Batch) {
 // tryVacating is like try, but lets changes take unique values from each other, in any order and in cycles. If an index
 // rejects them and has at least minHolders holders, it first gives these spare values, as an application would. If the
 // table has too few, it deletes the rows and inserts them again, provided that this has no other effect.
-// The last resort is sieve.rotate.
-func (s *sieve) tryVacating(ctx context.Context, changes []batchChange, minHolders int) error {
+// The last resort is bisector.rotate.
+func (s *bisector) tryVacating(ctx context.Context, changes []batchChange, minHolders int) error {
 	var spares []spare
 	var seen []*conflict
 	failure := s.try(ctx, changes)
@@ -269,7 +269,7 @@ const maxRotated = 64
 
 // rotate writes changes one at a time, and gives one holder a spare value whenever none can be written. It thus needs
 // only one spare value. If the error is errNoSpare, it has written nothing.
-func (s *sieve) rotate(ctx context.Context, c *conflict, changes []batchChange) error {
+func (s *bisector) rotate(ctx context.Context, c *conflict, changes []batchChange) error {
 	if _, err := s.db.Exec(ctx, "SAVEPOINT rotation"); err != nil {
 		return err
 	}
@@ -303,7 +303,7 @@ func (s *sieve) rotate(ctx context.Context, c *conflict, changes []batchChange) 
 }
 
 // vacateOne gives one holder a spare value, or returns errNoSpare.
-func (s *sieve) vacateOne(ctx context.Context, c *conflict, changes []batchChange) error {
+func (s *bisector) vacateOne(ctx context.Context, c *conflict, changes []batchChange) error {
 	with, args, err := c.holders(changes)
 	if err != nil || with == "" {
 		return cmp.Or(err, errNoSpare)

@@ -122,7 +122,7 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 	default:
 		return txn.Errorf(errcode.InvalidArgument, "invalid storage.Consistency value %d", level)
 	}
-	done, err := budget.Turn(ctx)
+	done, err := budget.BeginQuery(ctx)
 	if err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func (c *concernState) remember(ids []string) {
 type shared[T any] struct {
 	mu   sync.Mutex
 	next *sharedCall[T] // the call that has not started yet, if any
-	turn chan struct{}
+	lock chan struct{}
 }
 
 type sharedCall[T any] struct {
@@ -270,8 +270,8 @@ type sharedCall[T any] struct {
 func (s *shared[T]) do(ctx context.Context, fn func(context.Context) (T, error)) (T, error) {
 	for {
 		s.mu.Lock()
-		if s.turn == nil {
-			s.turn = make(chan struct{}, 1)
+		if s.lock == nil {
+			s.lock = make(chan struct{}, 1)
 		}
 		c := s.next
 		first := c == nil
@@ -302,8 +302,8 @@ func (s *shared[T]) do(ctx context.Context, fn func(context.Context) (T, error))
 func (s *shared[T]) lead(ctx context.Context, c *sharedCall[T], fn func(context.Context) (T, error)) {
 	defer close(c.done)
 	select {
-	case s.turn <- struct{}{}:
-		defer func() { <-s.turn }()
+	case s.lock <- struct{}{}:
+		defer func() { <-s.lock }()
 	case <-ctx.Done():
 		c.err = txn.Errorf(errcode.Unavailable, "the platform did not respond in time: %w", ctx.Err())
 	}

@@ -66,14 +66,14 @@ type pass struct {
 	visited map[string]bool
 	// queued holds, by partition, the instances whose cached state has yet to be read.
 	queued map[int32][]*observation
-	// suspects holds, by partition, the instances whose cached state differs from the snapshot, or the single
+	// differing holds, by partition, the instances whose cached state differs from the snapshot, or the single
 	// instance that was selected by key. A change after the snapshot may explain such a difference, so readLater
 	// looks for one in the log.
-	suspects map[int32][]*observation
+	differing map[int32][]*observation
 }
 
 func (p *pass) run(ctx context.Context) error {
-	p.visited, p.queued, p.suspects = map[string]bool{}, map[int32][]*observation{}, map[int32][]*observation{}
+	p.visited, p.queued, p.differing = map[string]bool{}, map[int32][]*observation{}, map[int32][]*observation{}
 	if err := pg.ReadSnapshot(ctx, p.cfg.Targets[p.target], p.concern.GetName(), func(s *pg.Snapshot) (err error) {
 		p.at = s.Position
 		if err := p.checkLog(ctx); err != nil {
@@ -97,7 +97,7 @@ func (p *pass) run(ctx context.Context) error {
 			return err
 		}
 	}
-	for partition := range p.suspects {
+	for partition := range p.differing {
 		if err := p.readLater(ctx, partition); err != nil {
 			return err
 		}
@@ -238,7 +238,7 @@ func (p *pass) readCache(ctx context.Context, partition int32) error {
 				o.cached = &rkcyv1.Instance{Value: slices.Clone(r.GetValue()), Version: r.GetVersion()}
 			}
 			if p.of.key != "" || p.cacheDiffers(o) {
-				p.suspects[partition] = append(p.suspects[partition], o)
+				p.differing[partition] = append(p.differing[partition], o)
 			} else {
 				p.observe(o)
 			}
@@ -249,11 +249,11 @@ func (p *pass) readCache(ctx context.Context, partition int32) error {
 	return nil
 }
 
-// readLater searches the log for changes made after the snapshot to the instances in p.suspects[partition]. Such a
+// readLater searches the log for changes made after the snapshot to the instances in p.differing[partition]. Such a
 // change can explain why a cached instance differs from the snapshot.
 func (p *pass) readLater(ctx context.Context, partition int32) error {
 	until := map[string]uint64{}
-	for _, o := range p.suspects[partition] {
+	for _, o := range p.differing[partition] {
 		until[o.key] = o.changes
 	}
 	name := p.concern.GetName()
@@ -262,7 +262,7 @@ func (p *pass) readLater(ctx context.Context, partition int32) error {
 	if err != nil {
 		return err
 	}
-	for _, o := range p.suspects[partition] {
+	for _, o := range p.differing[partition] {
 		if c := last[o.key]; c != nil && c.GetCutNumber() >= p.at.CutNumber {
 			o.later = c
 		}

@@ -110,10 +110,10 @@ func (r *Repair) inspect(ctx context.Context, target string) (o *observation, er
 	if err := p.run(ctx); err != nil {
 		return nil, fmt.Errorf("storage target %s: %w", target, err)
 	}
-	// p.suspects is empty if no processor was asked about the instance. Only the processor knows the sequence
+	// p.differing is empty if no processor was asked about the instance. Only the processor knows the sequence
 	// number of the partition's last change. Without it, a change that has not reached the database yet could go
 	// unnoticed.
-	if target == r.verifier.cfg.Primary && len(p.suspects) == 0 {
+	if target == r.verifier.cfg.Primary && len(p.differing) == 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"no processor serves %s %q, so it cannot be repaired; start one, or resume its partition", r.concern, r.key)
 	}

@@ -15,7 +15,7 @@ func TestFullCacheEvictsTokensThatExpireSoon(t *testing.T) {
 	}
 	const kept = 100
 	for i := range uint32(kept) {
-		c.put(key(i), lasting)
+		c.put(key(i), subscription)
 	}
 	for i := range uint32(maxCachedTokens + 20_000) {
 		c.put(key(kept+i), brief)

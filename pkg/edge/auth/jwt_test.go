@@ -101,7 +101,7 @@ func claims(change jwt.MapClaims) jwt.MapClaims {
 func TestTokens(t *testing.T) { synctest.Test(t, testTokens) }
 
 func testTokens(t *testing.T) {
-	id, stranger := newIssuer(t, "k1"), newIssuer(t, "k1")
+	id, outsider := newIssuer(t, "k1"), newIssuer(t, "k1")
 	other, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -144,8 +144,8 @@ func testTokens(t *testing.T) {
 		"no subject":       {id.sign(claims(jwt.MapClaims{"sub": ""})), "no usable sub"},
 		"strange subject":  {id.sign(claims(jwt.MapClaims{"sub": "a\nb"})), "no usable sub"},
 		"long subject":     {id.sign(claims(jwt.MapClaims{"sub": strings.Repeat("a", 300)})), "no usable sub"},
-		"another's key":    {stranger.sign(claims(nil)), "signature"},
-		"unknown key":      {sign(t, jwt.SigningMethodES256, "k2", stranger.key, claims(nil)), "not signed with a known key"},
+		"another's key":    {outsider.sign(claims(nil)), "signature"},
+		"unknown key":      {sign(t, jwt.SigningMethodES256, "k2", outsider.key, claims(nil)), "not signed with a known key"},
 		"other algorithm":  {sign(t, jwt.SigningMethodRS256, "k1", other, claims(nil)), "signature"},
 		"unsigned":         {sign(t, jwt.SigningMethodNone, "k1", jwt.UnsafeAllowNoneSignatureType, claims(nil)), "signature"},
 		"public as secret": {sign(t, jwt.SigningMethodHS256, "k1", public, claims(nil)), "HS256 signature, as development tokens do"},
@@ -171,9 +171,9 @@ func testTokens(t *testing.T) {
 	_, err = a.Authenticate(t.Context(), bearer(good))
 	refused(t, err, "UNAUTHENTICATED", "expired")
 	// The issuer rotates its keys.
-	put(t, file, keySet(stranger.jwk))
+	put(t, file, keySet(outsider.jwk))
 	now = tokenTime.Add(20 * time.Second)
-	if _, err := a.Authenticate(t.Context(), bearer(stranger.sign(claims(nil)))); err != nil {
+	if _, err := a.Authenticate(t.Context(), bearer(outsider.sign(claims(nil)))); err != nil {
 		t.Error(err)
 	}
 	_, err = a.Authenticate(t.Context(), bearer(good))

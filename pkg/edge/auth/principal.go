@@ -20,9 +20,9 @@ const (
 	// file. The principal's Name is the name of the schedule or source.
 	KindSchedule = "schedule"
 	KindSource   = "source"
-	// KindVisitor is an end user without credentials or a name, who can only read the Concerns that have the option
-	// visibility.visitors.
-	KindVisitor = txnctx.VisitorID
+	// KindAnonymous is an end user without credentials or a name, who can only read the Concerns that have the option
+	// visibility.anonymous.
+	KindAnonymous = txnctx.AnonymousID
 )
 
 // Principal is an authenticated caller.
@@ -41,11 +41,11 @@ type Principal struct {
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// ID returns "kind:name", which identifies the principal, or "" for the zero Principal. All visitors have the ID
-// "visitor".
+// ID returns "kind:name", which identifies the principal, or "" for the zero Principal. All anonymous users have the ID
+// "anonymous".
 func (p Principal) ID() string {
-	if p.Kind == KindVisitor {
-		return KindVisitor
+	if p.Kind == KindAnonymous {
+		return KindAnonymous
 	}
 	if p.Name == "" {
 		return ""

@@ -21,10 +21,10 @@ const (
 // response from an edge.
 const NoResponse = "NO_RESPONSE"
 
-// Reasons for rejecting or ending a watch or subscription.
+// Reasons for rejecting or ending a subscription.
 const (
-	TooManyWatches = "TOO_MANY_WATCHES" // the edge or the connection has reached its limit
-	ListTooLarge   = "LIST_TOO_LARGE"   // a live list exceeds its limit; use a narrower filter
-	SlowReader     = "SLOW_READER"      // the client did not read its events
-	Reconnect      = "RECONNECT"        // the edge is stopping; resume on another from the last position
+	TooManySubscriptions = "TOO_MANY_SUBSCRIPTIONS" // the edge or the connection has reached its limit
+	ListTooLarge         = "LIST_TOO_LARGE"         // a live list exceeds its limit; use a narrower filter
+	SlowReader           = "SLOW_READER"            // the client did not read its events
+	Reconnect            = "RECONNECT"              // the edge is stopping; resume on another from the last position
 )

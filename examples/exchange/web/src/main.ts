@@ -14,7 +14,7 @@ async function developmentToken(user: string, role?: string): Promise<string> {
 
 const connect = (user: string, role?: string) => new EdgeClient({ urls: [location.origin], token: () => developmentToken(user, role) });
 
-/** Without a token, the page is a visitor: it sees the markets, but cannot trade. */
+/** Without a token, the page is an anonymous user: it sees the markets, but cannot trade. */
 let stop = startTerminal(new EdgeClient({ urls: [location.origin] }));
 
 async function signIn(user: string): Promise<string> {

@@ -29,7 +29,7 @@ export async function showMeters(edge: EdgeClient, markets: () => Market[], sign
 }
 
 /**
- * probe returns the milliseconds that a linearizable read of a market takes. That is a transaction which even a visitor
+ * probe returns the milliseconds that a linearizable read of a market takes. That is a transaction which even an anonymous user
  * may run: it queues with the orders, and waits for a commit to the log as they do.
  */
 async function probe(edge: EdgeClient, market: string): Promise<number | undefined> {

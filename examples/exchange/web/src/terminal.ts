@@ -9,7 +9,7 @@ import { byId, clock, dollars, element, percent, report, row, units } from "./vi
 const bookLimit = 400;
 
 /**
- * startTerminal shows the exchange to a trader or, if there is none, to a visitor. Every panel is a live list. It returns
+ * startTerminal shows the exchange to a trader or, if there is none, to an anonymous user. Every panel is a live list. It returns
  * a function that stops the terminal and closes the client.
  */
 export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: EdgeClient }): () => void {

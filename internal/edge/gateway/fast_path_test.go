@@ -64,7 +64,7 @@ func (r benchRunner) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 	return r.client.Run(ctx, s)
 }
 
-// withHandlers closes the straight path.
+// withHandlers closes the fast path.
 func withHandlers(cfg *Config) {
 	cfg.Interceptors = append(cfg.Interceptors, func(
 		ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
@@ -161,8 +161,8 @@ func (b *bench) next() *RequestCtx {
 	}
 }
 
-// tookStraightPath reports whether a finished call was submitted without the context that a method needs.
-func (r *RequestCtx) tookStraightPath() bool {
+// tookFastPath reports whether a finished call was submitted without the context that a method needs.
+func (r *RequestCtx) tookFastPath() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.cancel == nil && !reflect.ValueOf(r.txn).IsZero()
@@ -188,8 +188,8 @@ const (
 	randomKey   = "0f8fad5b-d9cb-469f-a165-70867728950e#random"
 )
 
-// The straight path submits the same transaction as a call of the method, and gives the same results.
-func TestStraightPathEqualsHandler(t *testing.T) {
+// The fast path submits the same transaction as a call of the method, and gives the same results.
+func TestFastPathEqualsHandler(t *testing.T) {
 	issuer := devtoken.New()
 	token := func(p auth.Principal) []Field {
 		text, err := issuer.Token(p)
@@ -301,8 +301,8 @@ func TestStraightPathEqualsHandler(t *testing.T) {
 			}
 			got, gotVisit, gotText := run()
 			want, wantVisit, wantText := run(withHandlers)
-			if got.tookStraightPath() == c.invalid || (wantVisit == nil) != c.invalid || want.tookStraightPath() {
-				t.Errorf("took the straight path: %t, and with an interceptor: %t", got.tookStraightPath(), want.tookStraightPath())
+			if got.tookFastPath() == c.invalid || (wantVisit == nil) != c.invalid || want.tookFastPath() {
+				t.Errorf("took the fast path: %t, and with an interceptor: %t", got.tookFastPath(), want.tookFastPath())
 			}
 			if !proto.Equal(gotVisit, wantVisit) {
 				t.Errorf("submitted %v, want %v", gotVisit, wantVisit)
@@ -382,7 +382,7 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 }
 
 // A keyed trade allocates little on its way to the worker, and a full edge rejects one without allocating.
-func TestStraightPathAllocations(t *testing.T) {
+func TestFastPathAllocations(t *testing.T) {
 	const runs = 200
 	b := newBench(t, func(cfg *Config) { cfg.MaxInFlight = runs + 1 })
 	b.discard, b.receipts = true, make([]txnclient.Receipt, 0, 1)
@@ -403,7 +403,7 @@ func TestStraightPathAllocations(t *testing.T) {
 	}
 }
 
-// In a frame, a response without a body means the end of a watch.
+// In a frame, a response without a body means the end of a subscription.
 func TestEmptyResponseHasBody(t *testing.T) {
 	b := newBench(t)
 	b.response = &rkcyv1.Response{}

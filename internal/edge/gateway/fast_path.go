@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file is the straight path: it submits the transaction of a generated method without calling the method, so
+// This file is the fast path: it submits the transaction of a generated method without calling the method, so
 // that a call needs no goroutine and no context. The outcome is the same as with runHandler, which gets every call
 // that is unusual or invalid. See docs/design/edge.md#the-path-of-a-call.
 
@@ -26,8 +26,8 @@ type clientRunner interface {
 	Client() (*txnclient.Client, error)
 }
 
-// straight is what a generated method needs for the straight path.
-type straight struct {
+// fastPath is what a generated method needs for the fast path.
+type fastPath struct {
 	calls  *calls
 	runner clientRunner
 	rkcyimpl.Method
@@ -35,15 +35,15 @@ type straight struct {
 	step txn.Step
 }
 
-// straightOf returns the straight path of a method, or nil if it has none.
-func (c *calls) straightOf(m *method) *straight {
+// fastPathOf returns the fast path of a method, or nil if it has none.
+func (c *calls) fastPathOf(m *method) *fastPath {
 	generated, ok := m.impl.(rkcyimpl.Service)
 	if !ok || len(c.cfg.Interceptors) > 0 || c.cfg.Wrap != nil { // both can add values to the context
 		return nil
 	}
 	runner, methods := generated.RkcyMethods()
 	own, _ := runner.(Runner)
-	s := &straight{calls: c, Method: methods[m.shortName]}
+	s := &fastPath{calls: c, Method: methods[m.shortName]}
 	s.runner, ok = own.Runner.(clientRunner)
 	if !ok || s.Step == nil {
 		return nil
@@ -55,10 +55,10 @@ func (c *calls) straightOf(m *method) *straight {
 	return s
 }
 
-// startStraight queues the transaction of an admitted call, and returns the client that the caller must flush. The
+// startFastPath queues the transaction of an admitted call, and returns the client that the caller must flush. The
 // call then finishes by itself. If the result is nil, nothing was done, and the call needs runHandler.
-func (c *calls) startStraight(r *RequestCtx) *txnclient.Client {
-	s := r.method.straight
+func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
+	s := r.method.fastPath
 	if s == nil || r.Submitted != nil || r.hasOptions() {
 		return nil
 	}
@@ -86,9 +86,9 @@ func (c *calls) startStraight(r *RequestCtx) *txnclient.Client {
 	return client
 }
 
-// awaitStraight runs an admitted call on the straight path until it has finished. If it returns false, nothing was done.
-func (c *calls) awaitStraight(r *RequestCtx) bool {
-	client := c.startStraight(r)
+// awaitFastPath runs an admitted call on the fast path until it has finished. If it returns false, nothing was done.
+func (c *calls) awaitFastPath(r *RequestCtx) bool {
+	client := c.startFastPath(r)
 	if client == nil {
 		return false
 	}
@@ -113,7 +113,7 @@ func (r *RequestCtx) hasOptions() bool {
 }
 
 // prepare fills in the transaction of r. It returns false if the call is unusual or invalid.
-func (s *straight) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
+func (s *fastPath) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
 	defer func() {
 		if recover() != nil { // runHandler reports it
 			ok = false
@@ -186,7 +186,7 @@ type waiter RequestCtx
 // Finished implements txnclient.Waiter.
 func (w *waiter) Finished(result txn.Result, err error) {
 	r := (*RequestCtx)(w)
-	c := r.method.straight.calls
+	c := r.method.fastPath.calls
 	c.finish(r, c.respond(r, &result, err))
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// A watch with no events is not ended by the server's timeouts or the slow-reader timeout.
-func TestIdleWatchStaysOpen(t *testing.T) {
+// A subscription with no events is not ended by the server's timeouts or the slow-reader timeout.
+func TestIdleSubscriptionStaysOpen(t *testing.T) {
 	const limit = time.Second
 	quiet := func(_ string, out sending) error {
 		for i := range 2 {
@@ -33,7 +33,7 @@ func TestIdleWatchStaysOpen(t *testing.T) {
 		}
 		return nil
 	}
-	s, err := newServer(edge.Config{SlowReader: limit}, lastingService(t, quiet))
+	s, err := newServer(edge.Config{SlowReader: limit}, subscriptionService(t, quiet))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func TestIdleWatchStaysOpen(t *testing.T) {
 		transport.Protocols.SetHTTP1(major == 1)
 		transport.Protocols.SetUnencryptedHTTP2(major == 2)
 		defer transport.CloseIdleConnections()
-		res, err := (&http.Client{Transport: transport, Timeout: 30 * time.Second}).Get(web.URL + "/v1/lasting/x:watch")
+		res, err := (&http.Client{Transport: transport, Timeout: 30 * time.Second}).Get(web.URL + "/v1/streams/x:subscribe")
 		if err != nil {
 			t.Errorf("HTTP/%d: %v", major, err)
 			continue
@@ -92,11 +92,11 @@ func TestIdleWatchStaysOpen(t *testing.T) {
 	}
 }
 
-// A body that is announced but never sent does not hold a watch open forever.
-func TestWatchWithMissingBodyTimesOut(t *testing.T) {
-	s := startServices(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
+// A body that is announced but never sent does not hold a subscription open forever.
+func TestSubscriptionWithMissingBodyTimesOut(t *testing.T) {
+	s := startServices(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, subscriptionService(t, counting))
 	c := open(t, s.HTTPAddr())
-	if _, err := io.WriteString(c, "GET /v1/lasting/x:watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n"); err != nil {
+	if _, err := io.WriteString(c, "GET /v1/streams/x:subscribe HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n"); err != nil {
 		t.Fatal(err)
 	}
 	_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))

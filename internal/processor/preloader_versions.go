@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// supervise preloads until ctx ends, and drops the unused rows of each table whose stamp changes. Another program may have
+// supervise preloads until ctx ends, and drops the unused rows of each table whose version changes. Another program may have
 // changed those rows, and no change in the log would ever correct them.
 func (pl *preloader) supervise(ctx context.Context) {
 	if !slices.ContainsFunc(pl.p.cfg.Concerns, func(c Served) bool { return c.Preload }) {
@@ -22,23 +22,23 @@ func (pl *preloader) supervise(ctx context.Context) {
 	outdated := map[record.TopicPartition]bool{}
 	for started := false; ; {
 		select {
-		case <-pl.p.stamps.attempted:
+		case <-pl.p.tableVersions.attempted:
 		case <-ctx.Done():
 			return
 		}
-		stamps, known := pl.p.stamps.last()
-		if known && !started { // no row may be older than the first stamps
-			started, last = true, stamps
+		tableVersions, known := pl.p.tableVersions.last()
+		if known && !started { // no row may be older than the first table versions
+			started, last = true, tableVersions
 			preloading.Go(func() { pl.run(ctx) })
 		}
 		for _, c := range pl.p.cfg.Concerns {
-			if name := c.Definition.Name; c.Preload && stamps[name] != last[name] {
+			if name := c.Definition.Name; c.Preload && tableVersions[name] != last[name] {
 				for _, tp := range record.Partitions(c.Topics.Process, c.Partitions) {
 					outdated[tp] = true
 				}
 			}
 		}
-		last = stamps
+		last = tableVersions
 		maps.DeleteFunc(outdated, func(tp record.TopicPartition, _ bool) bool { return pl.drop(tp) })
 	}
 }

@@ -12,15 +12,15 @@ import (
 	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
 )
 
-// Boards are open to visitors. Notes are public only to those who have signed in, even if they are pinned to a board.
-func TestVisitorReadsOnlyWhatIsOpenToIt(t *testing.T) {
+// Boards are open to anonymous users. Notes are public only to those who have signed in, even if they are pinned to a board.
+func TestAnonymousUserReadsOnlyWhatIsOpenToIt(t *testing.T) {
 	const publicMarker = "FOREVERYONE"
 	app := officeApplication()
 	for i, c := range app.Concerns {
 		switch c.Name {
 		case officev1.BoardConcern:
 			app.Concerns[i].Visibility = &rkcyv1.Visibility{
-				Public: true, Visitors: true, Owner: []string{"tenant"}, Private: []string{"rating"},
+				Public: true, Anonymous: true, Owner: []string{"tenant"}, Private: []string{"rating"},
 			}
 		case officev1.NoteConcern:
 			app.Concerns[i].Visibility = &rkcyv1.Visibility{Public: true}
@@ -33,13 +33,13 @@ func TestVisitorReadsOnlyWhatIsOpenToIt(t *testing.T) {
 	}
 	run(w, officev1.BoardCreate(&officev1.Board{Id: "key1", Topic: publicMarker, Rating: staffMarker, Pinned: pinned}))
 
-	visitor := w.callers[0]
+	anonymous := w.callers[0]
 	for _, p := range readProbes(stored{concern: officev1.BoardConcern, key: "key1", filter: "id = key1"}) {
 		for _, via := range protocols() {
 			if !via.carries(method(p.path)) {
 				continue
 			}
-			for _, who := range []caller{visitor, {label: "a forger", token: "forged"}} {
+			for _, who := range []caller{anonymous, {label: "a forger", token: "forged"}} {
 				c, st := retry(func() (*call, *status.Status) {
 					c := &call{method: method(p.path), request: p.request(), enough: p.enough}
 					return c, w.send(t, via, who, c)
@@ -55,7 +55,7 @@ func TestVisitorReadsOnlyWhatIsOpenToIt(t *testing.T) {
 		}
 	}
 
-	w.callers = []caller{visitor} // try expects Unauthenticated for it
+	w.callers = []caller{anonymous} // try expects Unauthenticated for it
 	for _, m := range w.methods(t) {
 		w.try(t, m, probe{request: fixed(filled(m.Input(), officev1.NoteConcern, 2)), enough: first})
 	}

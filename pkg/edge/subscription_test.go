@@ -35,37 +35,37 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const lastingProto = `
+const subscriptionProto = `
 syntax = "proto3";
-package lab.lasting.v1;
+package lab.streams.v1;
 import "google/api/annotations.proto";
 import "google/protobuf/wrappers.proto";
 import "rkcy/edge/v1/options.proto";
-service Lasting {
+service Streams {
   rpc Watch(google.protobuf.StringValue) returns (stream google.protobuf.StringValue) {
-    option (google.api.http) = {get: "/v1/lasting/{value}:watch"};
-    option (rkcy.edge.v1.method).lasting = true;
+    option (google.api.http) = {get: "/v1/streams/{value}:subscribe"};
+    option (rkcy.edge.v1.method).subscription = true;
   }
 }
 `
 
-const watchName = "lab.lasting.v1.Lasting/Watch"
+const watchName = "lab.streams.v1.Streams/Watch"
 
-var registerLasting = sync.OnceValue(func() error { return registerProto("lab/lasting/v1/lasting.proto", lastingProto) })
+var registerSubscriptions = sync.OnceValue(func() error { return registerProto("lab/streams/v1/streams.proto", subscriptionProto) })
 
 type sending interface {
 	Context() context.Context
 	SendMsg(any) error
 }
 
-// lastingService returns a service that calls the given function for each watch.
-func lastingService(t testing.TB, watch func(in string, out sending) error) gateway.Service {
+// subscriptionService returns a service that calls the given function for each subscription.
+func subscriptionService(t testing.TB, watch func(in string, out sending) error) gateway.Service {
 	t.Helper()
-	if err := registerLasting(); err != nil {
+	if err := registerSubscriptions(); err != nil {
 		t.Fatal(err)
 	}
 	desc := &grpc.ServiceDesc{
-		ServiceName: "lab.lasting.v1.Lasting", HandlerType: (*any)(nil), Metadata: "lab/lasting/v1/lasting.proto",
+		ServiceName: "lab.streams.v1.Streams", HandlerType: (*any)(nil), Metadata: "lab/streams/v1/streams.proto",
 		Streams: []grpc.StreamDesc{{StreamName: "Watch", ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {
 			in := &wrapperspb.StringValue{}
 			if err := stream.RecvMsg(in); err != nil {
@@ -103,7 +103,7 @@ func counting(in string, out sending) error {
 	return nil
 }
 
-// watcher is a client of a lasting stream.
+// watcher is a client of a subscription.
 type watcher interface {
 	next() (string, error) // returns io.EOF at the end of the stream
 	stop()
@@ -176,7 +176,7 @@ func (o *overHTTP) next() (string, error) {
 
 func (r *running) watchHTTP(in string) watcher {
 	r.t.Helper()
-	req, err := http.NewRequest(http.MethodGet, "http://"+r.HTTPAddr()+"/v1/lasting/"+strings.ReplaceAll(in, " ", "%20")+":watch", nil)
+	req, err := http.NewRequest(http.MethodGet, "http://"+r.HTTPAddr()+"/v1/streams/"+strings.ReplaceAll(in, " ", "%20")+":subscribe", nil)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -242,7 +242,7 @@ func (r *running) watchSocket(s *socket, id, in string) watcher {
 	return overSocket{s, id}
 }
 
-// ways returns a function to open a watch for each protocol that supports watches.
+// ways returns a function to open a subscription for each protocol that supports watches.
 func (r *running) ways() map[string]func(in string) watcher {
 	n := 0
 	onSocket := func(codec frame.Codec) func(string) watcher {
@@ -273,8 +273,8 @@ func reasonIn(err error) string {
 	return message[strings.LastIndex(message, " ")+1:]
 }
 
-func TestLastingStreams(t *testing.T) {
-	s := startServices(t, edge.Config{}, lastingService(t, counting))
+func TestSubscriptionStreams(t *testing.T) {
+	s := startServices(t, edge.Config{}, subscriptionService(t, counting))
 	for way, watch := range s.ways() {
 		t.Run(way, func(t *testing.T) {
 			for _, c := range []struct {
@@ -301,15 +301,15 @@ func TestLastingStreams(t *testing.T) {
 				t.Fatal(err)
 			}
 			w.stop()
-			testkit.Until(t, "the handler of a client that has enough ends", func() bool { return s.Status().Watches == 0 })
+			testkit.Until(t, "the handler of a client that has enough ends", func() bool { return s.Status().Subscriptions == 0 })
 		})
 	}
 }
 
 // Watches and requests have separate limits. Watches are limited per connection and per edge.
-func TestLastingLimits(t *testing.T) {
-	s := startServices(t, edge.Config{MaxInFlight: 1, MaxWatches: 3, MaxWatchesPerConnection: 2},
-		lastingService(t, counting), (&fake{}).service(t))
+func TestSubscriptionLimits(t *testing.T) {
+	s := startServices(t, edge.Config{MaxInFlight: 1, MaxSubscriptions: 3, MaxSubscriptionsPerConnection: 2},
+		subscriptionService(t, counting), (&fake{}).service(t))
 	ws, conn := s.socket(frame.JSON), s.dial()
 	first := map[string]func(int) watcher{
 		"websocket": func(i int) watcher { return s.watchSocket(ws, fmt.Sprint(i), "1 on") },
@@ -324,7 +324,7 @@ func TestLastingLimits(t *testing.T) {
 			switch {
 			case i < 2 && err != nil:
 				t.Errorf("%s, watch %d: %v", name, i, err)
-			case i == 2 && (status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManyWatches || !retriable):
+			case i == 2 && (status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManySubscriptions || !retriable):
 				t.Errorf("%s, one too many on a connection: %v", name, err)
 			}
 			held = append(held, w)
@@ -334,7 +334,7 @@ func TestLastingLimits(t *testing.T) {
 		if _, err := w.next(); err != nil {
 			t.Errorf("%s: another connection: %v", name, err)
 		}
-		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManyWatches {
+		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManySubscriptions {
 			t.Errorf("%s: one too many at the edge: %v", name, err)
 		}
 		if a := s.do(http.MethodGet, "/v1/players/p", ""); a.Code != http.StatusOK {
@@ -343,7 +343,7 @@ func TestLastingLimits(t *testing.T) {
 		for _, h := range append(held[:2], w) {
 			h.stop()
 		}
-		testkit.Until(t, "watches end", func() bool { return s.Status().Watches == 0 })
+		testkit.Until(t, "subscriptions end", func() bool { return s.Status().Subscriptions == 0 })
 		if name == "websocket" {
 			for range 2 { // the final responses of the watches
 				//nolint:gosec // status codes are small and never negative
@@ -355,9 +355,9 @@ func TestLastingLimits(t *testing.T) {
 	}
 }
 
-// A stopping edge tells watches to reconnect, and does not wait for them.
-func TestLastingDrain(t *testing.T) {
-	s := startServices(t, edge.Config{DrainTimeout: 20 * time.Second}, lastingService(t, counting))
+// A stopping edge tells subscriptions to reconnect, and does not wait for them.
+func TestSubscriptionDrain(t *testing.T) {
+	s := startServices(t, edge.Config{DrainTimeout: 20 * time.Second}, subscriptionService(t, counting))
 	held := map[string]watcher{}
 	for way, watch := range s.ways() {
 		held[way] = watch("1 on")
@@ -377,15 +377,15 @@ func TestLastingDrain(t *testing.T) {
 	}
 }
 
-// A watch whose client does not read ends with an error code, and its handler returns.
-func TestLastingSlowReader(t *testing.T) {
+// A subscription whose client does not read ends with an error code, and its handler returns.
+func TestSubscriptionSlowReader(t *testing.T) {
 	ended := make(chan error, 10)
 	text := strings.Repeat("y", 64<<10)
 	s := startServices(t, edge.Config{
 		SlowReader: 200 * time.Millisecond,
 		WebSocket:  edge.WebSocketConfig{OutboxBytes: 256 << 10, WriteTimeout: 20 * time.Second},
 	},
-		lastingService(t, func(_ string, out sending) error {
+		subscriptionService(t, func(_ string, out sending) error {
 			for {
 				if err := out.SendMsg(wrapperspb.String(text)); err != nil {
 					ended <- err
@@ -417,13 +417,13 @@ func TestLastingSlowReader(t *testing.T) {
 	}
 }
 
-func TestInvalidWatchIsRejected(t *testing.T) {
-	s := startServices(t, edge.Config{}, lastingService(t, counting))
+func TestInvalidSubscriptionIsRejected(t *testing.T) {
+	s := startServices(t, edge.Config{}, subscriptionService(t, counting))
 	for path, want := range map[string]int{
-		"/v1/lasting/3:watch?nothing=1": http.StatusBadRequest, // as on every path
-		"/v1/lasting/3:watch?value=%zz": http.StatusBadRequest,
-		"/v1/lasting/x:watch":           http.StatusBadRequest,
-		"/v1/lasting/3":                 http.StatusNotFound,
+		"/v1/streams/3:subscribe?nothing=1": http.StatusBadRequest, // as on every path
+		"/v1/streams/3:subscribe?value=%zz": http.StatusBadRequest,
+		"/v1/streams/x:subscribe":           http.StatusBadRequest,
+		"/v1/streams/3":                     http.StatusNotFound,
 	} {
 		res, err := s.web.Get("http://" + s.HTTPAddr() + path)
 		if err != nil {
@@ -433,15 +433,15 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 			t.Errorf("%s: %d, want %d", path, res.StatusCode, want)
 		}
 	}
-	if a := s.do(http.MethodPost, "/v1/lasting/3:watch", "{}"); a.Code != http.StatusMethodNotAllowed ||
+	if a := s.do(http.MethodPost, "/v1/streams/3:subscribe", "{}"); a.Code != http.StatusMethodNotAllowed ||
 		a.Header.Get("Allow") != "GET, HEAD" {
 		t.Errorf("POST: %v", a)
 	}
-	if a := s.do(http.MethodHead, "/v1/lasting/3:watch", ""); a.Code != http.StatusOK ||
+	if a := s.do(http.MethodHead, "/v1/streams/3:subscribe", ""); a.Code != http.StatusOK ||
 		a.Header.Get("Content-Type") != "application/x-ndjson" {
 		t.Errorf("HEAD: %v", a)
 	}
-	if a := s.do(http.MethodGet, "/v1/lasting/3:watch", "", "Grpc-Timeout", "x"); a.Code != http.StatusBadRequest {
+	if a := s.do(http.MethodGet, "/v1/streams/3:subscribe", "", "Grpc-Timeout", "x"); a.Code != http.StatusBadRequest {
 		t.Errorf("time-out: %v", a)
 	}
 	ws := s.socket(frame.JSON)
@@ -463,7 +463,7 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 	if err != nil || status.FromProto(a.GetError()).Code() != codes.Unimplemented {
 		t.Errorf("on the shared stream: %v, %v", a, err)
 	}
-	// A watch with a timeout ends when it expires.
+	// A subscription with a timeout ends when it expires.
 	ws.send(request(&edgev1.Envelope{
 		Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`),
 	}))
@@ -476,7 +476,7 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 // A Prepared message is encoded once for all clients.
 func TestPreparedOnce(t *testing.T) {
 	p := gateway.Prepare(wrapperspb.String("x"))
-	s := startServices(t, edge.Config{}, lastingService(t, func(_ string, out sending) error { return out.SendMsg(p) }))
+	s := startServices(t, edge.Config{}, subscriptionService(t, func(_ string, out sending) error { return out.SendMsg(p) }))
 	for range 3 {
 		for way, watch := range s.ways() {
 			if got, err := watch("x").next(); got != "x" || err != nil {
@@ -535,16 +535,16 @@ func (anywhere) Route(string, string) (string, int32, error) { return "t", 0, ni
 func (anywhere) IdempotencyCoordinator() string { return "c" }
 
 // Watches require authentication on every protocol.
-func TestLastingAuthenticated(t *testing.T) {
+func TestSubscriptionAuthenticated(t *testing.T) {
 	a, _, keys := guarded(t)
-	s := startServices(t, edge.Config{Authenticator: a}, lastingService(t, counting))
+	s := startServices(t, edge.Config{Authenticator: a}, subscriptionService(t, counting))
 	if _, err := s.watchGRPC(s.dial(), "1").next(); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("grpc: %v", err)
 	}
 	if _, err := s.watchHTTP("1").next(); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("http: %v", err)
 	}
-	if a := s.do(http.MethodGet, "/v1/lasting/1:watch", "", "x-api-key", keys[auth.Viewer]); a.Code != http.StatusOK ||
+	if a := s.do(http.MethodGet, "/v1/streams/1:subscribe", "", "x-api-key", keys[auth.Viewer]); a.Code != http.StatusOK ||
 		a.Body != "{\"result\":\"0\"}\n" {
 		t.Errorf("a viewer: %v", a)
 	}

@@ -19,43 +19,43 @@ var (
 	errSlow      = errors.New("the client is not reading the stream fast enough")
 )
 
-// watches limits the number of open watches (server-streaming calls without a deadline), and ends them
+// subscriptions limits the number of open subscriptions (server-streaming calls without a deadline), and ends them
 // when the edge stops.
-type watches struct {
+type subscriptions struct {
 	callers     *callers
 	pool        *pool
 	maxPerConn  int
 	slowReader  time.Duration
 	running     *limiter
 	errorMapper errorMapper
-	drain       context.Context //nolint:containedctx // canceled to end all watches
+	drain       context.Context //nolint:containedctx // canceled to end all subscriptions
 	end         context.CancelFunc
 
 	mu     sync.Mutex
 	byConn map[string]int
 }
 
-func newWatches(cfg Config, c *callers, running *limiter, f errorMapper) *watches {
-	w := &watches{
-		callers: c, maxPerConn: cfg.MaxWatchesPerConnection, slowReader: cfg.SlowReader,
+func newSubscriptions(cfg Config, c *callers, running *limiter, f errorMapper) *subscriptions {
+	w := &subscriptions{
+		callers: c, maxPerConn: cfg.MaxSubscriptionsPerConnection, slowReader: cfg.SlowReader,
 		running: running, errorMapper: f, byConn: map[string]int{},
-		pool: &pool{what: "watches", max: cfg.MaxWatches, full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
-			"%d watches are open at this edge, its limit; try again later, or another edge", cfg.MaxWatches))},
+		pool: &pool{what: "subscriptions", max: cfg.MaxSubscriptions, full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
+			"%d subscriptions are open at this edge, its limit; try again later, or another edge", cfg.MaxSubscriptions))},
 	}
 	w.drain, w.end = context.WithCancel(context.Background())
 	return w
 }
 
-// enter takes a permit for a watch. conn identifies the connection, or is empty if it is unknown.
-func (w *watches) enter(ctx context.Context, conn string) (*caller, *status.Status) {
+// enter takes a permit for a subscription. conn identifies the connection, or is empty if it is unknown.
+func (w *subscriptions) enter(ctx context.Context, conn string) (*caller, *status.Status) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
 	case w.drain.Err() != nil:
 		return nil, reconnect()
 	case conn != "" && w.byConn[conn] >= w.maxPerConn:
-		return nil, retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
-			"%d watches are open on this connection, the limit; end one of them first", w.maxPerConn))
+		return nil, retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
+			"%d subscriptions are open on this connection, the limit; end one of them first", w.maxPerConn))
 	}
 	own, st := w.callers.enter(w.pool, accountOf(ctx, conn))
 	if st == nil && conn != "" {
@@ -64,7 +64,7 @@ func (w *watches) enter(ctx context.Context, conn string) (*caller, *status.Stat
 	return own, st
 }
 
-func (w *watches) leave(own *caller, conn string) {
+func (w *subscriptions) leave(own *caller, conn string) {
 	w.callers.leave(w.pool, own)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -89,9 +89,9 @@ func connectionOf(ctx context.Context) string {
 	return ""
 }
 
-// intercept applies the limits to a watch. It ends the watch if the client stops reading or the
+// intercept applies the limits to a subscription. It ends the subscription if the client stops reading or the
 // edge stops.
-func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (w *subscriptions) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	from := connectionOf(stream.Context())
 	own, st := w.enter(stream.Context(), from)
 	if st != nil {

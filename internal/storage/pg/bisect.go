@@ -18,20 +18,20 @@ const (
 	// checkConstraints checks the deferred constraints. They are not deferred afterwards.
 	checkConstraints = "SET CONSTRAINTS ALL IMMEDIATE"
 
-	// maxJointAttempts limits how often a sieve writes the remaining rows together. A limit is needed
+	// maxJointAttempts limits how often a bisector writes the remaining rows together. A limit is needed
 	// because an attempt may eliminate only one row.
 	maxJointAttempts = 50
 
-	// manyHolders is the number of rows that give up unique values from which a sieve uses spare values at once.
+	// manyHolders is the number of rows that give up unique values from which a bisector uses spare values at once.
 	// With fewer, it first looks for an order that needs none, which takes quadratic time.
 	manyHolders = 16
 )
 
-// sieve separates the rows that the database accepts from those that it rejects, in an open
+// bisector separates the rows that the database accepts from those that it rejects, in an open
 // transaction whose constraints are deferred.
 //
 // Bisection alone would reject valid rows, because it separates rows that depend on each other. A
-// sieve therefore takes up to three steps:
+// bisector therefore takes up to three steps:
 //
 //  1. It bisects the changes in an order that satisfies the foreign keys between tables.
 //  2. It repeats that with the rows that have failed, for as long as any of them succeeds.
@@ -41,8 +41,8 @@ const (
 //
 // It first takes these steps without checking the deferred constraints, so that rows that depend on
 // each other only through deferred constraints succeed. If the result violates a deferred constraint,
-// the sieve starts over and checks the constraints after every attempt.
-type sieve struct {
+// the bisector starts over and checks the constraints after every attempt.
+type bisector struct {
 	set *tableSet
 	db  querier
 	// check is true if each attempt checks the deferred constraints.
@@ -51,10 +51,10 @@ type sieve struct {
 	failed []rejection
 }
 
-// sift writes the changes that the database accepts, and returns the others. Each group must be in
+// bisect writes the changes that the database accepts, and returns the others. Each group must be in
 // the order of lastChanges, and is bisected separately.
-func (s *sieve) sift(ctx context.Context, groups ...[]batchChange) ([]rejection, error) {
-	if _, err := s.db.Exec(ctx, "SAVEPOINT sift"); err != nil {
+func (s *bisector) bisect(ctx context.Context, groups ...[]batchChange) ([]rejection, error) {
+	if _, err := s.db.Exec(ctx, "SAVEPOINT bisect"); err != nil {
 		return nil, err
 	}
 	rejected, err := s.separate(ctx, groups)
@@ -64,21 +64,21 @@ func (s *sieve) sift(ctx context.Context, groups ...[]batchChange) ([]rejection,
 	if _, err = s.db.Exec(ctx, checkConstraints); err == nil || classify(err) != classRow {
 		return rejected, err
 	}
-	if _, err := s.db.Exec(ctx, "ROLLBACK TO sift"); err != nil { // this also defers the constraints again
+	if _, err := s.db.Exec(ctx, "ROLLBACK TO bisect"); err != nil { // this also defers the constraints again
 		return nil, err
 	}
 	s.check = true
 	return s.separate(ctx, groups)
 }
 
-// separate runs the three steps described at sieve, and returns the rejected changes.
-func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected []rejection, err error) {
+// separate runs the three steps described at bisector, and returns the rejected changes.
+func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (rejected []rejection, err error) {
 	if err := s.clearReplaced(ctx, slices.Concat(groups...)); err != nil {
 		return nil, err
 	}
 	s.failed = nil
 	for _, changes := range groups {
-		if err := s.bisect(ctx, s.overwritePinned(deletesLast(changes))); err != nil {
+		if err := s.tryHalves(ctx, s.overwritePinned(deletesLast(changes))); err != nil {
 			return nil, err
 		}
 	}
@@ -95,7 +95,7 @@ func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected 
 		}
 		if progress = len(left) > 0 && len(left) != before; progress {
 			s.failed = nil
-			if err := s.bisect(ctx, changesOf(left)); err != nil {
+			if err := s.tryHalves(ctx, changesOf(left)); err != nil {
 				return nil, err
 			}
 		}
@@ -122,7 +122,7 @@ func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected 
 
 // clearReplaced deletes the old rows of replaced instances as far as possible. It must precede bisection, which
 // could let new rows refer to an old one, and so keep it from being deleted.
-func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error {
+func (s *bisector) clearReplaced(ctx context.Context, changes []batchChange) error {
 	referring := map[string]bool{}
 	for _, run := range byConcern(changes) {
 		for _, k := range s.set.tables[run[0].partition.Concern].referrers() {
@@ -143,7 +143,7 @@ func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error 
 	slices.Reverse(clears)
 	for _, step := range [][]batchChange{clears, updates, clears} {
 		s.failed = nil // a change that fails is tried again later
-		if err := s.bisect(ctx, step); err != nil && !errors.Is(err, sink.ErrTooManyRejected) {
+		if err := s.tryHalves(ctx, step); err != nil && !errors.Is(err, sink.ErrTooManyRejected) {
 			return err
 		}
 	}
@@ -151,8 +151,8 @@ func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error 
 }
 
 // overwritePinned changes opReplace to opOverwrite, in place, in the tables whose rows a foreign key can keep from
-// being replaced. Only a sieve uses opOverwrite, because it needs the current columns from the catalog.
-func (s *sieve) overwritePinned(changes []batchChange) []batchChange {
+// being replaced. Only a bisector uses opOverwrite, because it needs the current columns from the catalog.
+func (s *bisector) overwritePinned(changes []batchChange) []batchChange {
 	for i, l := range changes {
 		if isReplace(l) && slices.ContainsFunc(s.set.tables[l.partition.Concern].referrers(), foreignKey.pins) {
 			changes[i].op = opOverwrite
@@ -161,18 +161,18 @@ func (s *sieve) overwritePinned(changes []batchChange) []batchChange {
 	return changes
 }
 
-// bisect writes changes. If the database rejects them, it recurses into each half, and adds each change
+// tryHalves writes changes. If the database rejects them, it recurses into each half, and adds each change
 // that fails on its own to s.failed.
-func (s *sieve) bisect(ctx context.Context, changes []batchChange) error {
+func (s *bisector) tryHalves(ctx context.Context, changes []batchChange) error {
 	err := s.tryVacating(ctx, changes, manyHolders)
 	switch {
 	case !errors.Is(err, errRejected):
 		return err
 	case len(changes) > 1:
-		if err := s.bisect(ctx, changes[:len(changes)/2]); err != nil {
+		if err := s.tryHalves(ctx, changes[:len(changes)/2]); err != nil {
 			return err
 		}
-		return s.bisect(ctx, changes[len(changes)/2:])
+		return s.tryHalves(ctx, changes[len(changes)/2:])
 	case len(s.failed) >= maxRejected:
 		return tooManyRejected(s.set.tables, s.failed)
 	}
@@ -182,7 +182,7 @@ func (s *sieve) bisect(ctx context.Context, changes []batchChange) error {
 
 // try writes changes, which may be in any order. If the error wraps errRejected, none of them was
 // written and the transaction can continue.
-func (s *sieve) try(ctx context.Context, changes []batchChange, spares ...spare) error {
+func (s *bisector) try(ctx context.Context, changes []batchChange, spares ...spare) error {
 	if len(changes) == 0 {
 		return nil
 	}
@@ -199,7 +199,7 @@ func (s *sieve) try(ctx context.Context, changes []batchChange, spares ...spare)
 
 // run runs the statements that queue adds. If the error wraps errRejected or errNoSpare, they had no effect and the
 // transaction can continue.
-func (s *sieve) run(ctx context.Context, queue func(*pgx.Batch) error) error {
+func (s *bisector) run(ctx context.Context, queue func(*pgx.Batch) error) error {
 	work := &pgx.Batch{}
 	work.Queue("SAVEPOINT rows")
 	if err := queue(work); err != nil {
